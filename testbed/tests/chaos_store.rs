@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use testbed::chaos::{ChaosConfig, run};
 
 #[test]
-fn what_clients_are_told_while_agents_die_could_be_one_store() {
+fn store_history_is_consistent_under_faults() {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("chaos-store");
     // Three voters and one observer.
     let report = match run(&ChaosConfig { directory, hosts: 4, voters: None, seconds: 30, seed: 7 }) {

@@ -237,8 +237,8 @@ use testbed::Kind;
 use world::{World, app, pod};
 
 #[test]
-fn one_host_carries_on_through_kills_of_agent_and_host() {
-    let world = World::of(1, "one");
+fn single_node_survives_agent_and_host_kills() {
+    let world = World::cluster(1, "one");
     world.apply(0, &pod("p", "sleep 1000", "Always"));
     world.until("the pod runs", || world.phase(0, "p") == "Running");
 
@@ -267,8 +267,8 @@ fn one_host_carries_on_through_kills_of_agent_and_host() {
 }
 
 #[test]
-fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
-    let world = World::bare(2, "errors");
+fn failed_joins_change_nothing_and_name_the_remedy() {
+    let world = World::unjoined(2, "errors");
     let refused = |host: usize, words: &[&str]| world.fails(host, words);
     assert!(refused(0, &["skein", "get", "pods"]).contains("run 'skein init' or 'skein join"));
     assert!(
@@ -276,7 +276,7 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
     );
 
     world.run(0, &["skein", "init"]);
-    let join = world.join_words(0);
+    let join = world.join_command(0);
     let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
     assert!(
         refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
@@ -308,8 +308,8 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
 }
 
 #[test]
-fn three_hosts_keep_state_through_the_loss_of_every_agent_at_once() {
-    let world = World::of(3, "three");
+fn state_survives_killing_every_agent_at_once() {
+    let world = World::cluster(3, "three");
     world.apply(
         1,
         &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"k": "v"}}),
@@ -345,8 +345,8 @@ fn three_hosts_keep_state_through_the_loss_of_every_agent_at_once() {
 }
 
 #[test]
-fn a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns() {
-    let world = World::of(3, "death");
+fn dead_node_is_replaced_and_cleans_up_on_return() {
+    let world = World::cluster(3, "death");
     world.load_image(0);
     world.apply(0, &app("web", 6));
     world.until("six pods run", || world.running(0, "web").len() == 6);
@@ -378,7 +378,7 @@ fn a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns() {
     assert_eq!(world.running(witness, "web").len(), 6, "no surplus pods");
 }
 
-pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
+pub fn service_names_and_node_ports_work_everywhere(world: &World) {
     world.apply(0, &app("served", 3));
     world.apply(0, &json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "served"},
@@ -423,7 +423,7 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
     });
 }
 
-pub fn jobs_run_to_their_end_and_logs_and_exec_reach_across_hosts(world: &World) {
+pub fn jobs_logs_and_exec_work_across_nodes(world: &World) {
     world.apply(0, &json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "count"},
         "spec": {"completions": 2, "parallelism": 2, "template": {"spec": {"restartPolicy": "Never", "containers": [
@@ -455,7 +455,7 @@ pub fn jobs_run_to_their_end_and_logs_and_exec_reach_across_hosts(world: &World)
     );
 }
 
-pub fn bad_input_is_answered_with_what_to_do(world: &World) {
+pub fn bad_input_errors_name_the_remedy(world: &World) {
     let apply = |document: &serde_json::Value| {
         let output =
             world.host(0).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).run().unwrap();

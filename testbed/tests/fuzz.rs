@@ -20,18 +20,18 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 /// The memory that a decoder may allocate: a base amount that covers the protocols' limits, plus a multiple of the input.
-const CLAIM: usize = 24 << 20;
-const CLAIM_PER_BYTE: usize = 64;
+const MAX_BASE_BYTES: usize = 24 << 20;
+const MAX_BYTES_PER_INPUT_BYTE: usize = 64;
 /// Accepted inputs are kept for further mutation.
-const POOL: usize = 400;
-const LONGEST: usize = 64 << 10;
+const MAX_POOL_INPUTS: usize = 400;
+const MAX_INPUT_BYTES: usize = 64 << 10;
 
 fn corpus(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/fuzz/corpus").join(name)
 }
 
 /// The name and content of each file in a target's corpus.
-fn kept(name: &str) -> Vec<(String, Vec<u8>)> {
+fn corpus_files(name: &str) -> Vec<(String, Vec<u8>)> {
     let entries = std::fs::read_dir(corpus(name)).into_iter().flatten().flatten();
     let mut files: Vec<(String, Vec<u8>)> = entries
         .map(|entry| (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).unwrap()))
@@ -41,13 +41,13 @@ fn kept(name: &str) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Decodes one input. Returns whether it was accepted, or the violation.
-fn judge(target: Target, bytes: &[u8]) -> Result<bool, String> {
-    let before = sys::mark();
+fn check_input(target: Target, bytes: &[u8]) -> Result<bool, String> {
+    let before = sys::reset_peak();
     let result = std::panic::catch_unwind(|| (target.2)(bytes));
-    let allocated = sys::most_since(before);
+    let allocated = sys::peak_since(before);
     let accepted = result.map_err(|_| "a panic".to_string())??;
 
-    if allocated > CLAIM + CLAIM_PER_BYTE * bytes.len() {
+    if allocated > MAX_BASE_BYTES + MAX_BYTES_PER_INPUT_BYTE * bytes.len() {
         return Err(format!("{allocated} bytes of memory for {} bytes of input", bytes.len()));
     }
 
@@ -55,7 +55,7 @@ fn judge(target: Target, bytes: &[u8]) -> Result<bool, String> {
 }
 
 /// This thread's CPU time, so that a busy machine does not reduce the number of inputs.
-fn spent() -> Duration {
+fn cpu_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
 }
 
@@ -71,34 +71,34 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
     let (name, seeds, _) = target;
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut pool: Vec<Vec<u8>> =
-        seeds().into_iter().chain(kept(name).into_iter().map(|(_, bytes)| bytes)).collect();
+        seeds().into_iter().chain(corpus_files(name).into_iter().map(|(_, bytes)| bytes)).collect();
     let seed_count = pool.len();
     assert!(seed_count > 0, "{name} has no inputs to begin with");
 
-    let started = spent();
+    let started = cpu_time();
     let mut tried = 0;
     let mut accepted = 0;
     let is_within_limit = |tried| match limit {
         Limit::Inputs(count) => tried < count,
-        Limit::Time(time) => spent() < started + time,
+        Limit::Time(time) => cpu_time() < started + time,
     };
 
     while is_within_limit(tried) {
         let mut bytes = pool[rng.random_range(0..pool.len())].clone();
         for _ in 0..rng.random_range(1..=4) {
             let other = &pool[rng.random_range(0..pool.len())];
-            bytes = mutate::changed(&bytes, other, &mut rng);
+            bytes = mutate::mutate(&bytes, other, &mut rng);
         }
 
-        bytes.truncate(LONGEST);
+        bytes.truncate(MAX_INPUT_BYTES);
         tried += 1;
 
-        match judge(target, &bytes) {
+        match check_input(target, &bytes) {
             Ok(true) => {
                 accepted += 1;
-                if pool.len() < POOL {
+                if pool.len() < MAX_POOL_INPUTS {
                     pool.push(bytes);
-                } else if seed_count < POOL && rng.random_bool(0.05) {
+                } else if seed_count < MAX_POOL_INPUTS && rng.random_bool(0.05) {
                     let index = rng.random_range(seed_count..pool.len());
                     pool[index] = bytes;
                 }
@@ -116,7 +116,7 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
     (tried, accepted)
 }
 
-fn named(name: &str) -> Target {
+fn target_named(name: &str) -> Target {
     all().into_iter().find(|target| target.0 == name).unwrap_or_else(|| panic!("no target {name}"))
 }
 
@@ -125,7 +125,7 @@ macro_rules! fuzz_tests {
         const NAMES: &[&str] = &[$($target,)*];
         $(#[test]
         fn $test() {
-            fuzz(named($target), Limit::Inputs(1_500), 1);
+            fuzz(target_named($target), Limit::Inputs(1_500), 1);
         })*
     };
 }
@@ -176,12 +176,12 @@ fuzz_tests! {
 }
 
 #[test]
-fn every_decoder_has_its_test_and_takes_what_is_kept() {
+fn every_decoder_has_a_test_and_accepts_its_seeds() {
     for target in all() {
         assert!(NAMES.contains(&target.0), "{} has no test here", target.0);
 
-        for (file, bytes) in kept(target.0) {
-            let result = judge(target, &bytes);
+        for (file, bytes) in corpus_files(target.0) {
+            let result = check_input(target, &bytes);
             assert!(
                 result.is_ok() && (result == Ok(true) || !file.starts_with("seed-")),
                 "{} {file}: {result:?}",
@@ -315,7 +315,7 @@ fn code(text: &str) -> &str {
 }
 
 /// The functions of a file that take bytes and are named like a decoder.
-fn readers(text: &str) -> Vec<&str> {
+fn decoder_functions(text: &str) -> Vec<&str> {
     let code = code(text);
     let named = code.match_indices("fn ").filter_map(|(at, _)| {
         let signature = code[at + 3..].split(['{', ';']).next()?;
@@ -329,7 +329,7 @@ fn readers(text: &str) -> Vec<&str> {
 }
 
 /// How often a file passes bytes to a library's decoder.
-fn handed_on(text: &str) -> usize {
+fn count_library_decodes(text: &str) -> usize {
     let is_decode = |line: &&str| {
         let slice = ["::from_slice", "decode_from_slice"].iter().any(|name| line.contains(name));
         (slice && !line.contains(".value())")) || line.contains(".handle_data(")
@@ -365,11 +365,11 @@ fn sources() -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_function_that_decodes_bytes_is_reached_by_a_target() {
+fn every_decoding_function_has_a_target() {
     let mut found = Vec::new();
     let mut unknown = Vec::new();
     for (file, text) in sources() {
-        for name in readers(&text) {
+        for name in decoder_functions(&text) {
             let row = READERS.iter().find(|row| (row.0, row.1) == (file.as_str(), name));
             match row {
                 Some((_, _, Err(_))) => {}
@@ -390,9 +390,12 @@ fn every_function_that_decodes_bytes_is_reached_by_a_target() {
 }
 
 #[test]
-fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
-    let mut found: Vec<(String, usize)> =
-        sources().into_iter().map(|(file, text)| (file, handed_on(&text))).filter(|row| row.1 > 0).collect();
+fn every_use_of_a_library_decoder_has_a_target() {
+    let mut found: Vec<(String, usize)> = sources()
+        .into_iter()
+        .map(|(file, text)| (file, count_library_decodes(&text)))
+        .filter(|row| row.1 > 0)
+        .collect();
     found.sort();
 
     let mut known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
@@ -407,7 +410,7 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
 
 /// A small compressed archive can hold a very long name.
 #[test]
-fn a_long_name_in_an_archive_or_a_layer_is_not_taken_into_memory() {
+fn long_tar_names_are_not_read_into_memory() {
     for kind in [tar::EntryType::GNULongName, tar::EntryType::GNULongLink, tar::EntryType::XHeader] {
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
@@ -418,23 +421,23 @@ fn a_long_name_in_an_archive_or_a_layer_is_not_taken_into_memory() {
 
         let short = zstd::encode_all(archive.into_inner().unwrap().as_slice(), 1).unwrap();
         assert!(short.len() < 64 << 10, "{}", short.len());
-        assert_eq!(judge(named("image-archive"), &short), Ok(false));
-        assert_eq!(judge(named("image-layer"), &short), Ok(false));
+        assert_eq!(check_input(target_named("image-archive"), &short), Ok(false));
+        assert_eq!(check_input(target_named("image-layer"), &short), Ok(false));
     }
 }
 
 #[test]
-fn the_judge_finds_a_panic_and_memory_without_bound() {
+fn harness_detects_panics_and_unbounded_memory() {
     let panics: Target = ("x", Vec::new, |bytes| Ok(bytes[0] == 1));
-    assert_eq!(judge(panics, &[]), Err("a panic".into()));
+    assert_eq!(check_input(panics, &[]), Err("a panic".into()));
     let greedy: Target = ("x", Vec::new, |bytes| Ok(Vec::<u8>::with_capacity(64 << 20).len() == bytes.len()));
-    assert!(judge(greedy, &[1]).unwrap_err().contains("bytes of memory"));
+    assert!(check_input(greedy, &[1]).unwrap_err().contains("bytes of memory"));
 }
 
 /// Run by `make fuzz`.
 #[test]
 #[ignore = "run by `make fuzz`"]
-fn as_long_as_wanted() {
+fn fuzz_for_the_configured_time() {
     let expected = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
     let seconds: u64 =
         std::env::var("SKEIN_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
@@ -471,7 +474,7 @@ fn as_long_as_wanted() {
 /// Run by hand after an encoding has changed. Saves the encodings that the corpus lacks, as its next generation of seeds.
 #[test]
 #[ignore = "writes into the working tree"]
-fn keep_todays_encodings() {
+fn save_current_encodings() {
     for (name, seeds, check) in all() {
         std::fs::create_dir_all(corpus(name)).unwrap();
         let files: Vec<PathBuf> =

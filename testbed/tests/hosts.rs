@@ -28,7 +28,7 @@ fn echo(host: &Host, port: u16) -> (testbed::host::Process, SocketAddr) {
 }
 
 #[test]
-fn three_hosts_reach_each_other_by_address_and_name() {
+fn hosts_reach_each_other_by_address_and_name() {
     let bed = common::bed(3);
     let [one, two, three] = bed.hosts() else { panic!("three hosts") };
 
@@ -48,7 +48,7 @@ fn three_hosts_reach_each_other_by_address_and_name() {
 }
 
 #[test]
-fn commands_give_code_output_and_take_input() {
+fn commands_return_code_and_output_and_take_input() {
     let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
     let output = host.run(["sh", "-c", "echo out; echo err >&2; exit 7"]).unwrap();
@@ -75,7 +75,7 @@ fn commands_give_code_output_and_take_input() {
 }
 
 #[test]
-fn data_survives_a_kill_and_run_does_not() {
+fn kill_keeps_data_and_loses_runtime_state() {
     let bed = common::bed(2);
     let host = bed.host("host1").unwrap();
     host.ok([
@@ -100,7 +100,7 @@ fn data_survives_a_kill_and_run_does_not() {
 }
 
 #[test]
-fn peers_of_a_silently_killed_host_hear_nothing() {
+fn silent_kill_sends_nothing_to_peers() {
     let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
 
@@ -120,7 +120,7 @@ fn peers_of_a_silently_killed_host_hear_nothing() {
 }
 
 #[test]
-fn peers_of_a_host_killed_with_its_link_up_hear_the_kernel() {
+fn kill_with_link_up_closes_connections() {
     let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
     let (_server, address) = echo(two, 7000);
@@ -158,7 +158,7 @@ fn partitions_cut_and_heal_in_both_or_one_direction() {
 }
 
 #[test]
-fn an_agent_comes_back_unless_it_was_stopped() {
+fn agent_restarts_unless_it_was_stopped() {
     let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
     let argv = ["sh", "-c", "trap 'echo asked; exit 0' TERM; echo started $$; while :; do sleep 0.05; done"];
@@ -187,7 +187,7 @@ fn an_agent_comes_back_unless_it_was_stopped() {
 }
 
 #[test]
-fn a_killed_host_leaves_no_process_zombie_or_cgroup() {
+fn killed_host_leaves_no_process_zombie_or_cgroup() {
     let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
 
@@ -214,7 +214,7 @@ fn a_killed_host_leaves_no_process_zombie_or_cgroup() {
 }
 
 #[test]
-fn two_beds_at_once_do_not_meet() {
+fn concurrent_beds_are_isolated() {
     let [bed, other] = [2, 2].map(common::bed);
     assert_ne!(bed.run_id(), other.run_id());
 
@@ -240,7 +240,7 @@ fn ten_hosts_start_in_about_a_second() {
 }
 
 #[test]
-fn a_bed_process_killed_by_force_leaves_nothing() {
+fn killed_bed_process_leaves_nothing() {
     let scratch = common::scratch();
     let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_testbed"))
         .args(["hold", scratch.path().to_str().unwrap()])

@@ -87,7 +87,7 @@ impl Playground {
     }
 
     /// Applies a fault and returns the last node that it names.
-    fn hit(&self, fault: &str) -> String {
+    fn inject(&self, fault: &str) -> String {
         self.ok(fault).split_whitespace().last().unwrap().to_owned()
     }
 
@@ -160,7 +160,7 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 "#;
 
 #[test]
-fn every_fault_has_its_effect_on_a_cluster_that_is_used_from_the_machine() {
+fn every_fault_command_has_its_effect() {
     let play = Playground::new();
     assert!(play.ok("up --nodes 3").contains("skein-testbed kill"));
 
@@ -317,7 +317,7 @@ fn stops(play: &Playground) {
     };
     let leader = play.leader();
     progresses(&leader);
-    assert_eq!(play.hit("pause leader"), leader);
+    assert_eq!(play.inject("pause leader"), leader);
 
     let before = ticks(&leader);
     let successor = play.leader();
@@ -325,12 +325,12 @@ fn stops(play: &Playground) {
     assert_eq!((ticks(&leader), play.state(&leader)), (before, "paused".into()));
 
     play.refuses(&format!("shell {leader} true"), "is paused");
-    assert_eq!(play.hit("resume"), leader);
+    assert_eq!(play.inject("resume"), leader);
 
     progresses(&leader);
     play.wait_ready(3);
 
-    let follower = play.hit("stop-agent follower");
+    let follower = play.inject("stop-agent follower");
     assert!(!play.try_on(&follower, "skein get nodes").status.success());
     assert_eq!(play.state(&follower), "agent-stopped");
 
@@ -363,7 +363,7 @@ fn power_cuts(play: &Playground) {
     assert_ne!(play.leader(), "host1");
     ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "create", "configmap", "written"]));
     ok(&mut play.skein("get configmap written"));
-    assert_eq!(play.hit("start random"), "host1");
+    assert_eq!(play.inject("start random"), "host1");
     assert_only_synced_data_is_kept(play, "killed");
 
     play.on("host1", "test ! -e /run/volatile && touch /run/volatile");
@@ -385,9 +385,9 @@ fn power_cuts(play: &Playground) {
 }
 
 fn membership(play: &Playground) {
-    assert_eq!(play.hit("add"), "host4");
+    assert_eq!(play.inject("add"), "host4");
     play.wait_ready(4);
-    let removed = play.hit("remove leader");
+    let removed = play.inject("remove leader");
     play.wait_ready(3);
     assert!(!ok(&mut play.skein("get nodes")).contains(&removed));
     assert!(!play.pings("host4", &removed));
@@ -404,7 +404,7 @@ fn membership(play: &Playground) {
 }
 
 #[test]
-fn a_clock_fault_offsets_only_skein_and_outlasts_a_reboot() {
+fn clock_fault_offsets_only_skein_across_reboots() {
     const DAY_S: i64 = 86_400;
     let play = Playground::new();
     play.ok("up --nodes 1");
@@ -440,7 +440,7 @@ fn a_clock_fault_offsets_only_skein_and_outlasts_a_reboot() {
 }
 
 #[test]
-fn a_killed_owner_leaves_no_process_or_loop_device_and_down_removes_the_rest() {
+fn killed_owner_leaks_nothing_and_down_cleans_up() {
     let play = Playground::new();
     play.refuses("up --nodes 0", "1 to 80");
     play.ok("up --nodes 1");
@@ -510,7 +510,7 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
 }
 
 #[test]
-fn allow_pulls_reaches_a_registry_on_loopback_directly_or_through_the_users_proxy() {
+fn allow_pulls_works_directly_and_through_a_proxy() {
     let play = Playground::new();
     let (port, heads) = registry();
     let proxy = format!("http://me:secret@127.0.0.1:{port}");

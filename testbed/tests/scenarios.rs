@@ -75,13 +75,13 @@ impl Run {
 }
 
 #[test]
-fn a_minute_of_chaos_breaks_no_guarantee() {
+fn chaos_for_a_minute_breaks_no_guarantee() {
     let run = testbed("chaos", &["chaos", "--minutes", "1", "--seed", "3"]);
     assert_eq!((run.code, run.checks("passed")), (Some(0), CHECKERS.to_vec()), "{}", run.output);
 }
 
 #[test]
-fn sabotage_fails_every_checker_that_it_aims_at() {
+fn sabotage_fails_every_targeted_checker() {
     let sabotaged = [
         "writes",
         "images",
@@ -102,7 +102,7 @@ fn sabotage_fails_every_checker_that_it_aims_at() {
 }
 
 #[test]
-fn a_scenario_within_its_budget_passes_with_every_kind_of_probe() {
+fn scenario_passes_with_every_kind_of_probe() {
     let run = scenario(
         "holds",
         "probes:
@@ -129,14 +129,14 @@ budget: 60s",
 }
 
 #[test]
-fn a_node_with_a_full_store_follows_changes_or_is_not_ready() {
+fn full_store_node_follows_changes_or_is_not_ready() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/full-store.yaml");
     let run = testbed("full-store", &["run", file.to_str().unwrap()]);
     assert_eq!(run.code, Some(0), "{}", run.output);
 }
 
 #[test]
-fn a_scenario_over_its_budget_fails_and_keeps_the_logs() {
+fn scenario_over_budget_fails_and_keeps_logs() {
     let run = scenario(
         "exceeds",
         "nodes: 1
@@ -151,7 +151,7 @@ budget: 2s",
 }
 
 #[test]
-fn an_invalid_file_is_rejected_before_a_cluster_starts() {
+fn invalid_file_is_rejected_before_a_cluster_starts() {
     let run = scenario("invalid", "probes: [{dns: web}]\ntimeline:\n  - {at: 1s, do: kill host7}\n");
     assert_eq!(run.code, Some(2));
     assert!(run.output.contains("scenario.yaml:4: unknown node 'host7'"), "{}", run.output);
@@ -162,7 +162,7 @@ fn an_invalid_file_is_rejected_before_a_cluster_starts() {
 }
 
 #[test]
-fn a_run_keeps_its_directory_to_itself_and_writes_a_report_when_it_is_interrupted() {
+fn interrupted_run_reports_and_locks_its_directory() {
     let directory = directory("interrupted");
     let file = directory.join("scenario.yaml");
     fs::write(&file, "nodes: 1\nprobes: [{tcp: 'host1:6443'}]\nduration: 5m\n").unwrap();
@@ -187,7 +187,7 @@ fn a_run_keeps_its_directory_to_itself_and_writes_a_report_when_it_is_interrupte
 }
 
 #[test]
-fn a_report_that_the_testbed_did_not_write_is_kept() {
+fn foreign_report_is_kept() {
     fs::write(directory("foreign").join("report.json"), "7").unwrap();
     let run = scenario("foreign", "probes: [{dns: web}]");
     assert_eq!((run.code, run.report), (Some(2), Value::from(7)), "{}", run.output);

@@ -7,13 +7,13 @@ WORKSTATION_SLOWDOWN=$((10 * ${SKEIN_TEST_SLOWDOWN:-1}))
 
 # The cluster tests that depend most on cgroups, mounts and the kernel's version. Each is a part of a test's name.
 CLUSTER_TESTS=(
-    one_host_carries_on_through_kills_of_agent_and_host
-    a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns
+    single_node_survives_agent_and_host_kills
+    dead_node_is_replaced_and_cleans_up_on_return
     fencing::a_partitioned_pod_is_frozen_before_its_replacement_starts
     fencing::a_fenced_pod_pauses_during_quorum_loss
     container_files::process_settings_logs_and_copies
     container_lifecycle::container_states_survive_a_killed_agent
-    exhaustion::pods_are_held_to_their_storage_and_process_limits
+    exhaustion::storage_and_process_limits_are_enforced
     monitoring::usage_is_reported
     node::a_killed_shim_is_reported
     node::an_ended_pod_gives_back

@@ -5,13 +5,13 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::host::Process;
 
-use crate::ingress::{certificate, curl, ingress, tls, until_told, web};
+use crate::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
 use crate::services::sh;
 use crate::world::World;
 
 /// Starts the CA and its name server on the first host. For the CA, every name resolves to `address`.
-pub fn pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
-    certificate(world, "pebble", "IP:10.77.0.11");
+pub fn start_pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
+    write_certificate(world, "pebble", "IP:10.77.0.11");
     let settings = json!({"pebble": {
         "listenAddress": "10.77.0.11:14000", "managementListenAddress": "10.77.0.11:15000", "httpPort": 80, "tlsPort": 443,
         "certificate": "/srv/pebble.crt", "privateKey": "/srv/pebble.key", "certificateValidityPeriod": lifetime_s,
@@ -44,22 +44,22 @@ fn resolve_on_nodes(world: &World, name: &str, address: &str) {
     }
 }
 
-fn orders(pebble: &Process) -> usize {
+fn order_count(pebble: &Process) -> usize {
     (pebble.stdout() + &pebble.stderr()).matches("Added order").count()
 }
 
 #[test]
-fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
-    let world = &World::of(2, "acme");
-    web(world, 1);
+fn certificates_are_ordered_and_renewed() {
+    let world = &World::cluster(2, "acme");
+    deploy_web(world, 1);
 
     // Every name resolves to the node that does not place the order.
-    let [ca, _names] = pebble(world, 18, "10.77.0.12");
+    let [ca, _names] = start_pebble(world, 18, "10.77.0.12");
     let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
     world.apply(0, &ingress("web", annotations.clone(), tls()));
-    until_told(world, "ClusterIssuer test not found");
+    until_event(world, "ClusterIssuer test not found");
     world.apply(0, &issuer(world, "https://10.77.0.11:14000/dir"));
-    until_told(world, "web.test does not resolve");
+    until_event(world, "web.test does not resolve");
     assert!(
         !(ca.stdout() + &ca.stderr()).contains("GET /dir"),
         "an unresolvable name causes no request to the CA"
@@ -69,7 +69,7 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     let flags = format!("-v --cacert {}/root.crt https://web.test", world.host(0).srv_path().display());
     let mut expiry_dates = std::collections::BTreeSet::new();
     world.until("two certificates were trusted", || {
-        let output = curl(world, "10.77.0.12", &flags);
+        let output = curl_outside(world, "10.77.0.12", &flags);
         if output.contains("\nhello\n") {
             expiry_dates.extend(output.lines().find(|line| line.contains("expire date")).map(String::from));
         }
@@ -83,14 +83,14 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     // Only the CA reaches this name, as without hairpin NAT.
     resolve_on_nodes(world, "nat.test", "10.77.0.100");
     world.apply(0, &ingress("nat", annotations, json!([{"hosts": ["nat.test"], "secretName": "nat"}])));
-    until_told(world, "cannot reach nat.test: Connection refused");
+    until_event(world, "cannot reach nat.test: Connection refused");
 
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check=off");
-    until_told(world, "acme-self-check] of nat: Invalid value");
+    until_event(world, "acme-self-check] of nat: Invalid value");
 
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check-");
     sh(world, 0, "skein annotate clusterissuer test skein.dev/acme-self-check=false");
-    until_told(world, "Secret nat has a new certificate");
+    until_event(world, "Secret nat has a new certificate");
 }
 
 /// Stores a response for `openssl s_server -HTTP`, which adds what Debian's pebble lacks.
@@ -126,11 +126,11 @@ fn certificate_id(world: &World, host: usize) -> String {
 }
 
 #[test]
-fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
-    let world = &World::of(3, "acme-back-off");
+fn back_off_survives_failover_and_revocation_renews() {
+    let world = &World::cluster(3, "acme-back-off");
     let survivor = world.follower();
     let address = world.host(survivor).address().to_string();
-    let [ca, _names] = pebble(world, 90 * 86_400, "10.77.0.100");
+    let [ca, _names] = start_pebble(world, 90 * 86_400, "10.77.0.100");
     let server =
         "cd /srv && exec openssl s_server -HTTP -accept 10.77.0.11:14001 -cert pebble.crt -key pebble.key";
     let _mock = world.host(0).spawn(["sh", "-c", server]).unwrap();
@@ -165,7 +165,7 @@ fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
     let leader = world.leader(survivor).unwrap();
     world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
     world.until("the next leader reports the same time for the retry", || count(failure) == 2);
-    assert_eq!(orders(&ca), 1);
+    assert_eq!(order_count(&ca), 1);
 
     sh(
         world,

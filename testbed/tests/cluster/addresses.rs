@@ -5,7 +5,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::services::{sh, telling};
+use crate::services::{echo_pod, sh};
 use crate::world::World;
 
 const API: &str = "10.77.0.210";
@@ -25,17 +25,17 @@ fn get(world: &World, kubeconfig: &str, flags: &[&str], path: &str) -> Option<St
 }
 
 /// The node that answers, with or without a quorum.
-fn answering(world: &World, kubeconfig: &str, flags: &[&str]) -> Option<usize> {
+fn responding_node(world: &World, kubeconfig: &str, flags: &[&str]) -> Option<usize> {
     let status: Value = serde_json::from_str(&get(world, kubeconfig, flags, "/skein/v1/cluster")?).unwrap();
     NAMES.iter().position(|name| status["node"] == *name)
 }
 
 /// Waits until all nodes are ready and the one that answers is the holder.
-fn settled(world: &World, kubeconfig: &str) -> usize {
+fn wait_for_holder(world: &World, kubeconfig: &str) -> usize {
     let mut node = None;
     world.until("the holder answers", || {
         let Some(status) = world.status(0) else { return false };
-        node = answering(world, kubeconfig, &[]);
+        node = responding_node(world, kubeconfig, &[]);
         status["members"].as_array().unwrap().iter().all(|member| member["state"] == "alive")
             && node.is_some_and(|node| status["apiAddress"]["holder"] == NAMES[node])
     });
@@ -53,8 +53,8 @@ fn until_described(world: &World, service: &str, text: &str) {
 }
 
 #[test]
-fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
-    let world = &World::of(3, "api-address");
+fn api_address_fails_over_after_any_fault() {
+    let world = &World::cluster(3, "api-address");
     let refused = |line: &str| world.fails(1, &["sh", "-c", line]);
     let old = &kubeconfig(world, "old", "");
     assert!(refused(&format!("skein cluster api-address {API}")).contains("skein address-pool add"));
@@ -76,15 +76,15 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
         assert!(std::fs::read_to_string(path).unwrap().contains(&format!("server: https://{API}:6443")));
     }
 
-    settled(world, new);
-    assert_eq!(answering(world, old, &[]), Some(0));
+    wait_for_holder(world, new);
+    assert_eq!(responding_node(world, old, &[]), Some(0));
 
     let annotations = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
     world.apply(0, &balancer("greedy", 443, annotations));
     assert!(refused("skein delete service skein-api -n kube-system").contains("api-address off"));
 
     until_described(world, "greedy", "is the cluster's API address");
-    settled(world, new);
+    wait_for_holder(world, new);
     assert!(refused(&format!("skein address-pool rm {API}")).contains("skein-api"));
 
     assert!(refused("skein cluster tls-san add https://api.example.com").contains("without a scheme"));
@@ -95,13 +95,13 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
             let server = format!("--server=https://{}:6443", world.host(host).address());
             let flags = [server.as_str(), "--tls-server-name", name];
             world.until("the certificate changes", || {
-                answering(world, new, &flags) == is_valid.then_some(host)
+                responding_node(world, new, &flags) == is_valid.then_some(host)
             });
         }
     }
 
     for fault in ["stop", "freeze", "partition", "kill"] {
-        let holder = settled(world, new);
+        let holder = wait_for_holder(world, new);
         let host = world.host(holder);
         let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != NAMES[holder]).collect();
         let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
@@ -122,14 +122,16 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
             _ => host.kill(Kind::Silent).unwrap(),
         }
 
-        world.until(fault, || answering(world, new, &[]).is_some_and(|node| node != holder));
+        world.until(fault, || responding_node(world, new, &[]).is_some_and(|node| node != holder));
         world.until("it has a quorum", || get(world, new, &[], "/api/v1/namespaces/default").is_some());
         println!("{fault}: another node answered after {:?}", started.elapsed());
 
         for _ in 0..8 {
             world.bed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
             world.until("a new client is served", || {
-                answering(world, new, &[]).inspect(|node| assert_ne!(*node, holder, "{fault}")).is_some()
+                responding_node(world, new, &[])
+                    .inspect(|node| assert_ne!(*node, holder, "{fault}"))
+                    .is_some()
             });
         }
 
@@ -143,7 +145,7 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
                 let other = (holder + 1) % 3;
                 assert!(sh(world, other, "skein cluster api-address off").contains("off"));
 
-                world.until("nobody answers", || answering(world, new, &[]).is_none());
+                world.until("nobody answers", || responding_node(world, new, &[]).is_none());
                 world.until("the address is free", || {
                     sh(world, other, "skein get service greedy").contains(API)
                 });
@@ -153,10 +155,10 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
 }
 
 #[test]
-fn services_share_an_annotated_address_which_fails_over_as_one() {
+fn shared_address_fails_over_for_all_services() {
     const SHARED: &str = "10.77.0.215";
 
-    let world = &World::of(3, "shared-address");
+    let world = &World::cluster(3, "shared-address");
     let apply = |object: &Value| {
         let output =
             world.host(0).command(["skein", "apply", "-f", "-"]).stdin(object.to_string()).run().unwrap();
@@ -167,7 +169,7 @@ fn services_share_an_annotated_address_which_fails_over_as_one() {
     sh(world, 0, "skein address-pool add 10.77.0.200-10.77.0.220 --name lan; skein create namespace other");
 
     for (name, node) in [("a", "host1"), ("a", "host2"), ("b", "host2"), ("b", "host3")] {
-        world.apply(0, &telling(&format!("{name}-{node}"), name, node));
+        world.apply(0, &echo_pod(&format!("{name}-{node}"), name, node));
     }
 
     let annotations =

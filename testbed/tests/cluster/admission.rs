@@ -45,7 +45,7 @@ pub fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
     world.api(host).post(&path, &json!({"metadata": {"name": "test"}, "webhooks": webhooks})).unwrap();
 }
 
-fn map(label: &str) -> Value {
+fn config_map(label: &str) -> Value {
     json!({"metadata": {"generateName": "m-", "labels": {"app": label}}, "data": {"a": "b"}})
 }
 
@@ -56,18 +56,18 @@ fn assert_fails(result: Result<Value, testbed::http::HttpError>, expected: &str)
 }
 
 #[test]
-fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
-    let world = &World::of(3, "admission");
+fn admission_and_aggregation() {
+    let world = &World::cluster(3, "admission");
     let server = &Server::start(world);
     let leader = world.leader(0).unwrap();
     let host = (leader + 1) % 3;
 
     run_in_order(cases![
-        webhooks_change_and_deny_writes(world, server),
+        webhooks_mutate_and_deny_writes(world, server),
         conversion::versions_are_converted_by_the_webhook(world, server),
         broken_webhooks_follow_their_failure_policy(world, server),
         webhooks_see_subresources_and_other_versions(world, server),
-        guards_judge_mutated_pods(world, server),
+        pod_security_checks_mutated_pods(world, server),
         broken_paths::another_endpoint_answers_in_time(world, server),
         quotas::are_exact_under_concurrent_writes(world),
         aggregation::forwards_authorized_requests(world, server),
@@ -161,7 +161,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
     world.until("the pods are created without it", || replicas("stuck") == 3);
 }
 
-fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
+fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
     let count =
         with(webhook(server, "count", "configmaps", "changed"), "reinvocationPolicy", json!("IfNeeded"));
     configure(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
@@ -171,7 +171,7 @@ fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
     let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
     configure(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
 
-    let created = world.api(1).post(&format!("{MAPS}?dryRun=All"), &map("changed")).unwrap();
+    let created = world.api(1).post(&format!("{MAPS}?dryRun=All"), &config_map("changed")).unwrap();
     assert_eq!(
         created["data"],
         json!({"a": "b", "added": "yes", "count": "3"}),
@@ -194,7 +194,7 @@ fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
     assert_eq!(server.reviews("/allow")[2]["oldObject"]["data"]["a"], "Yg==");
     assert_eq!(server.connections.load(SeqCst), before, "connections are reused");
 
-    let kept = world.api(2).post(MAPS, &map("kept")).unwrap();
+    let kept = world.api(2).post(MAPS, &config_map("kept")).unwrap();
     let path = format!("{MAPS}/{}", kept["metadata"]["name"].as_str().unwrap());
 
     let denial = "403: admission webhook \"deny.hook.test\" denied the request: not here";
@@ -212,7 +212,7 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
         with(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
     };
     configure(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
-    assert_eq!(world.api(1).post(MAPS, &map("a")).unwrap()["data"]["added"], "yes");
+    assert_eq!(world.api(1).post(MAPS, &config_map("a")).unwrap()["data"]["added"], "yes");
 
     for (broken, error) in [
         (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
@@ -221,13 +221,13 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
         (hook_at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
     ] {
         configure(world, 0, "mutating", std::slice::from_ref(&broken));
-        assert_fails(world.api(1).post(MAPS, &map("a")), error);
+        assert_fails(world.api(1).post(MAPS, &config_map("a")), error);
         configure(world, 0, "mutating", &[with(broken, "failurePolicy", json!("Ignore"))]);
-        world.api(2).post(MAPS, &map("a")).unwrap();
+        world.api(2).post(MAPS, &config_map("a")).unwrap();
     }
 
     configure(world, 0, "mutating", &[hook("broken")]);
-    assert_fails(world.api(1).post(MAPS, &map("a")), "its patch leads to an invalid object");
+    assert_fails(world.api(1).post(MAPS, &config_map("a")), "its patch leads to an invalid object");
 
     // Even a webhook that denies everything can be replaced.
     configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
@@ -236,7 +236,7 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
         configure(world, 0, kind, &[]);
     }
 
-    server.forget();
+    server.clear_reviews();
 }
 
 fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) {
@@ -279,7 +279,7 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
     world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);
 }
 
-fn guards_judge_mutated_pods(world: &World, server: &Server) {
+fn pod_security_checks_mutated_pods(world: &World, server: &Server) {
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     world
         .api(0)

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::world::{World, pod};
 
 /// Runs a command on the first host. Returns its exit code and both outputs.
-pub fn typed(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
+pub fn run_with_input(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
     let command = world.host(0).command(words.iter().copied()).stdin(stdin.to_string());
     let output = command.run().unwrap();
     (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
@@ -14,14 +14,14 @@ pub fn typed(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
 pub fn kubectl(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
     let start = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
     let line: Vec<&str> = start.iter().chain(words).copied().collect();
-    typed(world, &line, stdin)
+    run_with_input(world, &line, stdin)
 }
 
 fn curl(world: &World, words: &[&str], stdin: &str) -> String {
     let start =
         ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "-H", "content-type: application/json"];
     let line: Vec<&str> = start.iter().chain(words).copied().collect();
-    typed(world, &line, stdin).1
+    run_with_input(world, &line, stdin).1
 }
 
 fn config_map(name: &str, value: &str) -> Value {
@@ -30,7 +30,7 @@ fn config_map(name: &str, value: &str) -> Value {
 
 const MAPS: &str = "http://skein/api/v1/namespaces/default/configmaps";
 
-pub fn unknown_fields_are_warned_of_or_refused_as_asked_and_wrong_types_named(world: &World) {
+pub fn unknown_fields_follow_field_validation(world: &World) {
     let mut odd = pod("odd", "sleep 1000", "Always");
     odd["spec"]["bogus"] = json!(1);
 
@@ -45,14 +45,14 @@ pub fn unknown_fields_are_warned_of_or_refused_as_asked_and_wrong_types_named(wo
     let (code, output) = kubectl(world, &["apply", "--validate=warn", "-f", "-"], &text);
     assert!(code == 0 && output.contains("Warning: unknown field \"spec.bogus\""), "{output}");
 
-    let (code, output) = typed(world, &["skein", "apply", "-f", "-"], &text);
+    let (code, output) = run_with_input(world, &["skein", "apply", "-f", "-"], &text);
     assert!(code == 1 && output.contains("strict decoding error: unknown field \"spec.bogus\""), "{output}");
 
-    let (code, output) = typed(world, &["skein", "apply", "--validate=warn", "-f", "-"], &text);
+    let (code, output) = run_with_input(world, &["skein", "apply", "--validate=warn", "-f", "-"], &text);
     assert!(code == 0 && output.contains("Warning: unknown field \"spec.bogus\""), "{output}");
     assert!(world.get(0, "pod", "odd")["spec"]["bogus"].is_null(), "unknown fields are not stored");
 
-    repeated_fields_are_fields_too(world);
+    duplicate_fields_follow_field_validation(world);
 
     odd["metadata"]["name"] = json!("wrong");
     odd["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
@@ -66,7 +66,7 @@ pub fn unknown_fields_are_warned_of_or_refused_as_asked_and_wrong_types_named(wo
     assert_eq!(world.get(0, "pod", "wrong"), Value::Null);
 }
 
-fn repeated_fields_are_fields_too(world: &World) {
+fn duplicate_fields_follow_field_validation(world: &World) {
     let twice = r#"{"metadata": {"name": "twice"}, "data": {"k": "first", "k": "last"}}"#;
     let post = |query: &str| curl(world, &["-i", "-d", "@-", &format!("{MAPS}?{query}")], twice);
     let strict = post("fieldValidation=Strict");
@@ -85,7 +85,7 @@ fn repeated_fields_are_fields_too(world: &World) {
 
 const PODS: &str = "http://skein/api/v1/namespaces/default/pods";
 
-pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(world: &World) {
+pub fn conflicts_and_invalid_documents_change_nothing(world: &World) {
     let first = config_map("c", "first");
     let (code, output) = kubectl(world, &["create", "-f", "-"], &first.to_string());
     assert_eq!((code, output.trim()), (0, "configmap/c created"));
@@ -105,7 +105,7 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     assert!(code == 1 && output.contains("AlreadyExists"), "{output}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "first");
 
-    an_address_is_one_services(world);
+    cluster_ip_belongs_to_one_service(world);
 
     for namespace in ["default", "kube-system"] {
         let (code, output) = kubectl(world, &["delete", "namespace", namespace, "--wait=false"], "");
@@ -125,7 +125,7 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     assert!(output.contains("(Conflict)") && output.contains("the object has been modified"), "{output}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "other");
 
-    let maps = format!("http://skein{}", world.own_maps("broken"));
+    let maps = format!("http://skein{}", world.create_namespace("broken"));
     let cut = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "{\"kind\": \"ConfigMap\",");
     assert!(cut.ends_with("400") && cut.contains("the body is not valid JSON"), "{cut}");
 
@@ -133,7 +133,7 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     assert!(list.ends_with("400") && list.contains("the body must be a JSON object"), "{list}");
 
     let yaml = ["-w", "%{http_code}", "-H", "content-type: application/yaml", "--data-binary", "@-", &maps];
-    let (_, broken) = typed(
+    let (_, broken) = run_with_input(
         world,
         &[&["curl", "-sS", "--unix-socket", "/run/skein/agent.sock"][..], &yaml].concat(),
         "a: [1,\nb: 2",
@@ -141,14 +141,14 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     assert!(broken.ends_with("400") && broken.contains("line 1: unclosed bracket"), "{broken}");
 
     let (code, output) =
-        typed(world, &["skein", "apply", "-n", "broken", "-f", "-"], "kind: ConfigMap\n  name: [");
+        run_with_input(world, &["skein", "apply", "-n", "broken", "-f", "-"], "kind: ConfigMap\n  name: [");
     assert!(code == 1 && output.contains("line"), "{output}");
 
     let made = world.run(0, &["skein", "get", "configmaps", "-n", "broken", "-o", "name"]);
     assert_eq!(made, "configmap/kube-root-ca.crt\n", "nothing was created");
 }
 
-fn an_address_is_one_services(world: &World) {
+fn cluster_ip_belongs_to_one_service(world: &World) {
     let service = |name: &str, spec: Value| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
     world.apply(0, &service("first", json!({"ports": [{"port": 80}]})));
 
@@ -163,7 +163,7 @@ fn an_address_is_one_services(world: &World) {
     assert!(code == 1 && output.contains("already allocated"), "{output}");
 }
 
-pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_on(world: &World) {
+pub fn oversized_body_is_refused_and_connection_kept(world: &World) {
     let huge = config_map("large", &"x".repeat(4 << 20));
     let path = world.host(0).srv_path().join("large.json");
     std::fs::write(path, huge.to_string()).unwrap();
@@ -171,7 +171,7 @@ pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_
     assert_eq!(code, 1);
     assert!(output.contains("too large: limit is 3145728"), "{output}");
 
-    let (code, output) = typed(world, &["skein", "apply", "-f", "-"], &huge.to_string());
+    let (code, output) = run_with_input(world, &["skein", "apply", "-f", "-"], &huge.to_string());
     assert!(code == 1 && output.contains("too large: limit is 3145728"), "{output}");
 
     // The body is sent without `Expect`, and the next request reuses the connection.
@@ -198,14 +198,14 @@ pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_
     assert_eq!(world.get(0, "configmap", "large"), Value::Null);
 }
 
-pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &World) {
+pub fn unauthenticated_clients_get_401(world: &World) {
     let anonymous = ["curl", "-ksS", "-w", "%{http_code}", "https://10.77.0.11:6443/api/v1/nodes"];
-    let (_, output) = typed(world, &anonymous, "");
+    let (_, output) = run_with_input(world, &anonymous, "");
     assert!(output.contains("\"reason\":\"Unauthorized\"") && output.ends_with("401"), "{output}");
 
     let post =
         ["curl", "-ksS", "-w", "%{http_code}", "-d", "{}", "https://10.77.0.11:6443/api/v1/namespaces"];
-    let (_, output) = typed(world, &post, "");
+    let (_, output) = run_with_input(world, &post, "");
     assert!(output.ends_with("401"), "{output}");
 
     let invalid_token = [
@@ -219,18 +219,18 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "pods",
     ];
 
-    let (code, output) = typed(world, &invalid_token, "");
+    let (code, output) = run_with_input(world, &invalid_token, "");
     assert!(code == 1 && output.contains("You must be logged in to the server"), "{output}");
 
     // An administrator's certificate from another CA.
     let generate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /tmp/k -out /tmp/c \
         -subj /O=system:masters/CN=skein-admin";
-    let (code, output) = typed(world, &["sh", "-c", generate], "");
+    let (code, output) = run_with_input(world, &["sh", "-c", generate], "");
     assert_eq!(code, 0, "{output}");
 
     let certificate = ["--cert", "/tmp/c", "--key", "/tmp/k"];
     for words in [&anonymous[..], &post] {
-        let (code, output) = typed(world, &[words, &certificate].concat(), "");
+        let (code, output) = run_with_input(world, &[words, &certificate].concat(), "");
         assert_eq!(code, 0, "{output}");
         assert!(
             output.contains("\"kind\":\"Status\"") && output.contains("\"reason\":\"Unauthorized\""),
@@ -252,12 +252,12 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "pods",
     ];
 
-    let (code, output) = typed(world, &forged, "");
+    let (code, output) = run_with_input(world, &forged, "");
     assert!(code == 1 && output.contains("You must be logged in to the server"), "{output}");
     assert_eq!(kubectl(world, &["get", "node", "host1", "-o", "name"], ""), (0, "node/host1\n".to_string()));
 }
 
-pub fn the_socket_is_for_root_alone(world: &World) {
+pub fn agent_socket_is_for_root_only(world: &World) {
     let nodes = [
         "curl",
         "-sS",
@@ -270,27 +270,27 @@ pub fn the_socket_is_for_root_alone(world: &World) {
 
     let as_nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
     let other: Vec<&str> = as_nobody.iter().chain(&nodes).copied().collect();
-    let (code, output) = typed(world, &other, "");
+    let (code, output) = run_with_input(world, &other, "");
     assert!(code != 0 && !output.contains("items"), "{output}");
 
     // The agent checks the peer, even if the modes of the directory and the socket allow access.
     world.run(0, &["chmod", "0755", "/run/skein"]);
-    let (code, output) = typed(world, &other, "");
+    let (code, output) = run_with_input(world, &other, "");
     assert!(code != 0 && !output.contains("items"), "{output}");
 
     world.run(0, &["chmod", "0666", "/run/skein/agent.sock"]);
-    let (code, output) = typed(world, &other, "");
+    let (code, output) = run_with_input(world, &other, "");
     assert!(
         code == 0 && output.contains("\"reason\":\"Unauthorized\"") && output.ends_with("401"),
         "{output}"
     );
 
-    let (code, output) = typed(world, &nodes, "");
+    let (code, output) = run_with_input(world, &nodes, "");
     assert!(code == 0 && output.contains("items") && output.ends_with("200"), "{output}");
 }
 
-pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
-    let maps = world.own_maps("pages");
+pub fn pagination_is_consistent_across_agents(world: &World) {
+    let maps = world.create_namespace("pages");
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "pages"}});
 
     for name in ["a", "c", "e", "g"] {
@@ -341,8 +341,8 @@ pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
 }
 
 #[test]
-fn a_read_waits_for_the_resource_version_that_it_names_and_not_for_ever() {
-    let world = World::of(3, "notolder");
+fn read_waits_for_resource_version_until_timeout() {
+    let world = World::cluster(3, "notolder");
     let maps = "/api/v1/namespaces/default/configmaps";
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "counts"}});
     let version = |object: &serde_json::Value| -> u64 {

@@ -18,7 +18,7 @@ const SERVICES: [(&str, &str, &str); 5] = [
     ("about", "/labels", "app=\"about\""),
 ];
 
-fn text(file: &str) -> String {
+fn manifest(file: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/applications").join(file))
         .unwrap()
 }
@@ -28,14 +28,14 @@ fn address(service: &Value) -> String {
     format!("{}:{}", spec["clusterIP"].as_str().unwrap_or(""), spec["ports"][0]["port"])
 }
 
-fn ask(world: &World, host: usize, url: &str) -> Option<String> {
+fn fetch(world: &World, host: usize, url: &str) -> Option<String> {
     let output = world.host(host).run(["curl", "-sf", "-m", "5", url]).unwrap();
     output.success().then_some(output.stdout)
 }
 
 /// Applies a file, and returns its warnings.
 fn apply(world: &World, file: &str) -> String {
-    let applied = world.host(0).command(["skein", "apply", "-f", "-"]).stdin(text(file)).run().unwrap();
+    let applied = world.host(0).command(["skein", "apply", "-f", "-"]).stdin(manifest(file)).run().unwrap();
     assert!(applied.success(), "{file}: {}", applied.stderr);
     applied.stderr
 }
@@ -46,7 +46,7 @@ fn load_images(world: &World) {
     }
 }
 
-pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
+pub fn six_applications_run_unmodified(world: &World) {
     load_images(world);
     for file in FILES {
         let output = apply(world, file);
@@ -57,7 +57,7 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
         let url = format!("http://{}{path}", address(&world.get(0, "service", name)));
         for host in 0..3 {
             world.until(&format!("{name} answers at host{}", host + 1), || {
-                ask(world, host, &url).is_some_and(|page| page.contains(expected))
+                fetch(world, host, &url).is_some_and(|page| page.contains(expected))
             });
         }
     }
@@ -66,14 +66,14 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
         let status = &world.get(0, "job", "batch")["status"];
         status["succeeded"] == 4 && status["completedIndexes"] == "0-3"
     });
-    a_new_version_loses_no_request(world);
+    rolling_update_loses_no_request(world);
 
     for file in FILES {
-        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(text(file)).ok().unwrap();
+        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).ok().unwrap();
     }
 }
 
-fn a_new_version_loses_no_request(world: &World) {
+fn rolling_update_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
     let done = AtomicBool::new(false);
     let sent = AtomicUsize::new(0);
@@ -83,11 +83,11 @@ fn a_new_version_loses_no_request(world: &World) {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 sent.fetch_add(1, Ordering::Relaxed);
-                lost.fetch_add(usize::from(ask(world, 1, &url).is_none()), Ordering::Relaxed);
+                lost.fetch_add(usize::from(fetch(world, 1, &url).is_none()), Ordering::Relaxed);
             }
         });
 
-        let new = text("site.yaml").replace("version: \"1\"", "version: \"2\"");
+        let new = manifest("site.yaml").replace("version: \"1\"", "version: \"2\"");
         world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new).ok().unwrap();
 
         world.until("all replicas are updated", || {
@@ -106,28 +106,32 @@ fn a_new_version_loses_no_request(world: &World) {
 }
 
 /// A file that a database pod serves, fetched by that pod's DNS name from another pod.
-fn member(world: &World, name: &str, file: &str) -> String {
+fn fetch_from_member(world: &World, name: &str, file: &str) -> String {
     let url = format!("http://{name}.database:3306/{file}");
     let output = world.host(1).run(["skein", "exec", "database-2", "--", "wget", "-q", "-O", "-", &url]);
     output.unwrap().stdout
 }
 
-pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
+pub fn database_keeps_its_entries_and_is_backed_up(world: &World) {
     load_images(world);
     assert_eq!(apply(world, "database.yaml"), "");
 
     let set = || world.get(0, "statefulset", "database")["status"].clone();
     world.until("all three members are ready", || set()["readyReplicas"] == 3);
-    assert!(member(world, "database-0", "server.conf").contains("role=primary\nid=100"));
-    assert!(member(world, "database-1", "server.conf").contains("role=replica\nid=101"));
-    assert_eq!(member(world, "database-1", "entries"), "first\n", "it was copied from the primary");
+    assert!(fetch_from_member(world, "database-0", "server.conf").contains("role=primary\nid=100"));
+    assert!(fetch_from_member(world, "database-1", "server.conf").contains("role=replica\nid=101"));
+    assert_eq!(
+        fetch_from_member(world, "database-1", "entries"),
+        "first\n",
+        "it was copied from the primary"
+    );
 
     world.run(0, &["skein", "exec", "database-0", "--", "sh", "-c", "echo second >> /data/entries"]);
     let pod = || world.get(0, "pod", "database-0")["metadata"]["uid"].clone();
     let before = pod();
     world.run(0, &["skein", "delete", "pod", "database-0"]);
     world.until("another pod has its name and its data", || {
-        pod() != before && member(world, "database-0", "entries") == "first\nsecond\n"
+        pod() != before && fetch_from_member(world, "database-0", "entries") == "first\nsecond\n"
     });
     assert_eq!(apply(world, "backup.yaml"), "");
 
@@ -139,7 +143,7 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
     assert!(world.run(0, &["skein", "logs", "job/copied-now"]).starts_with("first"));
 
     for file in ["backup.yaml", "database.yaml"] {
-        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(text(file)).ok().unwrap();
+        world.host(0).command(["skein", "delete", "-f", "-"]).stdin(manifest(file)).ok().unwrap();
     }
 
     for ordinal in 0..3 {
@@ -147,7 +151,7 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
     }
 }
 
-pub fn a_collector_runs_on_every_machine(world: &World) {
+pub fn collector_runs_on_every_node(world: &World) {
     load_images(world);
     let output = apply(world, "collector.yaml");
     assert!(!output.contains("no effect"), "{output}");
@@ -162,7 +166,7 @@ pub fn a_collector_runs_on_every_machine(world: &World) {
     let pods: Value = serde_json::from_str(&text).unwrap();
     for pod in pods["items"].as_array().unwrap() {
         let url = format!("http://{}:2020/", pod["status"]["podIP"].as_str().unwrap());
-        assert_eq!(ask(world, 0, &url).unwrap().trim(), pod["spec"]["nodeName"]);
+        assert_eq!(fetch(world, 0, &url).unwrap().trim(), pod["spec"]["nodeName"]);
     }
 
     world.run(0, &["skein", "delete", "namespace", "collecting"]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::partitions::{file, workload};
+use crate::partitions::{srv_file, workload};
 use crate::world::World;
 
 const REPOSITORY: &str = "--repository /srv/repository --password-file /srv/password";
@@ -29,13 +29,13 @@ pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) ->
 }
 
 #[track_caller]
-pub fn sh(world: &World, index: usize, line: &str) -> String {
+pub fn expect_success(world: &World, index: usize, line: &str) -> String {
     expect(world, index, line, 0, "")
 }
 
-/// Like [`World::until`], with a timeout that suits restic.
+/// Like [`World::until_with_restic`], with a timeout that suits restic.
 #[track_caller]
-pub fn until(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
+pub fn until_with_restic(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
     let found =
         testbed::clock::poll(Duration::from_secs(300), Duration::from_millis(200), || test().then_some(()));
     let state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
@@ -54,7 +54,7 @@ pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
         std::fs::create_dir(host.data_path()).unwrap();
         host.boot().unwrap();
         host.start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 }
 
@@ -88,15 +88,15 @@ fn status(world: &World, index: usize) -> Value {
 }
 
 fn backups(world: &World, index: usize) -> Vec<Value> {
-    serde_json::from_str(&sh(world, index, "skein backup ls -o json")).unwrap()
+    serde_json::from_str(&expect_success(world, index, "skein backup ls -o json")).unwrap()
 }
 
 /// Starts a backup that cannot end soon, and waits until the volume's node has locked the repository.
 fn start_long_backup(world: &World, repository: usize, volume: usize) {
-    sh(world, volume, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
-    sh(world, repository, "skein backup create -d");
-    until(world, repository, "restic reads the volume", || {
-        file(world, volume, "hooks") == "pre\n" && locks(world, repository) > 0
+    expect_success(world, volume, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
+    expect_success(world, repository, "skein backup create -d");
+    until_with_restic(world, repository, "restic reads the volume", || {
+        srv_file(world, volume, "hooks") == "pre\n" && locks(world, repository) > 0
     });
 }
 
@@ -106,17 +106,17 @@ fn locks(world: &World, index: usize) -> usize {
 }
 
 #[test]
-fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_backup() {
-    let world = World::of(3, "backups");
+fn volume_restores_in_place_as_copy_and_after_loss() {
+    let world = World::cluster(3, "backups");
     let victim = world.follower();
     let node = world.host(world.follower()).name();
     let spare = 3 - victim;
     start_database(&world, node);
-    sh(&world, victim, &in_volume(CLAIM, FILES));
+    expect_success(&world, victim, &in_volume(CLAIM, FILES));
 
-    let listing = sh(&world, victim, &in_volume(CLAIM, LISTING));
+    let listing = expect_success(&world, victim, &in_volume(CLAIM, LISTING));
 
-    sh(&world, 0, "echo correct-horse >/srv/password");
+    expect_success(&world, 0, "echo correct-horse >/srv/password");
     expect(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
 
     expect(
@@ -129,11 +129,11 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
 
     let inside = "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
     expect(&world, 0, inside, 1, "choose a directory outside it");
-    sh(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
+    expect_success(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
 
     let missing = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
     expect(&world, 0, &format!("skein backup configure {REPOSITORY} --every off --keep 1"), 0, &missing);
-    sh(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
+    expect_success(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
     expect(&world, 0, &inside.replace("/var/lib/skein", "/srv/unmounted"), 1, "mount its disk");
     expect(&world, 0, &inside.replace("/var/lib/skein/restic", "/srv"), 1, "not a restic repository");
 
@@ -141,26 +141,28 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     expect(&world, 0, wrong, 1, "wrong password");
 
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
-    sh(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
+    expect_success(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
 
     let at_risk = "The backup repository /srv/repository is on this node";
     expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, at_risk);
 
     expect(&world, spare, "skein backup create", 0, "is complete");
-    assert_eq!(file(&world, victim, "hooks"), "pre\npost\n");
+    assert_eq!(srv_file(&world, victim, "hooks"), "pre\npost\n");
 
     expect(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");
 
     // In place: the pod starts again on the backed-up files.
-    sh(&world, victim, &in_volume(CLAIM, "echo second >rows; touch later"));
+    expect_success(&world, victim, &in_volume(CLAIM, "echo second >rows; touch later"));
     expect(&world, 0, &format!("skein volume restore {CLAIM}"), 1, "nothing was restored");
-    sh(&world, 0, &format!("skein volume restore {CLAIM} --yes"));
-    assert_eq!(sh(&world, victim, &in_volume(CLAIM, LISTING)), listing);
+    expect_success(&world, 0, &format!("skein volume restore {CLAIM} --yes"));
+    assert_eq!(expect_success(&world, victim, &in_volume(CLAIM, LISTING)), listing);
 
-    world.until("the pod finds the dump", || file(&world, victim, "found") == "dump\netc\nown\npipe\nrows\n");
+    world.until("the pod finds the dump", || {
+        srv_file(&world, victim, "found") == "dump\netc\nown\npipe\nrows\n"
+    });
     world.until("the database runs", || world.running(0, "db") == [node]);
 
-    sh(&world, victim, "touch /srv/refuse");
+    expect_success(&world, victim, "touch /srv/refuse");
     expect(
         &world,
         0,
@@ -169,7 +171,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
         "default/db-0 failed: exit code 4: no dump; the backup has its copy of",
     );
 
-    sh(&world, victim, "rm /srv/refuse");
+    expect_success(&world, victim, "rm /srv/refuse");
 
     start_long_backup(&world, 0, victim);
     let process =
@@ -183,12 +185,13 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     assert_ne!(attempt(&world, victim, &process(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
 
     world.host(victim).kill(Kind::Silent).unwrap();
-    until(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
+    until_with_restic(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
     let last = &status(&world, 0)["last"];
     assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
     assert_eq!((&last["warnings"], locks(&world, 0)), (&json!([]), 0), "the stale lock blocked nothing");
 
-    let unused = sh(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
+    let unused =
+        expect_success(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
     assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
 
     let listed = backups(&world, 0);
@@ -208,111 +211,123 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let target = world.host(spare).name();
     crate::partitions::until_state(&world, victim, "dead");
     expect(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
-    sh(
+    expect_success(
         &world,
         0,
         &format!("skein volume restore {CLAIM} --node {target} --yes && skein node confirm-dead {node}"),
     );
 
-    until(&world, 0, "the database runs on the other node", || world.running(0, "db") == [target]);
-    assert_eq!(sh(&world, spare, &in_volume(CLAIM, LISTING)), listing);
+    until_with_restic(&world, 0, "the database runs on the other node", || {
+        world.running(0, "db") == [target]
+    });
+    assert_eq!(expect_success(&world, spare, &in_volume(CLAIM, LISTING)), listing);
 
     // A claim that does not exist is created.
     expect(&world, 0, "skein volume restore other", 1, "no backup of this cluster has a copy");
     expect(&world, 0, &format!("skein volume restore copy --from {CLAIM}"), 1, "choose another with --node");
-    sh(&world, 0, &format!("skein volume restore copy --from {CLAIM} --node host1"));
-    assert_eq!(sh(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
+    expect_success(&world, 0, &format!("skein volume restore copy --from {CLAIM} --node host1"));
+    assert_eq!(expect_success(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
 
-    sh(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
+    expect_success(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
     let snapshots: Value =
-        serde_json::from_str(&sh(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
+        serde_json::from_str(&expect_success(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
     assert_eq!((&snapshots[0]["tags"], &snapshots[1]), (&json!(["foreign"]), &Value::Null));
 
-    sh(&world, 0, &format!("{restic} check --read-data"));
+    expect_success(&world, 0, &format!("{restic} check --read-data"));
     expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
 }
 
 #[test]
-fn a_cluster_is_restored_from_a_scheduled_backup_although_the_leader_died_during_the_next() {
-    let world = World::of(3, "disaster");
+fn cluster_restores_from_a_scheduled_backup() {
+    let world = World::cluster(3, "disaster");
     start_database(&world, "host3");
-    sh(&world, 2, &in_volume(CLAIM, FILES));
-    let listing = sh(&world, 2, &in_volume(CLAIM, LISTING));
-    sh(&world, 0, "skein create secret generic key --from-literal=k=hunter2");
-    sh(&world, 1, &format!("echo correct-horse >/srv/password; skein backup configure {REPOSITORY}"));
-    until(&world, 1, "the first backup has ended", || status(&world, 1)["last"].is_object());
+    expect_success(&world, 2, &in_volume(CLAIM, FILES));
+    let listing = expect_success(&world, 2, &in_volume(CLAIM, LISTING));
+    expect_success(&world, 0, "skein create secret generic key --from-literal=k=hunter2");
+    expect_success(
+        &world,
+        1,
+        &format!("echo correct-horse >/srv/password; skein backup configure {REPOSITORY}"),
+    );
+    until_with_restic(&world, 1, "the first backup has ended", || status(&world, 1)["last"].is_object());
     assert_eq!(status(&world, 1)["last"]["result"], "complete", "{}", status(&world, 1));
 
     // The agent of the volume's node dies: restic dies with it, and the next agent runs the hook that it owes.
     start_long_backup(&world, 1, 2);
     world.host(2).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
-    until(&world, 1, "the post-backup command has run", || file(&world, 2, "hooks") == "pre\npost\n");
+    until_with_restic(&world, 1, "the post-backup command has run", || {
+        srv_file(&world, 2, "hooks") == "pre\npost\n"
+    });
     expect(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
-    until(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
+    until_with_restic(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
 
     let leader = world.leader(1).unwrap();
     start_long_backup(&world, 1, 2);
     world.host(leader).kill(Kind::Silent).unwrap();
     let witness = (leader + 1) % 3;
-    until(&world, witness, "the backup has failed", || status(&world, witness)["last"]["result"] == "failed");
+    until_with_restic(&world, witness, "the backup has failed", || {
+        status(&world, witness)["last"]["result"] == "failed"
+    });
     expect(&world, witness, "skein cluster status", 0, "failed: see 'skein backup status'");
-    until(&world, witness, "the job has ended", || leader == 2 || file(&world, 2, "hooks") == "pre\npost\n");
+    until_with_restic(&world, witness, "the job has ended", || {
+        leader == 2 || srv_file(&world, 2, "hooks") == "pre\npost\n"
+    });
 
     destroy(&world, 0..3);
-    sh(&world, 2, "rm /srv/found");
-    let listed = sh(&world, 1, &format!("skein backup ls {REPOSITORY}"));
+    expect_success(&world, 2, "rm /srv/found");
+    let listed = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY}"));
     assert_eq!(listed.lines().count(), 3, "the unfinished backup is not offered: {listed}");
     expect(&world, 1, &format!("skein backup restore 1 {REPOSITORY}"), 1, "there is no backup \"1\"");
     expect(&world, 1, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host3");
     assert_eq!(world.get(1, "secret", "key")["data"]["k"], "aHVudGVyMg==");
 
     // While the volume cannot be restored, its pod waits.
-    sh(&world, 2, "mv /usr/bin/restic /usr/bin/absent");
+    expect_success(&world, 2, "mv /usr/bin/restic /usr/bin/absent");
     world.join(1, 2);
-    until(&world, 1, "the pod and the claim say why they wait", || {
+    until_with_restic(&world, 1, "the pod and the claim say why they wait", || {
         let described = attempt(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
         described.contains("waiting for its data")
             && described.contains("restic 0.14 or newer is missing on host3")
     });
     assert!(!world.host(2).srv_path().join("found").exists());
-    sh(&world, 2, "mv /usr/bin/absent /usr/bin/restic");
-    until(&world, 1, "the pod starts on its data", || {
-        file(&world, 2, "found") == "dump\netc\nown\npipe\nrows\n"
+    expect_success(&world, 2, "mv /usr/bin/absent /usr/bin/restic");
+    until_with_restic(&world, 1, "the pod starts on its data", || {
+        srv_file(&world, 2, "found") == "dump\netc\nown\npipe\nrows\n"
     });
-    assert_eq!(sh(&world, 2, &in_volume(CLAIM, LISTING)), listing);
-    until(&world, 1, "nothing waits", || status(&world, 1)["restoring"] == json!([]));
+    assert_eq!(expect_success(&world, 2, &in_volume(CLAIM, LISTING)), listing);
+    until_with_restic(&world, 1, "nothing waits", || status(&world, 1)["restoring"] == json!([]));
 }
 
 #[test]
-fn a_removal_that_restic_does_not_complete_is_an_error() {
-    let world = &World::of(1, "backups-removal");
-    sh(world, 0, "echo correct-horse >/srv/password");
-    sh(world, 0, &format!("skein backup configure {REPOSITORY} --every off"));
-    sh(world, 0, "skein backup create");
+fn incomplete_removal_is_an_error() {
+    let world = &World::cluster(1, "backups-removal");
+    expect_success(world, 0, "echo correct-horse >/srv/password");
+    expect_success(world, 0, &format!("skein backup configure {REPOSITORY} --every off"));
+    expect_success(world, 0, "skein backup create");
     let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
 
     // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
     let damaged = format!("/srv/repository/snapshots/{}", "a".repeat(64));
-    sh(world, 0, &format!("echo damaged >{damaged}"));
+    expect_success(world, 0, &format!("echo damaged >{damaged}"));
     expect(world, 0, &remove, 1, "cannot read snapshot aaaa");
     assert_eq!(backups(world, 0).len(), 1, "backups are still listed");
-    sh(world, 0, &format!("rm {damaged}"));
+    expect_success(world, 0, &format!("rm {damaged}"));
 
     // Newer versions end a failed deletion with these codes, after retrying it for minutes.
-    sh(world, 0, "mv /usr/bin/restic /usr/bin/real-restic");
+    expect_success(world, 0, "mv /usr/bin/restic /usr/bin/real-restic");
     for (code, error) in [(0, "was not removed"), (3, "exit status: 3")] {
         let wrapper = format!(r#"case "$*" in *forget*) exit {code};; esac; exec real-restic "$@""#);
-        sh(
+        expect_success(
             world,
             0,
             &format!("printf '%s\\n' '#!/bin/sh' '{wrapper}' >/usr/bin/restic; chmod +x /usr/bin/restic"),
         );
         expect(world, 0, &remove, 1, error);
     }
-    sh(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
+    expect_success(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
 
     // The repository may hold other snapshots, without tags.
-    sh(world, 0, "restic --no-cache -r /srv/repository -p /srv/password backup /srv/password");
-    sh(world, 0, &remove);
-    assert_eq!(sh(world, 0, "ls /srv/repository/snapshots | wc -l"), "1\n");
+    expect_success(world, 0, "restic --no-cache -r /srv/repository -p /srv/password backup /srv/password");
+    expect_success(world, 0, &remove);
+    assert_eq!(expect_success(world, 0, "ls /srv/repository/snapshots | wc -l"), "1\n");
 }

@@ -10,7 +10,7 @@ git init -q && git add . && git commit -qm one && git tag v1 && echo two > web/f
 git clone -q --bare . ../web.git && tar -C web -czf ../web.tgz . && cd ..
 echo extra > extra/kept && touch extra/hidden && echo hidden > extra/.dockerignore && chown 7:7 extra/kept"#;
 
-pub fn contexts_come_from_git_archives_and_names(world: &World) {
+pub fn build_contexts_come_from_git_archives_and_names(world: &World) {
     sh(world, 0, SOURCES);
     let run = |line: &str| sh(world, 0, &format!("cd /srv/contexts && {line}"));
 

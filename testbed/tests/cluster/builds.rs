@@ -29,10 +29,10 @@ const DOCKERFILES: [&str; 15] = [
 ];
 const BUILDAH: &str = "buildah --storage-driver vfs --root /srv/buildah --runroot /srv/buildah-run";
 /// buildah leaves its mount points in images.
-const ITS_OWN: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
+const MOUNT_POINTS: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
 
 /// The files of an image as buildah unpacks it, and the settings of its configuration.
-fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
+fn image_contents(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
     let list = r"find . -mindepth 1 -printf '%P %y %m %U:%G %l\n'; find . -type f -links +1 -printf '%P linked\n'; find . -type f -size +0 -exec cksum {} +";
     // 'buildah from' would follow ONBUILD.
     let podman = BUILDAH.replacen("buildah", "podman", 1);
@@ -44,8 +44,10 @@ fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
         ),
     );
 
-    let files =
-        files.lines().filter(|line| !ITS_OWN.iter().any(|path| line.starts_with(path))).map(String::from);
+    let files = files
+        .lines()
+        .filter(|line| !MOUNT_POINTS.iter().any(|path| line.starts_with(path)))
+        .map(String::from);
 
     let mut settings = Vec::new();
     for name in [
@@ -73,8 +75,8 @@ fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-fn fifteen_dockerfiles_give_what_buildah_gives() {
-    let world = &World::of(1, "buildah");
+fn dockerfiles_build_the_same_images_as_buildah() {
+    let world = &World::cluster(1, "buildah");
     let read = |name: &str| {
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dockerfiles").join(name))
             .unwrap()
@@ -106,13 +108,13 @@ fn fifteen_dockerfiles_give_what_buildah_gives() {
         sh(world, 0, &format!("id=$(skein build -q {flags}) && skein save -o /srv/{name}.tar $id"));
 
         let inspect = |line: String| serde_json::from_str::<Value>(&sh(world, 0, &line)).unwrap();
-        let theirs = facts(
+        let theirs = image_contents(
             world,
             &image,
             &inspect(format!("{BUILDAH} inspect --type image {image}"))["Docker"]["config"],
         );
 
-        let ours = facts(
+        let ours = image_contents(
             world,
             &format!("oci-archive:/srv/{name}.tar"),
             &inspect(format!("skein image inspect {image}"))[0]["Config"],
@@ -134,7 +136,7 @@ fn build(world: &World, host: usize, name: &str, flags: &str, dockerfile: &str) 
     world.host(host).command(["sh", "-c", &line]).stdin(dockerfile).ok().unwrap()
 }
 
-pub fn what_one_machine_builds_the_others_run_and_find_in_the_cache(world: &World) {
+pub fn build_and_cache_are_shared_between_nodes(world: &World) {
     let dockerfile = "FROM small:1\nARG WHO=world\nCOPY <<A /a\n'$WHO'\nA\nRUN cat <<B >> /a\n$WHO\nB\nRUN <<C\n#!/bin/sh\nnc kubernetes 443 -e true && echo script >> /a\nC\nCOPY note /\n";
     let built = |host, note: &str, flags| {
         sh(world, host, &format!("mkdir -p /srv/homemade && echo {note} > /srv/homemade/note"));
@@ -166,7 +168,7 @@ pub fn what_one_machine_builds_the_others_run_and_find_in_the_cache(world: &Worl
     sh(world, 0, "skein delete pod homemade");
 }
 
-pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(world: &World) {
+pub fn failed_build_names_its_line_and_is_confined(world: &World) {
     sh(
         world,
         0,
@@ -202,7 +204,7 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
     world.until("it ends with its client", || !runs());
 }
 
-pub fn a_commit_holds_what_its_container_changed_and_nothing_more(world: &World) {
+pub fn commit_holds_only_the_containers_changes(world: &World) {
     sh(
         world,
         1,

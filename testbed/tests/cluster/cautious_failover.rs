@@ -4,7 +4,7 @@
 use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
-use crate::fencing::{beating, first_beat_elsewhere, last_beat};
+use crate::fencing::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::partitions::{isolate, until_state};
 use crate::world::{World, app};
 
@@ -15,8 +15,8 @@ const WAITING: [&str; 2] = ["work", "files"];
 const WEBHOOKS: [&str; 2] = ["first", "second"];
 
 #[test]
-fn a_partition_overlaps_no_single_writer_and_costs_no_pod_that_should_stay() {
-    let world = &World::of(3, "cautious");
+fn partition_overlaps_no_writers_and_spares_pods() {
+    let world = &World::cluster(3, "cautious");
     let victim = world.follower();
     let node = world.host(victim).name();
     let other = world.host(3 - victim).name();
@@ -71,7 +71,8 @@ fn start(world: &World, workload: &Value, node: &str) {
 
 /// A Deployment without volumes that prefers a node.
 fn preferring(name: &str, node: &str) -> Value {
-    let affinity = beating("Deployment", name, node)["spec"]["template"]["spec"]["affinity"].take();
+    let affinity =
+        heartbeat_workload("Deployment", name, node)["spec"]["template"]["spec"]["affinity"].take();
 
     let mut workload = app(name, 1);
     workload["spec"]["template"]["spec"]["affinity"] = affinity;
@@ -88,7 +89,7 @@ fn with_local_volume(mut workload: Value) -> Value {
 
 /// A Job that would not be fenced by itself.
 fn plain_job(name: &str, node: &str) -> Value {
-    let mut job = beating("Job", name, node);
+    let mut job = heartbeat_workload("Job", name, node);
     job["spec"]["podReplacementPolicy"] = json!("TerminatingOrFailed");
     job
 }
@@ -105,7 +106,7 @@ fn start_single_writers(world: &World, node: &str) {
         );
     }
 
-    let mut claimed = beating("Deployment", "claimed", node);
+    let mut claimed = heartbeat_workload("Deployment", "claimed", node);
     claimed["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "srv", "persistentVolumeClaim": {"claimName": "shared"}}]);
     start(world, &claimed, node);
@@ -123,7 +124,7 @@ fn start_single_writers(world: &World, node: &str) {
 }
 
 fn start_waiting_pods(world: &World, node: &str) {
-    for mut workload in [plain_job("work", node), beating("Deployment", "files", node)] {
+    for mut workload in [plain_job("work", node), heartbeat_workload("Deployment", "files", node)] {
         workload["metadata"]["annotations"].as_object_mut().unwrap().remove(FAILOVER_DELAY);
         start(world, &workload, node);
     }

@@ -20,8 +20,8 @@ impl Cli<'_> {
     }
 }
 
-pub fn objects_are_found_by_name_without_a_kind(world: &World) {
-    world.own_maps("alone");
+pub fn objects_are_found_without_a_kind(world: &World) {
+    world.create_namespace("alone");
     let cli = Cli { world, namespace: "alone" };
     let apply_manifest = |document| {
         let apply = world.host(0).command(["skein", "apply", "-n", "alone", "-f", "-"]);
@@ -62,7 +62,7 @@ pub fn objects_are_found_by_name_without_a_kind(world: &World) {
 }
 
 pub fn imperative_commands_change_existing_objects(world: &World) {
-    world.own_maps("changed");
+    world.create_namespace("changed");
     let cli = Cli { world, namespace: "changed" };
     let apply = world.host(0).command(["skein", "apply", "-n", "changed", "-f", "-"]);
     apply.stdin(app("shop", 1).to_string()).ok().unwrap();
@@ -112,7 +112,7 @@ pub fn imperative_commands_change_existing_objects(world: &World) {
     world.run(0, &["skein", "delete", "namespace", "changed"]);
 }
 
-pub fn imperative_commands_create_expose_and_wait_for_objects(world: &World) {
+pub fn imperative_commands_create_and_wait(world: &World) {
     let cli = Cli { world, namespace: "typed" };
     assert_eq!(cli.output("create namespace typed"), "namespace/typed created\n");
     assert!(cli.fails("create ns typed").contains("already exists"));
@@ -167,15 +167,15 @@ tab() {
 }"#;
 
 /// Runs the section of `cli_compatibility.txt` with this title, and reports every line with an unexpected result.
-fn type_list(world: &World, title: &str, namespace: &str) {
+fn run_section(world: &World, title: &str, namespace: &str) {
     let paragraph =
         include_str!("cli_compatibility.txt").split("\n\n").find(|text| text.starts_with(title)).unwrap();
-    type_lines(world, paragraph, namespace, &[("web.yaml", app("web", 1).to_string())]);
+    run_lines(world, paragraph, namespace, &[("web.yaml", app("web", 1).to_string())]);
 }
 
 /// Runs the lines in a new namespace, and in a directory with these files.
-pub fn type_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&str, String)]) {
-    world.own_maps(namespace);
+pub fn run_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&str, String)]) {
+    world.create_namespace(namespace);
     let directory = world.host(0).srv_path().join(namespace);
     std::fs::create_dir(&directory).unwrap();
 
@@ -199,19 +199,19 @@ pub fn type_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&st
     world.run(0, &["skein", "delete", "namespace", namespace, "--no-wait"]);
 }
 
-pub fn docker_style_commands_work_or_name_an_alternative(world: &World) {
-    type_list(world, "# docker", "of-docker");
+pub fn docker_commands_work_or_name_an_alternative(world: &World) {
+    run_section(world, "# docker", "of-docker");
 }
 
-pub fn kubectl_style_commands_work_or_name_an_alternative(world: &World) {
-    type_list(world, "# kubectl: files", "of-kubectl");
+pub fn kubectl_commands_work_or_name_an_alternative(world: &World) {
+    run_section(world, "# kubectl: files", "of-kubectl");
 }
 
 #[test]
-fn node_commands_print_next_steps_and_accept_kubectl_syntax() {
-    let world = World::bare(2, "habits");
+fn node_commands_accept_kubectl_syntax() {
+    let world = World::unjoined(2, "habits");
     assert!(world.run(0, &["skein", "init"]).contains("skein apply -f FILE"));
     world.load_image(0);
-    type_list(&world, "# kubectl: machines", "of-machines");
-    assert!(world.host(1).ok(world.join_words(0)).unwrap().contains("skein cluster status"));
+    run_section(&world, "# kubectl: machines", "of-machines");
+    assert!(world.host(1).ok(world.join_command(0)).unwrap().contains("skein cluster status"));
 }

@@ -9,15 +9,15 @@ use testbed::wire::End;
 use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
-const END: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn map(name: &str, data: Value) -> Value {
+fn config_map(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
 /// The pod runs on the second host, and the command on the first.
-fn logs_are_followed_across_nodes_until_the_pod_exits(world: &World) {
+fn logs_follow_across_nodes_until_the_pod_exits(world: &World) {
     let line = "echo one; while ! [ -e /tmp/go ]; do sleep 0.05; done; echo two; while ! [ -e /tmp/end ]; do sleep 0.05; done";
     let mut talker = pod("talker", line, "Never");
     talker["spec"]["nodeName"] = json!("host2");
@@ -39,7 +39,7 @@ fn logs_are_followed_across_nodes_until_the_pod_exits(world: &World) {
 
     world.run(0, &["skein", "exec", "talker", "--", "touch", "/tmp/end"]);
     for process in [cli, api_client] {
-        let output = process.wait(END).unwrap();
+        let output = process.wait(EXIT_TIMEOUT).unwrap();
         assert!(output.success() && output.stdout == "one\ntwo\n", "{output:?}");
     }
 }
@@ -54,12 +54,12 @@ fn an_interrupted_log_stream_is_an_error(world: &World) {
     let logs = world.host(0).spawn(["skein", "logs", "-f", "steady"]).unwrap();
     world.until("it shows it", || logs.stdout() == "one\n");
     world.host(1).kill_agent(Signal::SIGKILL).unwrap();
-    let output = logs.wait(END).unwrap();
+    let output = logs.wait(EXIT_TIMEOUT).unwrap();
     assert!(output.end == End::Code(1) && output.stderr.contains("c is still running"), "{output:?}");
 }
 
-fn a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(world: &World) {
-    world.apply(0, &map("old", json!({"a": "1"})));
+fn watch_prints_changes_until_interrupted(world: &World) {
+    world.apply(0, &config_map("old", json!({"a": "1"})));
     let watch = world.host(1).spawn(["skein", "get", "configmaps", "-w"]).unwrap();
     let names = world.host(1).spawn(["skein", "get", "configmaps", "-w", "-o", "name"]).unwrap();
 
@@ -81,11 +81,11 @@ fn a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(world
     until_seen(&expected);
     assert!(watch.stdout().starts_with("NAME"), "{}", watch.stdout());
 
-    world.apply(0, &map("new", json!({"a": "1"})));
+    world.apply(0, &config_map("new", json!({"a": "1"})));
     expected.push(("new", "1"));
     until_seen(&expected);
 
-    world.apply(0, &map("new", json!({"a": "1", "b": "2"})));
+    world.apply(0, &config_map("new", json!({"a": "1", "b": "2"})));
     expected.push(("new", "2"));
     until_seen(&expected);
 
@@ -96,12 +96,12 @@ fn a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(world
     // A shell reports this as exit code 130.
     for process in [watch, names] {
         process.signal(Signal::SIGINT).unwrap();
-        let output = process.wait(END).unwrap();
+        let output = process.wait(EXIT_TIMEOUT).unwrap();
         assert_eq!((output.end, output.stderr.as_str()), (End::Signal(Signal::SIGINT as i32), ""));
     }
 }
 
-fn objects_are_shown_in_every_form(world: &World) {
+fn get_prints_every_output_format(world: &World) {
     let plain = world.run(0, &["skein", "get", "pod", "talker"]);
     let wide = world.run(0, &["skein", "get", "pod", "talker", "-o", "wide"]);
     let address = world.get(0, "pod", "talker")["status"]["podIP"].as_str().unwrap().to_owned();
@@ -127,7 +127,7 @@ fn objects_are_shown_in_every_form(world: &World) {
     );
 }
 
-fn a_deployment_is_described_with_its_sets_and_events(world: &World) {
+fn describe_shows_replica_sets_and_events(world: &World) {
     world.apply(0, &app("web", 2));
     world.until("it is rolled out", || world.running(0, "web").len() == 2);
     world.until("the deployment knows", || world.get(0, "deployment", "web")["status"]["readyReplicas"] == 2);
@@ -150,8 +150,8 @@ fn a_deployment_is_described_with_its_sets_and_events(world: &World) {
 }
 
 /// `script` runs a command on a pseudo-terminal of its own.
-fn color_is_used_only_on_terminals_that_allow_it(world: &World) {
-    let mut odd = map("odd", json!({}));
+fn color_is_used_only_on_terminals(world: &World) {
+    let mut odd = config_map("odd", json!({}));
     odd["bogus"] = json!(1);
     std::fs::write(world.host(0).srv_path().join("odd.json"), odd.to_string()).unwrap();
 
@@ -186,10 +186,10 @@ fn color_is_used_only_on_terminals_that_allow_it(world: &World) {
     }
 }
 
-fn patches_of_each_kind_change_what_they_name(world: &World) {
+fn every_patch_type_is_applied(world: &World) {
     // A follower.
     let api = world.api(1);
-    api.post(MAPS, &map("p", json!({"a": "1", "b": "2"}))).unwrap();
+    api.post(MAPS, &config_map("p", json!({"a": "1", "b": "2"}))).unwrap();
 
     let path = format!("{MAPS}/p");
     let data = || api.get(&path).unwrap()["data"].clone();
@@ -231,7 +231,7 @@ fn patches_of_each_kind_change_what_they_name(world: &World) {
 }
 
 /// Two containers, each with an image and variables.
-fn of_two(first: (&str, Value), second: (&str, Value)) -> Value {
+fn two_containers(first: (&str, Value), second: (&str, Value)) -> Value {
     let mut deployment = app("two", 1);
     let spec = &mut deployment["spec"]["template"]["spec"];
     spec["containers"][0]["image"] = json!(first.0);
@@ -258,7 +258,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     let initial = env(&[("A", "1"), ("B", "2")]);
     let unchanged = env(&[("A", "one")]);
     assert_eq!(
-        apply(&of_two(("small:1", unchanged.clone()), ("small:1", initial))),
+        apply(&two_containers(("small:1", unchanged.clone()), ("small:1", initial))),
         "deployment.apps/two created\n"
     );
 
@@ -266,7 +266,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     let path = "/apis/apps/v1/namespaces/default/deployments/two";
     let added = json!([{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": {"name": "THEIRS", "value": "3"}}]);
     world.api(1).ask("PATCH", path, "application/json-patch+json", &added.to_string()).unwrap();
-    let second = of_two(("small:1", unchanged), ("small:2", env(&[("A", "9"), ("C", "4")])));
+    let second = two_containers(("small:1", unchanged), ("small:2", env(&[("A", "9"), ("C", "4")])));
     assert_eq!(apply(&second), "deployment.apps/two configured\n");
 
     let containers = world.get(0, "deployment", "two")["spec"]["template"]["spec"]["containers"].clone();
@@ -292,7 +292,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
 }
 
 /// Covers a pipe without a reader, as after `| head`, and closed descriptors.
-fn a_command_exits_quietly_when_its_output_is_closed(world: &World) {
+fn closed_output_ends_a_command_quietly(world: &World) {
     world.apply(0, &pod("chatty", "while :; do echo line; sleep 0.05; done", "Never"));
     world.until("the pod runs", || world.phase(0, "chatty") == "Running");
 
@@ -334,19 +334,19 @@ fn a_command_exits_quietly_when_its_output_is_closed(world: &World) {
 }
 
 #[test]
-fn commands_show_watch_and_change_objects_on_any_node() {
-    let world = World::of(2, "commands");
+fn output_watches_and_patches() {
+    let world = World::cluster(2, "commands");
 
     run_in_order(cases![
-        logs_are_followed_across_nodes_until_the_pod_exits(&world),
-        a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(&world),
-        objects_are_shown_in_every_form(&world),
-        a_deployment_is_described_with_its_sets_and_events(&world),
-        color_is_used_only_on_terminals_that_allow_it(&world),
-        patches_of_each_kind_change_what_they_name(&world),
+        logs_follow_across_nodes_until_the_pod_exits(&world),
+        watch_prints_changes_until_interrupted(&world),
+        get_prints_every_output_format(&world),
+        describe_shows_replica_sets_and_events(&world),
+        color_is_used_only_on_terminals(&world),
+        every_patch_type_is_applied(&world),
         kubectl_changes_one_of_two_containers(&world),
-        crate::manifest_files::manifests_in_any_encoding_are_applied_read_back_and_deleted(&world),
-        a_command_exits_quietly_when_its_output_is_closed(&world),
+        crate::manifest_files::manifests_in_any_encoding_round_trip(&world),
+        closed_output_ends_a_command_quietly(&world),
         an_interrupted_log_stream_is_an_error(&world),
     ]);
 }

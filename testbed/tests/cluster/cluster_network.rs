@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use testbed::Kind;
 use testbed::bed::OUTSIDE;
 
-use crate::ports::take;
-use crate::services::{TELL, service, sh};
+use crate::ports::occupy_port;
+use crate::services::{ECHO_SERVER, apply_service, sh};
 use crate::world::World;
 
 /// Runs a web server on a host, and returns its address.
@@ -20,7 +20,7 @@ fn serve(world: &World, host: usize, name: &str) -> String {
     let node = world.host(host).name();
     let label = format!("app={name}");
     let words = ["skein", "run", "-d", "--stop-timeout=0", "--restart=always", "--node", node, "-l", &label];
-    world.run(host, &[&words[..], &["--name", name, "small:1", "sh", "-c", TELL]].concat());
+    world.run(host, &[&words[..], &["--name", name, "small:1", "sh", "-c", ECHO_SERVER]].concat());
     world.get(host, "pod", name)["status"]["podIP"].as_str().unwrap().into()
 }
 
@@ -38,8 +38,8 @@ fn refused(world: &World, host: usize, line: &str, words: &[&str]) {
 }
 
 #[test]
-fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
-    let world = &World::bare(4, "own-ranges");
+fn custom_ranges_survive_failover_and_restore() {
+    let world = &World::unjoined(4, "own-ranges");
     // The nodes are in both default ranges, and another overlay has the default port.
     for host in 0..4 {
         let link = "ip link add other up type vxlan id 7 dstport 4789";
@@ -75,7 +75,7 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
     let address = serve(world, far, "web");
     assert!(address.starts_with(&format!("172.24.{far}.")), "{address}");
 
-    let vip = service(world, "web", json!({}));
+    let vip = apply_service(world, "web", json!({}));
     let range: netfabric::Ipv4Net = "192.168.128.0/20".parse().unwrap();
     assert!(range.contains(vip.parse().unwrap()), "{vip}");
 
@@ -141,8 +141,8 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
 }
 
 #[test]
-fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() {
-    let world = &World::bare(3, "overlaps");
+fn overlapping_node_is_refused_without_changes() {
+    let world = &World::unjoined(3, "overlaps");
     let state = |host| sh(world, host, "ip -4 addr; ip route; nft list ruleset; ls -A /var/lib/skein");
     let members = || world.status(0).unwrap()["members"].as_array().unwrap().len();
     sh(world, 0, "ip link add lan up type bridge && ip addr add 10.42.7.5/24 dev lan");
@@ -164,7 +164,7 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
         &["the Service range", "--service-cidr 10.43.0.0/16"],
     );
 
-    let socket = take(world, 0, 4789);
+    let socket = occupy_port(world, 0, 4789);
     refused(world, 0, init, &["4789/udp is in use", "--vxlan-port"]);
     drop(socket);
 
@@ -179,7 +179,7 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
     let text = sh(world, 0, &format!("ip route add 10.48.0.0/12 dev lan && {init} 2>&1"));
     assert!(text.contains("10.50.0.0/23 overlaps the route to 10.48.0.0/12 through lan"), "{text}");
 
-    let join = world.join_words(0).join(" ");
+    let join = world.join_command(0).join(" ");
     sh(world, 1, "ip link add lan up type bridge && ip addr add 10.50.1.9/32 dev lan");
 
     let before = state(1);
@@ -187,7 +187,7 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
     assert_eq!((state(1), members()), (before, 1));
 
     sh(world, 1, "ip addr flush dev lan");
-    let socket = take(world, 1, 4789);
+    let socket = occupy_port(world, 1, 4789);
     refused(world, 1, &join, &["4789/udp is in use"]);
     assert_eq!(members(), 1);
 
@@ -202,8 +202,8 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
 }
 
 #[test]
-fn the_257th_node_gets_a_working_subnet() {
-    let world = &World::bare(2, "many-nodes");
+fn subnet_of_the_257th_node_works() {
+    let world = &World::unjoined(2, "many-nodes");
     sh(world, 0, "skein init --pod-cidr 10.48.0.0/15");
 
     let text = sh(world, 0, "skein token create --no-voter");
@@ -241,7 +241,7 @@ fn the_257th_node_gets_a_working_subnet() {
     let last = serve(world, 1, "last");
     assert_eq!(last, "10.49.0.2");
 
-    service(world, "first", json!({}));
+    apply_service(world, "first", json!({}));
     reaches(world, 0, "first", &format!("{last}:8080"), "last");
     reaches(world, 1, "last", "first", "first");
 

@@ -41,7 +41,7 @@ fn run_to_end(world: &World, pod: &Value) -> String {
     kubectl(world, &format!("kubectl logs {name}"))
 }
 
-pub fn logs_and_hosts_files_have_the_bytes_that_clients_expect(world: &World) {
+pub fn logs_and_hosts_file_match_kubernetes(world: &World) {
     let mut writer = pod("exact-log", "cat /etc/hosts; echo -n abc; exit 1", "Never");
     writer["spec"]["nodeName"] = json!(world.host(1).name());
     writer["spec"]["hostAliases"] = json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}]);
@@ -68,7 +68,7 @@ pub fn logs_and_hosts_files_have_the_bytes_that_clients_expect(world: &World) {
     kubectl(world, "kubectl delete pod exact-log --wait=false");
 }
 
-pub fn a_pod_that_cannot_start_says_why(world: &World) {
+pub fn config_error_is_reported_in_pod_status(world: &World) {
     let mut waiting = pod("bad-sub-path", "true", "Never");
     waiting["spec"]["volumes"] = json!([{"name": "v"}]);
     waiting["spec"]["initContainers"] = json!([{
@@ -90,7 +90,7 @@ pub fn a_pod_that_cannot_start_says_why(world: &World) {
     kubectl(world, "kubectl delete pod bad-sub-path --wait=false");
 }
 
-pub fn the_proxy_keeps_the_links_of_a_page_below_it(world: &World) {
+pub fn proxy_rewrites_links(world: &World) {
     world.apply(
         0,
         &pod("page", r#"echo '<a href="/x">x</a>' > /www/index.html; httpd -f -p 8080 -h /www"#, "Never"),
@@ -113,7 +113,7 @@ pub fn the_proxy_keeps_the_links_of_a_page_below_it(world: &World) {
     kubectl(world, "kubectl delete pod page --wait=false");
 }
 
-pub fn a_volume_is_given_to_the_pods_group(world: &World) {
+pub fn fs_group_owns_the_volume(world: &World) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "grouped"}, "spec": spec}));
 
@@ -142,8 +142,8 @@ pub fn a_volume_is_given_to_the_pods_group(world: &World) {
     );
 }
 
-pub fn kubectl_prunes_what_is_no_longer_applied(world: &World) {
-    world.own_maps("pruned");
+pub fn kubectl_apply_prunes(world: &World) {
+    world.create_namespace("pruned");
     let apply = |name: &str| {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"set": "pruned"}}});
         kubectl(world, &format!("echo '{map}' | kubectl apply -n pruned --prune -l set=pruned -f -"))
@@ -153,8 +153,8 @@ pub fn kubectl_prunes_what_is_no_longer_applied(world: &World) {
 }
 
 #[test]
-fn a_replication_controller_keeps_its_pods_running_when_the_leader_dies() {
-    let world = World::of(3, "replication");
+fn replication_controller_survives_failover() {
+    let world = World::cluster(3, "replication");
     let template = app("web", 1)["spec"]["template"].take();
     world.apply(0, &json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "web"}, "spec": {"template": template}}));
     world.run(0, &["skein", "scale", "rc/web", "--replicas=3"]);

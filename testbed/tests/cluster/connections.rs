@@ -16,8 +16,8 @@ fn metric(world: &World, index: usize, name: &str) -> usize {
 }
 
 #[test]
-fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working() {
-    let world = World::of(5, "connections");
+fn idle_connections_close_and_streams_continue() {
+    let world = World::cluster(5, "connections");
     world.run(0, &["skein", "cluster", "voters", "3"]);
     world.until("three voters", || world.status(0).unwrap()["voters"].as_array().unwrap().len() == 3);
 

@@ -56,8 +56,8 @@ impl Shell<'_> {
 }
 
 #[test]
-fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_rescheduling() {
-    let world = &World::of(3, "pinned");
+fn containers_keep_their_image_and_volumes() {
+    let world = &World::cluster(3, "pinned");
     let sh = Shell(world);
     let first = sh.build(1);
     assert_eq!(sh.run("skein run --name once app:1 cat /version"), "1");
@@ -125,8 +125,8 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
 }
 
 #[test]
-fn anonymous_volumes_mount_options_and_port_ranges_follow_docker() {
-    let world = &World::of(1, "mounts");
+fn volumes_mounts_and_port_ranges_follow_docker() {
+    let world = &World::cluster(1, "mounts");
 
     run_in_order(cases![
         anonymous_volumes_outlive_their_container(&Shell(world)),
@@ -198,8 +198,8 @@ fn mount_options_take_effect(sh: &Shell<'_>) {
 }
 
 #[test]
-fn privileged_containers_share_mounts_and_devices_across_an_agent_restart() {
-    let world = &World::of(1, "privileged");
+fn privileged_mounts_survive_an_agent_restart() {
+    let world = &World::cluster(1, "privileged");
     let sh = Shell(world);
     sh.run("mkdir /srv/data; mount -t tmpfs none /srv/data; mkdir /srv/data/own /srv/data/disk");
     sh.fails("skein run --privileged -v /srv/data:/x:rshared small:1 true", "mount --make-rshared /srv/data");
@@ -273,8 +273,8 @@ fn while_sending(socket: &UdpSocket, to: &str, test: impl FnOnce()) {
 }
 
 #[test]
-fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
-    let world = &World::of(1, "udp-flows");
+fn udp_flows_reach_a_newly_published_port() {
+    let world = &World::cluster(1, "udp-flows");
     let sh = Shell(world);
     let node = world.host(0).address();
     let outside = || world.bed.outside().within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();

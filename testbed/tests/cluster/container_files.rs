@@ -68,8 +68,8 @@ fn assert_fails(process: testbed::host::Process, words: &str) {
 }
 
 #[test]
-fn process_settings_logs_and_copies_work_through_another_node_and_across_failures() {
-    let world = &World::of(3, "files");
+fn process_settings_logs_and_copies() {
+    let world = &World::cluster(3, "files");
     let sh = &Shell(world);
     let setup = "cd /srv; mkdir gpu shared; mknod gpu/card c 1 7; echo host > secret; echo old > one";
     world.run(2, &["sh", "-ec", setup]);
@@ -86,7 +86,7 @@ fn process_settings_logs_and_copies_work_through_another_node_and_across_failure
         Stage::in_order(cases![
             copies_change_only_mounted_host_files(world),
             memory_stays_flat(sh),
-            failures(sh)
+            interrupted_copies_fail_cleanly(sh)
         ]),
     ]);
 }
@@ -243,7 +243,7 @@ fn copies_in_every_state(sh: &Shell<'_>) {
     ]);
 }
 
-fn failures(sh: &Shell<'_>) {
+fn interrupted_copies_fail_cleanly(sh: &Shell<'_>) {
     let node = sh.0.host(2);
     sh.run("skein exec -u 0 rules sh -c 'echo whole > /tmp/big'");
     let upload = sh.stalled_upload("fixed");

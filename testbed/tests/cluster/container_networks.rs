@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use testbed::Kind;
 
 use crate::real_machines::serve_dns;
-use crate::services::{TELL, service, sh};
+use crate::services::{ECHO_SERVER, apply_service, sh};
 use crate::world::World;
 
 const FIXED: &str = "172.20.0.100";
@@ -16,7 +16,7 @@ fn serve(world: &World, host: usize, name: &str, flags: &str) {
     let words = ["skein", "run", "-d", "--stop-timeout=0", "--name", name]
         .into_iter()
         .chain(flags.split_whitespace());
-    world.run(host, &words.chain(["small:1", "sh", "-c", TELL]).collect::<Vec<_>>());
+    world.run(host, &words.chain(["small:1", "sh", "-c", ECHO_SERVER]).collect::<Vec<_>>());
 }
 
 /// The output of a command that may fail, and then its exit code.
@@ -42,7 +42,7 @@ fn reaches(world: &World, from: &str, to: &str, server: &str) {
 }
 
 #[track_caller]
-fn misses(world: &World, from: &str, to: &str) {
+fn assert_unreachable(world: &World, from: &str, to: &str) {
     let text = fetch(world, from, to);
     assert!(!text.ends_with("exit 0\n"), "{from} reaches {to}: {text}");
 }
@@ -56,8 +56,8 @@ fn address(world: &World, name: &str, network: &str) -> String {
 }
 
 #[test]
-fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
-    let world = &World::of(3, "endpoints");
+fn network_attachments_survive_failures() {
+    let world = &World::cluster(3, "endpoints");
     sh(
         world,
         0,
@@ -74,7 +74,7 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
 
     serve(world, 1, "app", "--restart always --network front -p 8088:8080 --sysctl net.ipv4.ip_forward=1");
     let started = field(world, "app", ".State.StartedAt");
-    misses(world, "app", &format!("{FIXED}:8080"));
+    assert_unreachable(world, "app", &format!("{FIXED}:8080"));
     sh(world, 2, "skein network connect --alias api back app");
 
     for (from, to, server) in
@@ -91,12 +91,12 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
 
     sh(world, 0, "skein exec app busybox ping -c1 -W2 172.20.0.254");
     for to in [FIXED, &in_back, "api"] {
-        misses(world, "web", &format!("{to}:8080"));
+        assert_unreachable(world, "web", &format!("{to}:8080"));
     }
 
     refused(world, 0, "skein network connect back app", "already connected");
     fixed_addresses_are_unique(world);
-    an_internal_network_has_no_way_out(world);
+    internal_network_has_no_egress(world);
 
     // A connection that must stay open.
     let holds =
@@ -120,7 +120,7 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
     sh(world, 0, "skein exec app true");
     reaches(world, "app", "store", "db");
     sh(world, 0, "skein network disconnect back app && skein exec app touch /tmp/go");
-    misses(world, "app", &format!("{FIXED}:8080"));
+    assert_unreachable(world, "app", &format!("{FIXED}:8080"));
     world.until("the connection has survived", || {
         sh(world, 0, "skein exec app cat /tmp/held").contains("web ")
     });
@@ -129,7 +129,7 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
     sh(world, 0, "skein network connect --ip 172.20.0.5 back app && skein network disconnect front app");
     reaches(world, "db", "172.20.0.5", "app");
     reaches(world, "app", "db", "db");
-    misses(world, "web", &format!("{in_front}:8080"));
+    assert_unreachable(world, "web", &format!("{in_front}:8080"));
     assert!(world.http(&format!("{}:8088", world.host(1).address())).is_some());
     assert!(sh(world, 0, "skein exec app cat /etc/hosts").contains("172.20.0.5\tapp"));
     assert_eq!(field(world, "app", ".State.StartedAt"), started);
@@ -199,12 +199,12 @@ fn fixed_addresses_are_unique(world: &World) {
     reaches(world, "app", FIXED, "db");
 }
 
-fn an_internal_network_has_no_way_out(world: &World) {
+fn internal_network_has_no_egress(world: &World) {
     sh(world, 0, "skein network create --internal vault");
     serve(world, 2, "secret", "--network vault");
 
     let published = format!("{}:8088", world.host(1).address());
-    misses(world, "secret", &published);
+    assert_unreachable(world, "secret", &published);
     sh(world, 0, "skein network connect vault web");
     reaches(world, "secret", "web", "web");
     reaches(world, "web", "secret", "secret");
@@ -217,8 +217,8 @@ fn an_internal_network_has_no_way_out(world: &World) {
 }
 
 #[test]
-fn a_container_has_its_own_resolver_ports_and_shared_namespaces() {
-    let world = &World::of(2, "sandboxes");
+fn resolvers_ports_and_shared_namespaces() {
+    let world = &World::cluster(2, "sandboxes");
     sh(world, 0, "skein network create n");
 
     serve(
@@ -240,7 +240,7 @@ fn a_container_has_its_own_resolver_ports_and_shared_namespaces() {
         "{found}"
     );
 
-    service(world, "data", serde_json::json!({}));
+    apply_service(world, "data", serde_json::json!({}));
     world.until("the Service answers", || run("--network n", "wget -qO- data.default").starts_with("a "));
     assert!(run("--network n --link a:other", "wget -qO- other:8080").starts_with("a "));
     assert!(run("--add-host gate:host-gateway", "wget -qO- gate:53").starts_with("a "));
@@ -251,7 +251,7 @@ fn a_container_has_its_own_resolver_ports_and_shared_namespaces() {
     let text = run("-p 0.0.0.0:8080:80 -p '[::]:8080:80'", "true");
     assert!(text.contains("IPv4 only") && text.ends_with("exit 0\n"), "{text}");
 
-    own_servers_get_the_other_names(world);
+    custom_dns_servers_resolve_external_names(world);
 
     sh(world, 0, "skein exec a touch /dev/shm/file");
     assert_eq!(run("--network container:a", "wget -qO- 127.0.0.1:8080"), "a 127.0.0.1\nexit 0\n");
@@ -282,7 +282,7 @@ fn a_container_has_its_own_resolver_ports_and_shared_namespaces() {
 }
 
 /// Each of three servers has its own address for `mirror.lan`: the node's, one on the LAN, and one in a container.
-fn own_servers_get_the_other_names(world: &World) {
+fn custom_dns_servers_resolve_external_names(world: &World) {
     let lan = "10.77.0.53";
     sh(world, 0, &format!("ip addr add {lan}/24 dev eth0 && skein network create --internal closed"));
 

@@ -46,7 +46,7 @@ pub fn concurrent_requests_get_distinct_ports_and_names(world: &World) {
     sh(world, 0, "skein rm -f $(skein ps -aq -f label=racing)");
 }
 
-pub fn a_renamed_container_frees_its_name(world: &World) {
+pub fn renamed_container_frees_its_name(world: &World) {
     let old = sh(world, 0, "skein run -d --name shop -e AGE=old small:1 sleep 999");
     sh(world, 1, "skein rename shop shop_old");
     assert!(world.fails(1, &["skein", "exec", "shop", "true"]).contains("not found"));
@@ -64,7 +64,7 @@ pub fn a_renamed_container_frees_its_name(world: &World) {
     sh(world, 2, "skein rm -f shop_old && skein exec shop true && skein rm -f shop");
 }
 
-pub fn the_create_route_takes_dockers_request(world: &World) {
+pub fn create_route_accepts_dockers_request(world: &World) {
     let request = json!({"Image": "small:1", "Cmd": ["sleep", "999"], "Labels": {"a b": "c"}, "HostConfig": {"ShmSize": 1 << 20}});
     let post = |request: &serde_json::Value| {
         let curl = "curl -si --unix-socket /run/skein/agent.sock 'localhost/skein/v1/containers/default?name=posted&start=true'";
@@ -98,7 +98,7 @@ pub fn the_create_route_takes_dockers_request(world: &World) {
     sh(world, 0, "skein rm -f posted");
 }
 
-pub fn rm_asks_on_a_terminal_before_it_reaches_other_nodes(world: &World) {
+pub fn rm_asks_before_it_reaches_other_nodes(world: &World) {
     for (host, name) in [(0, "near"), (1, "far")] {
         sh(
             world,

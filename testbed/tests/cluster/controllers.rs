@@ -9,8 +9,8 @@ const CORE: &str = "/api/v1/namespaces/default";
 const APPS: &str = "/apis/apps/v1/namespaces/default";
 
 #[test]
-fn rollouts_deletions_and_scaling_spare_what_serves() {
-    let world = World::of(1, "controllers");
+fn controllers_cause_no_outage() {
+    let world = World::cluster(1, "controllers");
 
     run_in_order(cases![
         broken_rollouts_keep_the_working_pods(&world),
@@ -83,7 +83,7 @@ fn an_ownership_cycle_is_deleted(world: &World) {
 fn a_namespace_deletes_its_pods_first(world: &World) {
     let api = world.api(0);
     let namespace = "/api/v1/namespaces/leaving";
-    let maps = world.own_maps("leaving");
+    let maps = world.create_namespace("leaving");
     api.post(&maps, &json!({"metadata": {"name": "settings"}})).unwrap();
 
     let mut held = pod("held", "sleep 600", "Never");

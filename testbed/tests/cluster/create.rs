@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::api::{kubectl, typed};
+use crate::api::{kubectl, run_with_input};
 use crate::world::World;
 
 const DRY: [&str; 3] = ["--dry-run=server", "-o", "json"];
@@ -14,12 +14,12 @@ fn succeeds(world: &World, words: &[&str], stdin: &str) -> String {
 }
 
 /// The object in kubectl's output, which warnings may follow.
-fn shown(output: &str) -> Value {
+fn first_object(output: &str) -> Value {
     serde_json::Deserializer::from_str(output).into_iter().next().unwrap().unwrap()
 }
 
 /// Removes the fields that the server generates.
-fn meant(object: &Value) -> Value {
+fn without_generated_fields(object: &Value) -> Value {
     match object {
         Value::Object(map) => {
             let generated =
@@ -34,7 +34,7 @@ fn meant(object: &Value) -> Value {
     }
 }
 
-pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &World) {
+pub fn create_with_flags_equals_create_from_manifest(world: &World) {
     let files = world.host(0).srv_path();
     std::fs::write(files.join("bytes"), b"a\xff\0b").unwrap();
     std::fs::write(files.join("settings"), "one=1\ntwo=\n").unwrap();
@@ -78,11 +78,15 @@ pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &Wo
 
         let document = create(&["--dry-run=client", "-o", "json"]);
         let from_document = succeeds(world, &[&["create", "-f", "-"], &DRY[..]].concat(), &document);
-        assert_eq!(meant(&shown(&create(&DRY))), meant(&shown(&from_document)), "{words:?}");
+        assert_eq!(
+            without_generated_fields(&first_object(&create(&DRY))),
+            without_generated_fields(&first_object(&from_document)),
+            "{words:?}"
+        );
     }
 }
 
-pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
+pub fn unused_kinds_are_stored_as_applied(world: &World) {
     let file = include_str!("../applications/rules.yaml");
     let apply = || succeeds(world, &["apply", "-f", "-"], file);
     let output = apply();
@@ -150,12 +154,12 @@ pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
     run(&["delete", "namespace", "made", "--wait=false"]);
 }
 
-pub fn a_body_that_cannot_be_read_is_answered_with_why(world: &World) {
+pub fn undecodable_body_is_rejected_with_a_reason(world: &World) {
     let post = |media: &str| {
         let media = format!("content-type: {media}");
         let socket =
             ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "-w", "%{http_code}", "-H", &media];
-        typed(world, &[&socket[..], &["-d", "k8s", "http://skein/api/v1/namespaces"]].concat(), "").1
+        run_with_input(world, &[&socket[..], &["-d", "k8s", "http://skein/api/v1/namespaces"]].concat(), "").1
     };
 
     let broken = post("application/vnd.kubernetes.protobuf");
@@ -165,7 +169,7 @@ pub fn a_body_that_cannot_be_read_is_answered_with_why(world: &World) {
     assert!(unknown.ends_with("415") && unknown.contains("application/vnd.kubernetes.protobuf"), "{unknown}");
 }
 
-pub fn kubectl_auth_says_who_asks_and_what_is_allowed(world: &World) {
+pub fn kubectl_auth_reports_identity_and_rights(world: &World) {
     let auth = |words: &[&str]| kubectl(world, &[&["auth"], words].concat(), "");
     let (code, output) = auth(&["whoami", "-o", "json"]);
     let review: Value = serde_json::from_str(&output).unwrap();

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cli_compatibility::type_lines;
+use crate::cli_compatibility::run_lines;
 use crate::custom_resources::definition;
 use crate::world::World;
 
@@ -63,5 +63,5 @@ pub fn commands_handle_custom_kinds(world: &World) {
         ("conflict.yaml", text(&conflict)),
     ];
 
-    type_lines(world, include_str!("custom_commands.txt"), "custom-commands", &files);
+    run_lines(world, include_str!("custom_commands.txt"), "custom-commands", &files);
 }

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::ingress::{ingress, tls, until_told, web};
+use crate::ingress::{deploy_web, ingress, tls, until_event};
 use crate::services::sh;
 use crate::world::World;
 
@@ -27,8 +27,8 @@ fn owned_by(name: &str, owner: &Value) -> Value {
 }
 
 #[test]
-fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
-    let world = &World::of(3, "custom");
+fn custom_objects_are_collected_after_failover() {
+    let world = &World::cluster(3, "custom");
     let collection =
         |namespace: &str, plural: &str| format!("/apis/a.test/v1/namespaces/{namespace}/{plural}");
     let named = |name: &str| json!({"metadata": {"name": name}, "spec": {"replicas": 3, "type": "NodePort"}});
@@ -47,7 +47,7 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
     world.until("the node is back", || world.api(follower).get(maps).is_ok());
 
     // Kinds that are named like built-in ones get none of their behavior.
-    world.own_maps("team");
+    world.create_namespace("team");
 
     for (host, (kind, plural)) in
         [("Deployment", "deployments"), ("Secret", "secrets"), ("Pod", "pods")].into_iter().enumerate()
@@ -122,9 +122,9 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
 }
 
 #[test]
-fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresses() {
-    let world = &World::of(1, "takeover");
-    web(world, 1);
+fn cert_manager_crd_takes_over_stored_issuers() {
+    let world = &World::cluster(1, "takeover");
+    deploy_web(world, 1);
 
     let api = world.api(0);
     let issuers = "/apis/cert-manager.io/v1/clusterissuers";
@@ -175,7 +175,7 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
         ),
     );
 
-    until_told(world, "Issuer missing not found");
+    until_event(world, "Issuer missing not found");
 
     // Certificates go the same way, and the built-in Issuers then sign only for Ingresses.
     api.post(DEFINITIONS, &definition("cert-manager.io", "v1", "Certificate", "certificates")).unwrap();
@@ -189,7 +189,7 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
     )
     .unwrap();
 
-    until_told(world, "Secret b has a new certificate");
+    until_event(world, "Secret b has a new certificate");
     assert!(api.get("/api/v1/namespaces/default/secrets/c").is_err());
     assert!(!sh(world, 0, "skein events").contains("ClusterIssuer absent"));
 }

@@ -3,16 +3,16 @@
 use serde_json::json;
 
 use crate::ingress::ingress;
-use crate::services::{service, sh, telling};
+use crate::services::{apply_service, echo_pod, sh};
 use crate::world::World;
 
 #[test]
-fn only_published_and_unrestricted_ports_are_reachable_from_outside() {
-    let world = &World::of(1, "closed");
+fn only_published_ports_are_reachable() {
+    let world = &World::cluster(1, "closed");
     let node = world.host(0).address();
-    world.apply(0, &telling("web", "web", "host1"));
+    world.apply(0, &echo_pod("web", "web", "host1"));
 
-    let vip = format!("{}:80", service(world, "web", json!({})));
+    let vip = format!("{}:80", apply_service(world, "web", json!({})));
     let route = format!("ip route add 10.42.0.0/15 via {node}");
     assert!(world.bed.outside().run(route.split(' ')).unwrap().success());
 

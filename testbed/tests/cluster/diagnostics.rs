@@ -8,7 +8,7 @@ use crate::cases::{cases, run_in_order};
 use crate::services::sh;
 use crate::world::{World, pod};
 
-const KEPT: &str = "/var/lib/skein/pods/.deleted";
+const DELETED_LOGS: &str = "/var/lib/skein/pods/.deleted";
 
 /// The output of a command that may fail.
 fn attempt(world: &World, host: usize, line: &str) -> String {
@@ -17,7 +17,7 @@ fn attempt(world: &World, host: usize, line: &str) -> String {
 }
 
 /// Runs a pod on a host until it has logged a word.
-fn logged(world: &World, host: usize, namespace: &str, name: &str, word: &str) {
+fn run_until_logged(world: &World, host: usize, namespace: &str, name: &str, word: &str) {
     let mut pod = pod(name, &format!("echo {word}; sleep 999"), "Always");
     pod["metadata"]["namespace"] = json!(namespace);
     pod["spec"]["nodeName"] = json!(world.host(host).name());
@@ -36,7 +36,7 @@ fn delete(world: &World, namespace: &str, name: &str, word: &str) {
 
 fn until_erased(world: &World, host: usize, word: &str) {
     world.until("the logs are erased", || {
-        attempt(world, host, &format!("grep -rls {word} {KEPT}")).is_empty()
+        attempt(world, host, &format!("grep -rls {word} {DELETED_LOGS}")).is_empty()
     });
 }
 
@@ -49,9 +49,9 @@ fn restart(world: &World, host: usize, flags: &[&str]) {
     });
 }
 
-fn a_reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
+fn reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
     for word in ["first", "second"] {
-        logged(world, host, "default", "db-0", word);
+        run_until_logged(world, host, "default", "db-0", word);
         delete(world, "default", "db-0", word);
     }
 
@@ -70,9 +70,9 @@ fn a_reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
     assert_eq!(logs, ["second\n", "first\n"], "{list}");
 }
 
-fn a_new_namespace_does_not_get_the_old_logs(world: &World, host: usize) {
-    world.own_maps("team");
-    logged(world, host, "team", "app", "private");
+fn recreated_namespace_gets_no_old_logs(world: &World, host: usize) {
+    world.create_namespace("team");
+    run_until_logged(world, host, "team", "app", "private");
     delete(world, "team", "app", "private");
 
     let list = world.api(0).get("/skein/v1/deleted-pods/team").unwrap();
@@ -85,15 +85,15 @@ fn a_new_namespace_does_not_get_the_old_logs(world: &World, host: usize) {
     assert!(is_refused("default/app") && is_refused("team/other"));
 
     sh(world, 0, "skein delete namespace team");
-    world.own_maps("team");
+    world.create_namespace("team");
     assert!(is_refused("team/app"));
     assert_eq!(sh(world, 0, "skein logs --deleted -n team"), "");
 
     until_erased(world, host, "private");
 }
 
-fn a_node_that_was_away_keeps_the_logs_of_replaced_pods(world: &World, host: usize) {
-    logged(world, host, "default", "away", "farewell");
+fn returning_node_keeps_logs_of_replaced_pods(world: &World, host: usize) {
+    run_until_logged(world, host, "default", "away", "farewell");
     world.host(host).kill(Kind::Silent).unwrap();
     world.until("it is dead", || attempt(world, 0, "skein cluster history").contains("NodeDied"));
     sh(world, 0, "skein delete pod away --force");
@@ -105,20 +105,20 @@ fn a_node_that_was_away_keeps_the_logs_of_replaced_pods(world: &World, host: usi
 }
 
 #[test]
-fn the_logs_of_deleted_pods_are_readable_from_any_node_until_they_expire() {
-    let world = &World::of(3, "deleted");
+fn deleted_pod_logs() {
+    let world = &World::cluster(3, "deleted");
     let host = world.follower();
 
     run_in_order(cases![
-        a_reused_name_has_the_logs_of_each_pod(world, host),
-        a_new_namespace_does_not_get_the_old_logs(world, host),
-        a_node_that_was_away_keeps_the_logs_of_replaced_pods(world, host),
+        reused_name_has_the_logs_of_each_pod(world, host),
+        recreated_namespace_gets_no_old_logs(world, host),
+        returning_node_keeps_logs_of_replaced_pods(world, host),
         retention_flag_disables_or_expires_logs(world, host),
     ]);
 }
 
 fn retention_flag_disables_or_expires_logs(world: &World, host: usize) {
-    logged(world, host, "default", "off", "erased");
+    run_until_logged(world, host, "default", "off", "erased");
     restart(world, host, &["--keep-deleted-logs", "0"]);
     sh(world, 0, "skein delete pod off");
     world.until("no log remains", || {
@@ -126,22 +126,22 @@ fn retention_flag_disables_or_expires_logs(world: &World, host: usize) {
     });
 
     restart(world, host, &["--keep-deleted-logs", "5s"]);
-    logged(world, host, "default", "brief", "expires");
+    run_until_logged(world, host, "default", "brief", "expires");
     delete(world, "default", "brief", "expires");
     until_erased(world, host, "expires");
 }
 
 #[test]
-fn the_logs_of_deleted_pods_yield_to_disk_pressure_and_to_a_reset() {
-    let world = World::untouched(1, "yield");
+fn deleted_pod_logs_yield_to_pressure_and_reset() {
+    let world = World::without_agents(1, "yield");
     sh(&world, 0, "mkdir -p /var/lib/skein/pods && mount -t tmpfs -o size=32m none /var/lib/skein/pods");
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
-    world.unite();
-    logged(&world, 0, "default", "a", "yields");
+    world.wait_for_unjoined_agent(0);
+    world.form_cluster();
+    run_until_logged(&world, 0, "default", "a", "yields");
     delete(&world, "default", "a", "yields");
 
-    logged(&world, 0, "default", "b", "remains");
+    run_until_logged(&world, 0, "default", "b", "remains");
     sh(&world, 0, "fallocate -l 30m /var/lib/skein/pods/.filler");
     until_erased(&world, 0, "yields");
     sh(&world, 0, "rm /var/lib/skein/pods/.filler");
@@ -184,7 +184,7 @@ fn plant_secrets(world: &World) -> Vec<String> {
     });
 
     let token = sh(world, 0, "skein create token default").trim().to_string();
-    let join = world.join_words(0).pop().unwrap();
+    let join = world.join_command(0).pop().unwrap();
     ["hunter2", "aHVudGVyMg", "PRIVATE KEY", &token, join.rsplit('.').next().unwrap()]
         .map(String::from)
         .into()
@@ -209,8 +209,8 @@ fn bundle(world: &World, name: &str, secrets: &[String]) -> String {
 }
 
 #[test]
-fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
-    let world = World::untouched(2, "bundle");
+fn bundle_has_no_secrets_and_needs_no_quorum() {
+    let world = World::without_agents(2, "bundle");
     for host in world.bed.hosts() {
         let proxy = "HTTPS_PROXY=http://u:hunter2@localhost:1";
         let line = format!("{proxy} exec skein agent --cgroup-parent {}", host.cgroup_parent());
@@ -218,10 +218,10 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
     }
 
     for host in 0..2 {
-        world.until_told_nothing(host);
+        world.wait_for_unjoined_agent(host);
     }
 
-    world.unite();
+    world.form_cluster();
     let secrets = plant_secrets(&world);
     let has = |file: &str, text: &str| {
         let found = sh(&world, 0, &format!("cat /srv/skein-bundle/{file}"));
@@ -252,8 +252,8 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
 }
 
 #[test]
-fn the_history_records_a_quorum_loss() {
-    let world = World::of(3, "no-quorum");
+fn history_records_a_quorum_loss() {
+    let world = World::cluster(3, "no-quorum");
     for host in 1..3 {
         world.host(host).stop_agent(Signal::SIGKILL).unwrap();
     }

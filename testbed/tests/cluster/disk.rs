@@ -15,16 +15,16 @@ pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const STORE: &str = "/var/lib/skein/store";
 
 /// The deadline of a request, plus a margin for a busy machine.
-const LONGEST: Duration = Duration::from_millis(3_900);
+const MAX_RESPONSE_TIME: Duration = Duration::from_millis(3_900);
 
 /// A cluster in which each host has its store on a small, separate disk.
 pub fn with_small_disks(hosts: usize, name: &str) -> World {
-    let world = World::untouched(hosts, name);
+    let world = World::without_agents(hosts, name);
     for index in 0..hosts {
         world.run(index, &["mkdir", "-p", STORE]);
         world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE]);
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -44,39 +44,39 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
     world
 }
 
-pub fn fill(world: &World, index: usize) {
+pub fn fill_store_disk(world: &World, index: usize) {
     let line = format!("cat /dev/zero > {STORE}/filler 2>/dev/null; true");
     world.run(index, &["sh", "-c", &line]);
 }
 
-pub fn free(world: &World, index: usize) {
+pub fn free_store_disk(world: &World, index: usize) {
     world.run(index, &["rm", &format!("{STORE}/filler")]);
 }
 
 /// Creates a large ConfigMap. Returns the error message if that is refused.
-pub fn write(world: &World, index: usize, name: &str) -> Result<(), String> {
+pub fn write_large_map(world: &World, index: usize, name: &str) -> Result<(), String> {
     let body = json!({"metadata": {"name": name}, "data": {"v": "x".repeat(700_000), "name": name}});
     world.api(index).post(MAPS, &body).map(drop).map_err(|error| error.to_string())
 }
 
-pub fn has(world: &World, index: usize, name: &str) -> bool {
+pub fn has_map(world: &World, index: usize, name: &str) -> bool {
     let map = world.api(index).get(&format!("{MAPS}/{name}")).unwrap_or(Value::Null);
     map["data"]["name"] == name
 }
 
-pub fn log(world: &World, index: usize) -> String {
+pub fn agent_log(world: &World, index: usize) -> String {
     world.bed.logs(world.host(index).name()).unwrap()
 }
 
 #[test]
-fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
+fn full_disk_refuses_writes_and_loses_nothing() {
     let world = with_small_disks(1, "full");
-    fill(&world, 0);
+    fill_store_disk(&world, 0);
 
     let mut written = Vec::new();
     let refused = loop {
         let name = format!("m{}", written.len());
-        match write(&world, 0, &name) {
+        match write_large_map(&world, 0, &name) {
             Ok(()) => written.push(name),
             Err(why) => break why,
         }
@@ -86,56 +86,62 @@ fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
     assert!(refused.contains("disk is full"), "{refused}");
     assert!(!written.is_empty());
 
-    let has_all = |world: &World| written.iter().all(|name| has(world, 0, name));
+    let has_all = |world: &World| written.iter().all(|name| has_map(world, 0, name));
     assert!(has_all(&world), "every acknowledged write is readable");
 
-    free(&world, 0);
-    world.until("writes succeed again", || write(&world, 0, "between").is_ok() || has(&world, 0, "between"));
+    free_store_disk(&world, 0);
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "between").is_ok() || has_map(&world, 0, "between")
+    });
 
     for _ in 0..2 {
-        fill(&world, 0);
+        fill_store_disk(&world, 0);
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
         world.until("the agent starts on a full disk, and serves reads", || has_all(&world));
     }
 
-    free(&world, 0);
+    free_store_disk(&world, 0);
     world.until("every acknowledged write survives a kill on a full disk", || has_all(&world));
-    world.until("writes succeed again", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
     assert!(has_all(&world));
 }
 
 #[test]
-fn a_machine_whose_whole_disk_is_full_starts_again() {
+fn agent_starts_on_a_full_data_disk() {
     let data = "/var/lib/skein";
-    let world = World::untouched(1, "full-all");
+    let world = World::without_agents(1, "full-all");
     world.run(0, &["mkdir", "-p", data]);
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=96m,mode=700", "small", data]);
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
 
     world.run(0, &["skein", "init"]);
-    write(&world, 0, "first").unwrap();
+    write_large_map(&world, 0, "first").unwrap();
     world.run(0, &["sh", "-c", &format!("cat /dev/zero > {data}/filler 2>/dev/null; true")]);
 
     for _ in 0..2 {
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-        world.until("the agent starts on a full disk, and serves reads", || has(&world, 0, "first"));
+        world.until("the agent starts on a full disk, and serves reads", || has_map(&world, 0, "first"));
     }
 
     world.run(0, &["rm", &format!("{data}/filler")]);
-    world.until("writes succeed again", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
 }
 
 #[test]
-fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_there_is_room() {
+fn disk_pressure_keeps_pods_off_the_node() {
     let data = "/var/lib/skein";
-    let world = World::untouched(2, "pressure");
+    let world = World::without_agents(2, "pressure");
     world.run(1, &["mkdir", "-p", data]);
     world.run(1, &["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "small", data]);
 
     for index in 0..2 {
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -173,19 +179,19 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
 /// The error of a write that must fail, and fail in time.
 fn refused(world: &World, index: usize, name: &str) -> String {
     let started = testbed::clock::now();
-    let error = write(world, index, name).expect_err("no majority can store it");
-    assert!(started.elapsed() < LONGEST, "failed after {:?}: {error}", started.elapsed());
+    let error = write_large_map(world, index, name).expect_err("no majority can store it");
+    assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
     error
 }
 
 #[test]
-fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_there_is_room() {
+fn full_majority_is_named_in_write_errors() {
     let world = with_small_disks(3, "full2");
     let leader_index = world.leader(0).unwrap();
 
     let full: Vec<usize> = (0..3).filter(|index| *index != leader_index).collect();
     for &index in &full {
-        fill(&world, index);
+        fill_store_disk(&world, index);
     }
 
     let mut written = Vec::new();
@@ -194,12 +200,12 @@ fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_the
         let name = format!("m{}", written.len());
         let started = testbed::clock::now();
 
-        match write(&world, leader_index, &name) {
+        match write_large_map(&world, leader_index, &name) {
             Ok(()) => written.push(name),
             Err(why) => error = why,
         }
 
-        assert!(started.elapsed() < LONGEST, "failed after {:?}: {error}", started.elapsed());
+        assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
         assert!(written.len() < 60, "the disks never fill");
     }
 
@@ -221,32 +227,37 @@ fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_the
         assert!(names.iter().all(is_listed) && names_full_nodes(&text), "{text}");
     }
 
-    free(&world, full[0]);
+    free_store_disk(&world, full[0]);
     world.until("writes succeed again without intervention", || {
         (0..3).all(|index| {
-            write(&world, index, &format!("after{index}")).is_ok()
-                || has(&world, index, &format!("after{index}"))
+            write_large_map(&world, index, &format!("after{index}")).is_ok()
+                || has_map(&world, index, &format!("after{index}"))
         })
     });
 
-    assert!(!has(&world, leader_index, "later"), "a write that was reported as not written does not exist");
-    free(&world, full[1]);
+    assert!(
+        !has_map(&world, leader_index, "later"),
+        "a write that was reported as not written does not exist"
+    );
+    free_store_disk(&world, full[1]);
     world.until("every agent has all acknowledged writes", || {
-        (0..3).all(|index| written.iter().all(|name| has(&world, index, name)))
+        (0..3).all(|index| written.iter().all(|name| has_map(&world, index, name)))
     });
 }
 
 #[test]
-fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
+fn full_follower_is_harmless_and_full_leader_yields() {
     let world = with_small_disks(3, "full3");
     let full = world.follower();
-    fill(&world, full);
+    fill_store_disk(&world, full);
 
     let mut written: Vec<String> = Vec::new();
     let mut write_maps = |world: &World, by: usize, count: usize| {
         for _ in 0..count {
             let name = format!("m{}", written.len());
-            world.until("a write succeeds", || write(world, by, &name).is_ok() || has(world, by, &name));
+            world.until("a write succeeds", || {
+                write_large_map(world, by, &name).is_ok() || has_map(world, by, &name)
+            });
             written.push(name);
         }
         written.clone()
@@ -261,7 +272,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         text.lines().any(|line| line.starts_with(world.host(full).name()) && line.contains(what))
     };
     world.until("other nodes report the full disk", || status_shows("alive, disk full"));
-    free(&world, full);
+    free_store_disk(&world, full);
     world.until("they report that it has space again", || !status_shows("disk full"));
 
     let last = write_maps(&world, 0, 1).pop().unwrap();
@@ -270,7 +281,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
     });
 
     let old = world.leader(0).unwrap();
-    fill(&world, old);
+    fill_store_disk(&world, old);
 
     let witness = (0..3).find(|index| *index != old).unwrap();
     let mut count = 0;
@@ -281,23 +292,23 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
     }
 
     let all = write_maps(&world, witness, 2);
-    assert!(log(&world, old).contains("transferring leadership"));
+    assert!(agent_log(&world, old).contains("transferring leadership"));
 
-    free(&world, old);
+    free_store_disk(&world, old);
     world.until("every agent has all acknowledged writes", || {
-        (0..3).all(|index| all.iter().all(|name| has(&world, index, name)))
+        (0..3).all(|index| all.iter().all(|name| has_map(&world, index, name)))
     });
 }
 
 #[test]
-fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
-    let world = World::untouched(1, "small");
+fn init_can_be_retried_after_a_full_disk() {
+    let world = World::without_agents(1, "small");
     world.run(0, &["mkdir", "-p", STORE]);
 
     // Enough for a log, and not for its reserve.
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE]);
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
     let refused = world.fails(0, &["skein", "init"]);
     assert!(
         refused.contains("cannot create the cluster's initial objects") && refused.contains("disk is full"),
@@ -317,11 +328,11 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
         output.success()
     });
 
-    write(&world, 0, "after").unwrap();
+    write_large_map(&world, 0, "after").unwrap();
 }
 
 #[test]
-fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and_says_so() {
+fn recovery_checks_free_space_and_cleans_up() {
     let world = with_small_disks(2, "no-room");
     let voter = world.leader(0).unwrap();
     let other = 1 - voter;
@@ -330,7 +341,7 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     world.host(voter).kill(Kind::Silent).unwrap();
 
     // Enough for the old store, which has a reserve.
-    fill(&world, other);
+    fill_store_disk(&world, other);
     world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
 
     let confirmed: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
@@ -341,7 +352,7 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
 
     // As if the disk had filled up after that check.
     world.host(other).stop_agent(Signal::SIGTERM).unwrap();
-    fill(&world, other);
+    fill_store_disk(&world, other);
 
     let order =
         Order::Lead { epoch: 1 << 32, lost: vec![lost.into()], last: (1, 1), commit: 1, at: "now".into() };
@@ -355,7 +366,7 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     });
     assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "the partial store is removed");
 
-    free(&world, other);
+    free_store_disk(&world, other);
     world.run(other, &confirmed);
     world.until("a new epoch", || {
         world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
@@ -378,8 +389,8 @@ fn store_of(world: &World, index: usize) -> PathBuf {
 }
 
 #[test]
-fn a_store_of_another_cluster_is_refused_by_name() {
-    let world = World::bare(2, "foreign");
+fn store_of_another_cluster_is_refused() {
+    let world = World::unjoined(2, "foreign");
     for index in 0..2 {
         world.run(index, &["skein", "init"]);
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
@@ -389,7 +400,7 @@ fn a_store_of_another_cluster_is_refused_by_name() {
     fs::rename(store_of(&world, 0), &aside).unwrap();
     copy(&store_of(&world, 1), &store_of(&world, 0));
     world.host(0).start_agent().unwrap();
-    world.until("the error is logged", || log(&world, 0).contains("belongs to cluster"));
+    world.until("the error is logged", || agent_log(&world, 0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
 
     fs::remove_dir_all(store_of(&world, 0)).unwrap();
@@ -407,10 +418,10 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 #[test]
-fn a_store_of_a_newer_version_is_refused_and_left_as_it_is() {
+fn store_of_a_newer_version_is_refused_unchanged() {
     const FIELDS: usize = 116; // docs/formats/raft-store.md, "Segment"
 
-    let world = World::bare(1, "newer");
+    let world = World::unjoined(1, "newer");
     world.run(0, &["skein", "init"]);
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
@@ -431,17 +442,17 @@ fn a_store_of_a_newer_version_is_refused_and_left_as_it_is() {
     let message = format!(
         "has format version {newer}, which this binary does not support; run the skein version that wrote it"
     );
-    world.until("the error is logged", || log(&world, 0).contains(&message));
+    world.until("the error is logged", || agent_log(&world, 0).contains(&message));
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
 }
 
 #[test]
-fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
-    let world = World::untouched(4, "doubled");
+fn cloned_disk_stops_both_nodes() {
+    let world = World::without_agents(4, "doubled");
     for index in 0..3 {
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -463,18 +474,18 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
     let error = format!("two machines are running as node {name}: ");
     let refused = |index: usize| {
-        let text = log(&world, index);
+        let text = agent_log(&world, index);
         text.contains(&error) || text.contains("its log ends at")
     };
     world.until("both are refused", || refused(cloned) && refused(3));
 
-    let texts = [cloned, 3].map(|index| log(&world, index));
+    let texts = [cloned, 3].map(|index| agent_log(&world, index));
     let text = texts.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
     let address = world.host(cloned).address();
     assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");
 
     world.until("the other nodes accept writes", || {
-        write(&world, 0, "after").is_ok() || has(&world, 0, "after")
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
     });
 
     // Follows the remedy that the error names.
@@ -489,11 +500,11 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
     for index in [cloned, 3] {
         world.run(index, &["skein", "node", "reset", "--yes"]);
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
         world.join(0, index);
     }
 
     world.until("both have joined as separate members", || {
-        has(&world, cloned, "after") && has(&world, 3, "after")
+        has_map(&world, cloned, "after") && has_map(&world, 3, "after")
     });
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use testbed::Kind;
 use testbed::cluster::Distance;
 
-use crate::partial_failures::{condition, connects, expose, serve};
+use crate::partial_failures::{condition, connects, expose, start_server};
 use crate::world::{World, pod};
 
 fn public(index: usize) -> String {
@@ -49,20 +49,20 @@ fn restart(world: &World, index: usize, flags: &[&str]) {
     world.host(index).start_agent_with(flags, true).unwrap();
 }
 
-fn logged(world: &World, index: usize, text: &str) -> usize {
+fn count_in_log(world: &World, index: usize, text: &str) -> usize {
     world.bed.logs(world.host(index).name()).unwrap().matches(text).count()
 }
 
 #[test]
-fn nodes_behind_nat_use_their_advertised_addresses() {
-    let world = World::bare(3, "nat");
+fn nodes_behind_nat_use_advertised_addresses() {
+    let world = World::unjoined(3, "nat");
     translate(&world);
     assert!(
         world.fails(0, &["skein", "init", "--advertise-address", "0.0.0.0"]).contains("cannot be advertised")
     );
 
     world.run(0, &["skein", "init", "--advertise-address", &public(0)]);
-    let join = world.join_words(0);
+    let join = world.join_command(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert_eq!(join[2], format!("{}:7443", public(0)));
 
@@ -77,7 +77,7 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
 
     world.run(1, &advertising(&second));
     restart(&world, 2, &["--advertise-address", &third]);
-    world.until_told_nothing(2);
+    world.wait_for_unjoined_agent(2);
     assert!(world.fails(2, &advertising(&second)).contains("the agent was started with"));
 
     world.run(2, &join);
@@ -98,7 +98,7 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
     let url = format!("https://{second}:6443/healthz");
     world.run(0, &["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &url]);
 
-    serve(&world, "web", "web", 2);
+    start_server(&world, "web", "web", 2);
     let mut on_host = pod("on-host", "exec httpd -f -p 8080 -h /www", "Always");
     on_host["metadata"]["labels"] = json!({"app": "on-host"});
     on_host["spec"]["nodeName"] = json!("host2");
@@ -126,7 +126,7 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
         let found = world.host(1).run(["skein", "doctor"]).unwrap().stdout;
         found.contains(&format!("use --advertise-address {second};"))
     });
-    world.until("the agent refuses it", || logged(&world, 1, "could not be updated") > 0);
+    world.until("the agent refuses it", || count_in_log(&world, 1, "could not be updated") > 0);
     assert!(has_addresses(1, "10.77.0.12"));
 
     // The node dies, and returns without the flag and with another local address.
@@ -146,13 +146,13 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
 }
 
 #[test]
-fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
-    let world = World::bare(3, "distant");
+fn timeout_factor_keeps_distant_nodes_together() {
+    let world = World::unjoined(3, "distant");
     let _distance = Distance::between_hosts(&world.bed).unwrap();
     assert!(world.fails(0, &["skein", "init", "--timeout-factor", "7"]).contains("use 1 to 6"));
 
     world.run(0, &["skein", "init", "--timeout-factor", "2"]);
-    let join = world.join_words(0);
+    let join = world.join_command(0);
     let joined = world.host(1).run(join).unwrap().stderr;
     assert!(joined.contains("run 'skein cluster timeout-factor 4'"), "{joined}");
 
@@ -169,9 +169,9 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     });
     assert!(world.run(2, &["skein", "cluster", "status"]).contains("Timeouts:  factor 6"));
 
-    let maps = world.own_maps("distant");
+    let maps = world.create_namespace("distant");
     let write = |index: usize| world.api(index).post(&maps, &json!({"metadata": {"generateName": "a-"}}));
-    let count = |text| (0..3).map(|index| logged(&world, index, text)).sum::<usize>();
+    let count = |text| (0..3).map(|index| count_in_log(&world, index, text)).sum::<usize>();
     let term = world.status(0).unwrap()["term"].clone();
     let suspicions = count("suspected nodes changed");
 
@@ -202,15 +202,15 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     world.host(leader).kill(Kind::Silent).unwrap();
     until_ready(&world, others[0], leader, "Unknown");
 
-    let changes = logged(&world, others[0], "the timeout factor changed");
+    let changes = count_in_log(&world, others[0], "the timeout factor changed");
     restart(&world, others[0], &[]);
     world.until("writes succeed", || write(others[0]).is_ok());
-    assert_eq!(logged(&world, others[0], "the timeout factor changed"), changes);
+    assert_eq!(count_in_log(&world, others[0], "the timeout factor changed"), changes);
 }
 
 #[test]
-fn the_timeout_factor_can_be_raised_after_the_links_have_become_slow() {
-    let world = World::bare(3, "slowed");
+fn timeout_factor_can_be_raised_on_slow_links() {
+    let world = World::unjoined(3, "slowed");
     world.run(0, &["skein", "init"]);
 
     for index in 1..3 {

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use images::Digest;
 use serde_json::{Value, json};
 
-use crate::registry_client::{Answer, Client};
+use crate::registry_client::{Client, Response};
 use crate::world::World;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -16,30 +16,42 @@ const MIB: usize = 1 << 20;
 /// Sends requests, and collects every response that violates the specification.
 struct Checks<'a> {
     client: Client<'a>,
-    wrong: RefCell<Vec<String>>,
+    failures: RefCell<Vec<String>>,
 }
 
 impl Checks<'_> {
-    fn is(&self, what: &str, found: impl std::fmt::Debug + PartialEq<&'static str>, expected: &'static str) {
-        self.holds(&format!("{what}: {found:?} instead of {expected:?}"), found == expected);
+    fn equals(
+        &self,
+        what: &str,
+        found: impl std::fmt::Debug + PartialEq<&'static str>,
+        expected: &'static str,
+    ) {
+        self.check(&format!("{what}: {found:?} instead of {expected:?}"), found == expected);
     }
 
-    fn holds(&self, what: &str, passed: bool) {
+    fn check(&self, what: &str, passed: bool) {
         if !passed {
-            self.wrong.borrow_mut().push(what.into());
+            self.failures.borrow_mut().push(what.into());
         }
     }
 
     /// `expected` is the status and the error code.
-    fn ask(&self, method: &str, target: &str, headers: &str, body: &[u8], expected: (u16, &str)) -> Answer {
-        let response = self.client.ask(method, target, headers, body);
+    fn request(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &str,
+        body: &[u8],
+        expected: (u16, &str),
+    ) -> Response {
+        let response = self.client.request(method, target, headers, body);
         // A response to HEAD has no body.
         let code = if method == "HEAD" { expected.1.into() } else { response.code() };
         let found = (response.status, code.as_str());
 
         let text = String::from_utf8_lossy(&response.body);
         let text: String = text.chars().take(200).collect();
-        self.holds(
+        self.check(
             &format!("{method} {target} {headers:?}: {found:?} {text}, not {expected:?}"),
             found == expected,
         );
@@ -50,12 +62,12 @@ impl Checks<'_> {
     fn put(&self, repository: &str, name: &str, kind: &str, manifest: &Value) -> Digest {
         let text = manifest.to_string();
         let target = format!("/v2/{repository}/manifests/{name}");
-        let put = self.ask("PUT", &target, &of_type(kind), text.as_bytes(), (201, ""));
+        let put = self.request("PUT", &target, &content_type(kind), text.as_bytes(), (201, ""));
         let digest = Digest::of(text.as_bytes());
-        self.holds(&format!("{target}: {put:?}"), put.header("docker-content-digest") == digest.to_string());
+        self.check(&format!("{target}: {put:?}"), put.header("docker-content-digest") == digest.to_string());
 
-        let response_to_get = self.ask("GET", put.header("location"), "", b"", (200, ""));
-        self.holds(&format!("{target} is served unchanged, with its type"), {
+        let response_to_get = self.request("GET", put.header("location"), "", b"", (200, ""));
+        self.check(&format!("{target} is served unchanged, with its type"), {
             response_to_get.body == text.as_bytes() && response_to_get.header("content-type") == kind
         });
 
@@ -63,13 +75,13 @@ impl Checks<'_> {
     }
 
     /// Starts an upload, and returns its location.
-    fn begin(&self, repository: &str) -> String {
-        let begun = self.ask("POST", &format!("/v2/{repository}/blobs/uploads/"), "", b"", (202, ""));
+    fn start_upload(&self, repository: &str) -> String {
+        let begun = self.request("POST", &format!("/v2/{repository}/blobs/uploads/"), "", b"", (202, ""));
         begun.header("location").into()
     }
 }
 
-fn of_type(kind: &str) -> String {
+fn content_type(kind: &str) -> String {
     format!("content-type: {kind}\r\n")
 }
 
@@ -85,18 +97,18 @@ fn artifact(kind: &str, layer: &[u8]) -> Value {
     })
 }
 
-fn who_asks_and_for_what(checks: &Checks, anonymous: &Client) {
-    let ping = checks.ask("GET", "/v2/", "", b"", (200, ""));
-    checks.is("the API's version", ping.header("docker-distribution-api-version"), "registry/2.0");
+fn check_authentication_and_errors(checks: &Checks, anonymous: &Client) {
+    let ping = checks.request("GET", "/v2/", "", b"", (200, ""));
+    checks.equals("the API's version", ping.header("docker-distribution-api-version"), "registry/2.0");
 
     let refused = anonymous.get("/v2/");
-    checks.is("an anonymous request", refused.code().as_str(), "UNAUTHORIZED");
-    checks.is("how to log in", refused.header("www-authenticate"), "Basic realm=\"skein\"");
+    checks.equals("an anonymous request", refused.code().as_str(), "UNAUTHORIZED");
+    checks.equals("how to log in", refused.header("www-authenticate"), "Basic realm=\"skein\"");
 
     let url = "https://10.77.0.12:5000/v2/spec/none/manifests/1";
     let curl = ["curl", "-skI", "--http2", "-u", "spec:secret", "-w", "%{http_version} %{http_code}", url];
     let output = checks.client.world.run(0, &curl);
-    checks.holds(&format!("over HTTP/2: {output}"), output.ends_with("\n2 404"));
+    checks.check(&format!("over HTTP/2: {output}"), output.ends_with("\n2 404"));
 
     let sha512 = format!("sha512:{}", "0".repeat(128));
     for (method, target, expected) in [
@@ -122,21 +134,21 @@ fn who_asks_and_for_what(checks: &Checks, anonymous: &Client) {
         ("PATCH", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
         ("DELETE", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
     ] {
-        let refused = checks.ask(method, target, "", b"", expected);
+        let refused = checks.request(method, target, "", b"", expected);
         if target.contains("sha512") {
             let text = refused.json()["errors"][0]["message"].to_string();
-            checks.holds(&format!("{target} names the supported algorithm: {text}"), text.contains("sha256"));
+            checks.check(&format!("{target} names the supported algorithm: {text}"), text.contains("sha256"));
         }
     }
 }
 
-fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
+fn check_blob_uploads(checks: &Checks) {
     let blob_path = |digest: &Digest| format!("/v2/spec/a/blobs/{digest}");
     let check_stored = |bytes: &[u8]| {
         let digest = Digest::of(bytes);
-        let response_to_get = checks.ask("GET", &blob_path(&digest), "", b"", (200, ""));
-        let head = checks.ask("HEAD", &blob_path(&digest), "", b"", (200, ""));
-        checks.holds(&format!("{digest} is served: {head:?}"), {
+        let response_to_get = checks.request("GET", &blob_path(&digest), "", b"", (200, ""));
+        let head = checks.request("HEAD", &blob_path(&digest), "", b"", (200, ""));
+        checks.check(&format!("{digest} is served: {head:?}"), {
             response_to_get.body == bytes
                 && head.header("content-length") == bytes.len().to_string()
                 && head.header("docker-content-digest") == digest.to_string()
@@ -153,55 +165,55 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
     };
 
     for bytes in [b"in two".as_slice(), b"", &vec![7; 3 * MIB]] {
-        let put = finish(&checks.begin("spec/a"), &Digest::of(bytes));
-        let done = checks.ask("PUT", &put, "", bytes, (201, ""));
-        checks.holds("the blob's location", done.header("location") == blob_path(&Digest::of(bytes)));
+        let put = finish(&checks.start_upload("spec/a"), &Digest::of(bytes));
+        let done = checks.request("PUT", &put, "", bytes, (201, ""));
+        checks.check("the blob's location", done.header("location") == blob_path(&Digest::of(bytes)));
         check_stored(bytes);
     }
 
     let bytes = b"0123456789";
     let digest = Digest::of(b"0123456789");
     let content_range = |first: usize, last: usize| format!("content-range: {first}-{last}\r\n");
-    let upload = checks.begin("spec/a");
-    let first = checks.ask("PATCH", &upload, &content_range(0, 3), &bytes[..4], (202, ""));
-    checks.is("bytes so far", first.header("range"), "0-3");
+    let upload = checks.start_upload("spec/a");
+    let first = checks.request("PATCH", &upload, &content_range(0, 3), &bytes[..4], (202, ""));
+    checks.equals("bytes so far", first.header("range"), "0-3");
 
     for headers in [content_range(5, 9), content_range(0, 3), "content-range: 4\r\n".into()] {
-        let gap = checks.ask("PATCH", &upload, &headers, &bytes[5..], (416, "BLOB_UPLOAD_INVALID"));
-        checks.is("the offset to resume from", gap.header("range"), "0-3");
-        checks.holds("the location to resume at", gap.header("location") == upload);
+        let gap = checks.request("PATCH", &upload, &headers, &bytes[5..], (416, "BLOB_UPLOAD_INVALID"));
+        checks.equals("the offset to resume from", gap.header("range"), "0-3");
+        checks.check("the location to resume at", gap.header("location") == upload);
     }
 
-    let status = checks.ask("GET", &upload, "", b"", (204, ""));
-    checks.is("its state", status.header("range"), "0-3");
+    let status = checks.request("GET", &upload, "", b"", (204, ""));
+    checks.equals("its state", status.header("range"), "0-3");
 
     let wrong = content_range(4, 7);
-    checks.ask("PATCH", &upload, &wrong, &bytes[4..6], (400, "SIZE_INVALID"));
+    checks.request("PATCH", &upload, &wrong, &bytes[4..6], (400, "SIZE_INVALID"));
 
     let second =
-        checks.ask("PATCH", status.header("location"), &content_range(4, 5), &bytes[4..6], (202, ""));
-    checks.is("bytes so far", second.header("range"), "0-5");
+        checks.request("PATCH", status.header("location"), &content_range(4, 5), &bytes[4..6], (202, ""));
+    checks.equals("bytes so far", second.header("range"), "0-5");
 
     let put = finish(second.header("location"), &digest);
-    checks.ask("PUT", &put, &content_range(7, 9), &bytes[7..], (416, "BLOB_UPLOAD_INVALID"));
-    checks.ask("PUT", &put, &content_range(6, 9), &bytes[6..], (201, ""));
+    checks.request("PUT", &put, &content_range(7, 9), &bytes[7..], (416, "BLOB_UPLOAD_INVALID"));
+    checks.request("PUT", &put, &content_range(6, 9), &bytes[6..], (201, ""));
     check_stored(bytes);
 
-    let streamed = checks.begin("spec/a");
-    checks.ask("PATCH", &streamed, "", b"streamed", (202, ""));
-    checks.ask("PUT", &finish(&streamed, &Digest::of(b"streamed")), "", b"", (201, ""));
+    let streamed = checks.start_upload("spec/a");
+    checks.request("PATCH", &streamed, "", b"streamed", (202, ""));
+    checks.request("PUT", &finish(&streamed, &Digest::of(b"streamed")), "", b"", (201, ""));
     check_stored(b"streamed");
 
-    let other = finish(&checks.begin("spec/a"), &Digest::of(b"other"));
-    checks.ask("PUT", &other, "", b"bytes", (400, "DIGEST_INVALID"));
+    let other = finish(&checks.start_upload("spec/a"), &Digest::of(b"other"));
+    checks.request("PUT", &other, "", b"bytes", (400, "DIGEST_INVALID"));
 
     let post = format!("/v2/spec/a/blobs/uploads/?digest={}", Digest::of(b"other"));
-    checks.ask("POST", &post, "", b"bytes", (400, "DIGEST_INVALID"));
+    checks.request("POST", &post, "", b"bytes", (400, "DIGEST_INVALID"));
 
-    let cancelled = checks.begin("spec/a");
-    checks.ask("PUT", &cancelled, "", b"bytes", (400, "DIGEST_INVALID"));
-    checks.ask("DELETE", &cancelled, "", b"", (204, ""));
-    checks.ask("GET", &cancelled, "", b"", (404, "BLOB_UPLOAD_UNKNOWN"));
+    let cancelled = checks.start_upload("spec/a");
+    checks.request("PUT", &cancelled, "", b"bytes", (400, "DIGEST_INVALID"));
+    checks.request("DELETE", &cancelled, "", b"", (204, ""));
+    checks.request("GET", &cancelled, "", b"", (404, "BLOB_UPLOAD_UNKNOWN"));
 
     for (range, status, part) in [
         ("2-5", 206, "2345"),
@@ -212,35 +224,36 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
         ("10-", 416, ""),
     ] {
         let response_to_get =
-            checks.client.ask("GET", &blob_path(&digest), &format!("range: bytes={range}\r\n"), b"");
+            checks.client.request("GET", &blob_path(&digest), &format!("range: bytes={range}\r\n"), b"");
         let text = String::from_utf8_lossy(&response_to_get.body);
         let passed = response_to_get.status == status && (status == 416 || text == part);
-        checks.holds(&format!("bytes {range}: {} {text}", response_to_get.status), passed);
+        checks.check(&format!("bytes {range}: {} {text}", response_to_get.status), passed);
     }
 }
 
-fn blobs_are_had_of_other_repositories(checks: &Checks, eve: &Client) {
+fn check_blob_mounts(checks: &Checks, eve: &Client) {
     let digest = checks.client.push_blob("spec/a", b"shared");
     let mount = format!("/v2/spec/b/blobs/uploads/?mount={digest}");
 
     for from in ["&from=spec%2Fa", ""] {
-        let mounted = checks.ask("POST", &format!("{mount}{from}"), "", b"", (201, ""));
+        let mounted = checks.request("POST", &format!("{mount}{from}"), "", b"", (201, ""));
         checks
-            .holds("the blob's location", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
-        checks.ask("DELETE", mounted.header("location"), "", b"", (202, ""));
+            .check("the blob's location", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
+        checks.request("DELETE", mounted.header("location"), "", b"", (202, ""));
     }
 
-    let missing = checks.ask("POST", &format!("{mount}&from=spec/c"), "", b"", (202, ""));
-    checks.ask("DELETE", missing.header("location"), "", b"", (204, ""));
+    let missing = checks.request("POST", &format!("{mount}&from=spec/c"), "", b"", (202, ""));
+    checks.request("DELETE", missing.header("location"), "", b"", (204, ""));
 
     for from in ["&from=spec/a", ""] {
-        let response = eve.ask("POST", &format!("/v2/eva/b/blobs/uploads/?mount={digest}{from}"), "", b"");
-        checks.holds("a blob is not mounted from an unreadable repository", response.status == 202);
-        eve.ask("DELETE", response.header("location"), "", b"");
+        let response =
+            eve.request("POST", &format!("/v2/eva/b/blobs/uploads/?mount={digest}{from}"), "", b"");
+        checks.check("a blob is not mounted from an unreadable repository", response.status == 202);
+        eve.request("DELETE", response.header("location"), "", b"");
     }
 }
 
-fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
+fn check_manifests(checks: &Checks) {
     let push = |bytes: &[u8]| checks.client.push_blob("spec/a", bytes);
     push(b"{}");
     push(b"layer");
@@ -250,18 +263,24 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
     let digest = digest.to_string();
     checks.put("spec/a", &digest, MANIFEST, &manifest);
 
-    let head = checks.ask("HEAD", "/v2/spec/a/manifests/one", "", b"", (200, ""));
+    let head = checks.request("HEAD", "/v2/spec/a/manifests/one", "", b"", (200, ""));
     let length = manifest.to_string().len().to_string();
-    checks.holds("its length and digest", {
+    checks.check("its length and digest", {
         head.header("content-length") == length && head.header("docker-content-digest") == digest
     });
 
     let put = |name: &str, body: &[u8], expected: (u16, &str)| {
-        checks.ask("PUT", &format!("/v2/spec/a/manifests/{name}"), &of_type(MANIFEST), body, expected)
+        checks.request(
+            "PUT",
+            &format!("/v2/spec/a/manifests/{name}"),
+            &content_type(MANIFEST),
+            body,
+            expected,
+        )
     };
     let lacking = artifact("text/x", b"lacking").to_string();
     let refused = put("two", lacking.as_bytes(), (400, "MANIFEST_BLOB_UNKNOWN"));
-    checks.holds("which blob is missing", {
+    checks.check("which blob is missing", {
         refused.json()["errors"][0]["detail"]["digest"] == json!(Digest::of(b"lacking"))
     });
 
@@ -305,14 +324,14 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
 
     for part in &parts {
         let target = format!("/v2/spec/a/manifests/{}", part["digest"].as_str().unwrap());
-        checks.ask("GET", &target, "", b"", (200, ""));
+        checks.request("GET", &target, "", b"", (200, ""));
     }
 }
 
-fn tags_are_listed_page_by_page(checks: &Checks) {
+fn check_tag_pagination(checks: &Checks) {
     let all = ["index", "long", "nested", "no-layers", "nothing", "one"];
     let tags = |target: &str| {
-        let response_to_get = checks.ask("GET", target, "", b"", (200, ""));
+        let response_to_get = checks.request("GET", target, "", b"", (200, ""));
         let next = response_to_get
             .header("link")
             .trim_start_matches('<')
@@ -324,7 +343,7 @@ fn tags_are_listed_page_by_page(checks: &Checks) {
     let list = "/v2/spec/a/tags/list";
     let found = |target: &str, expected: &[&str], more: bool| {
         let (found, next) = tags(target);
-        checks.holds(
+        checks.check(
             &format!("{target}: {found} {next:?}"),
             found == json!(expected) && next.is_empty() != more,
         );
@@ -338,22 +357,22 @@ fn tags_are_listed_page_by_page(checks: &Checks) {
     found(&format!("{list}?n=0"), &[], false);
     found(&format!("{list}?last=m"), &all[2..], false);
     found(&format!("{list}?n=1&last=one"), &[], false);
-    checks.ask("GET", &format!("{list}?n=many"), "", b"", (400, "UNSUPPORTED"));
+    checks.request("GET", &format!("{list}?n=many"), "", b"", (400, "UNSUPPORTED"));
 }
 
-fn what_is_about_a_manifest_is_found(checks: &Checks) {
+fn check_referrers(checks: &Checks) {
     let subject = artifact("text/x", b"layer").to_string();
     let digest = Digest::of(subject.as_bytes());
 
     let target = format!("/v2/spec/a/referrers/{digest}");
     let listed = |query: &str| {
-        let response_to_get = checks.ask("GET", &format!("{target}{query}"), "", b"", (200, ""));
-        checks.is("the list is an index", response_to_get.header("content-type"), INDEX);
+        let response_to_get = checks.request("GET", &format!("{target}{query}"), "", b"", (200, ""));
+        checks.equals("the list is an index", response_to_get.header("content-type"), INDEX);
         let applied = response_to_get.header("oci-filters-applied").to_string();
         (response_to_get.json()["manifests"].as_array().cloned().unwrap_or_default(), applied)
     };
 
-    checks.holds("it has no referrers yet", listed("").0.is_empty());
+    checks.check("it has no referrers yet", listed("").0.is_empty());
 
     let push_referrer = |kind: &str, subject: &[u8]| {
         let mut manifest = artifact(kind, b"layer");
@@ -363,9 +382,9 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
         let text = manifest.to_string();
         let digest = Digest::of(manifest.to_string().as_bytes());
         let at = format!("/v2/spec/a/manifests/{digest}");
-        let put = checks.ask("PUT", &at, &of_type(MANIFEST), text.as_bytes(), (201, ""));
+        let put = checks.request("PUT", &at, &content_type(MANIFEST), text.as_bytes(), (201, ""));
         let has_subject = put.header("oci-subject") == Digest::of(subject).to_string();
-        checks.holds("the subject is understood", has_subject);
+        checks.check("the subject is understood", has_subject);
 
         let mut descriptor = descriptor(MANIFEST, text.as_bytes());
         descriptor["artifactType"] = json!(kind);
@@ -379,37 +398,37 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
     push_referrer("text/early", b"a manifest that comes later");
 
     let (both, _) = listed("");
-    checks.holds(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
+    checks.check(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
 
     let (filtered, applied) = listed("?artifactType=text%2Fsignature");
-    checks.holds(&format!("{filtered:?}"), filtered == [signature]);
-    checks.is("the filter", applied.as_str(), "artifactType");
-    checks.holds("none of that type", listed("?artifactType=text/none").0.is_empty());
+    checks.check(&format!("{filtered:?}"), filtered == [signature]);
+    checks.equals("the filter", applied.as_str(), "artifactType");
+    checks.check("none of that type", listed("?artifactType=text/none").0.is_empty());
 
     // They remain referrers when an index includes them.
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [bill]});
     checks.put("spec/a", "bill", INDEX, &index);
-    checks.holds("still both", listed("").0.len() == 2);
+    checks.check("still both", listed("").0.len() == 2);
 }
 
-fn what_is_deleted_is_gone(checks: &Checks) {
+fn check_deletion(checks: &Checks) {
     let manifest = artifact("text/x", b"layer").to_string();
     let digest = Digest::of(manifest.as_bytes());
     let layer = Digest::of(b"layer");
     let at = |what: &str| format!("/v2/spec/a/{what}");
     let by_digest = at(&format!("manifests/{digest}"));
 
-    checks.ask("DELETE", &at("manifests/one"), "", b"", (202, ""));
-    checks.ask("GET", &at("manifests/one"), "", b"", (404, "MANIFEST_UNKNOWN"));
-    checks.ask("GET", &by_digest, "", b"", (200, ""));
-    checks.ask("DELETE", &at(&format!("blobs/{layer}")), "", b"", (405, "UNSUPPORTED"));
-    checks.ask("PUT", &at("manifests/again"), &of_type(MANIFEST), manifest.as_bytes(), (201, ""));
-    checks.ask("DELETE", &by_digest, "", b"", (202, ""));
-    checks.ask("DELETE", &by_digest, "", b"", (404, "MANIFEST_UNKNOWN"));
-    checks.ask("GET", &at("manifests/again"), "", b"", (404, "MANIFEST_UNKNOWN"));
+    checks.request("DELETE", &at("manifests/one"), "", b"", (202, ""));
+    checks.request("GET", &at("manifests/one"), "", b"", (404, "MANIFEST_UNKNOWN"));
+    checks.request("GET", &by_digest, "", b"", (200, ""));
+    checks.request("DELETE", &at(&format!("blobs/{layer}")), "", b"", (405, "UNSUPPORTED"));
+    checks.request("PUT", &at("manifests/again"), &content_type(MANIFEST), manifest.as_bytes(), (201, ""));
+    checks.request("DELETE", &by_digest, "", b"", (202, ""));
+    checks.request("DELETE", &by_digest, "", b"", (404, "MANIFEST_UNKNOWN"));
+    checks.request("GET", &at("manifests/again"), "", b"", (404, "MANIFEST_UNKNOWN"));
 }
 
-fn what_no_machine_has_is_pushed_again(checks: &Checks, world: &World) {
+fn check_push_of_lost_blobs(checks: &Checks, world: &World) {
     let layer = checks.client.push_blob("spec/a", b"lost");
     checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
 
@@ -417,16 +436,16 @@ fn what_no_machine_has_is_pushed_again(checks: &Checks, world: &World) {
         let _ = std::fs::remove_file(host.data_path().join("blobs/sha256").join(layer.hex()));
     }
 
-    checks.ask("HEAD", &format!("/v2/spec/a/blobs/{layer}"), "", b"", (404, "BLOB_UNKNOWN"));
+    checks.request("HEAD", &format!("/v2/spec/a/blobs/{layer}"), "", b"", (404, "BLOB_UNKNOWN"));
     let mount = format!("/v2/spec/b/blobs/uploads/?mount={layer}&from=spec/a");
-    let upload = checks.ask("POST", &mount, "", b"", (202, ""));
-    checks.ask("DELETE", upload.header("location"), "", b"", (204, ""));
+    let upload = checks.request("POST", &mount, "", b"", (202, ""));
+    checks.request("DELETE", upload.header("location"), "", b"", (204, ""));
     checks.client.push_blob("spec/a", b"lost");
     checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
 }
 
 /// Removes all of a user's images, and thereby the repositories.
-fn emptied(world: &World, user: &str) {
+fn remove_images_of(world: &World, user: &str) {
     for image in world.get_list(0, "images") {
         let reference = image["spec"]["reference"].as_str().unwrap();
         if reference.starts_with(&format!("registry.skein:5000/{user}/")) {
@@ -435,25 +454,25 @@ fn emptied(world: &World, user: &str) {
     }
 }
 
-pub fn the_registry_keeps_to_its_specification(world: &World) {
+pub fn registry_follows_the_distribution_spec(world: &World) {
     for user in ["spec", "eva"] {
         world.run(0, &["sh", "-c", &format!("echo secret | skein user add {user} --password-stdin")]);
     }
 
-    let checks = Checks { client: Client::new(world, 1, "spec:secret"), wrong: RefCell::default() };
-    who_asks_and_for_what(&checks, &Client::new(world, 1, ""));
-    blobs_come_at_once_and_in_chunks(&checks);
-    blobs_are_had_of_other_repositories(&checks, &Client::new(world, 1, "eva:secret"));
-    manifests_need_their_blobs_and_are_named(&checks);
-    tags_are_listed_page_by_page(&checks);
+    let checks = Checks { client: Client::new(world, 1, "spec:secret"), failures: RefCell::default() };
+    check_authentication_and_errors(&checks, &Client::new(world, 1, ""));
+    check_blob_uploads(&checks);
+    check_blob_mounts(&checks, &Client::new(world, 1, "eva:secret"));
+    check_manifests(&checks);
+    check_tag_pagination(&checks);
 
-    what_is_about_a_manifest_is_found(&checks);
-    what_is_deleted_is_gone(&checks);
-    what_no_machine_has_is_pushed_again(&checks, world);
-    emptied(world, "spec");
-    checks.ask("GET", "/v2/spec/a/tags/list", "", b"", (404, "NAME_UNKNOWN"));
+    check_referrers(&checks);
+    check_deletion(&checks);
+    check_push_of_lost_blobs(&checks, world);
+    remove_images_of(world, "spec");
+    checks.request("GET", "/v2/spec/a/tags/list", "", b"", (404, "NAME_UNKNOWN"));
     world.run(0, &["skein", "user", "rm", "spec", "eva"]);
 
-    let wrong = checks.wrong.take();
+    let wrong = checks.failures.take();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

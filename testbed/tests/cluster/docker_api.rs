@@ -19,7 +19,7 @@ fn document(world: &World, request: &str) -> Value {
     serde_json::from_str(&call(world, 0, request).1).unwrap()
 }
 
-pub fn a_container_is_run_through_the_socket_of_its_node(world: &World) {
+pub fn container_runs_through_its_nodes_socket(world: &World) {
     let command = "echo out; until test -e /go; do sleep 0.1; done; echo err >&2; exit 3";
     let request = json!({"Image": "small:1", "Cmd": ["sh", "-c", command], "Labels": {"engine": "a/b c"}, "ExposedPorts": {"80/tcp": {}}});
     let created = document(world, &format!("POST /v1.41/containers/create?name=engine -d '{request}'"));
@@ -55,7 +55,7 @@ pub fn a_container_is_run_through_the_socket_of_its_node(world: &World) {
     assert_eq!(call(world, 0, "DELETE /containers/engine").0, 204);
 }
 
-pub fn errors_have_dockers_form(world: &World) {
+pub fn errors_have_dockers_format(world: &World) {
     sh(world, 0, "head -c 4000000 /dev/zero > /tmp/engine-large");
 
     for (request, code, words) in [

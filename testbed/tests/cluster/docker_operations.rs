@@ -16,19 +16,19 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const DEPLOY: &str = "PATH=/srv/bin:$PATH skein stack deploy --wait shop";
 
 #[test]
-fn operations_spare_what_is_in_use_also_under_concurrent_writes() {
-    let world = &World::of(3, "operations");
+fn operations_spare_what_is_in_use() {
+    let world = &World::cluster(3, "operations");
     let server = &Server::start(world);
 
     run_in_order(cases![
-        both_clients_see_the_same_objects_within_their_scope(world),
-        a_volume_that_is_taken_into_use_or_recreated_is_kept(world, server),
-        a_network_or_container_that_is_taken_into_use_is_kept(world, server),
-        a_container_gets_no_volume_or_network_that_was_just_removed(world, server),
-        nothing_new_starts_on_a_claim_that_is_being_deleted(world),
-        each_deletion_needs_its_permission_and_is_audited(world),
-        a_stack_and_its_compose_project_never_write_together(world),
-        the_containers_of_a_dead_node_still_count(world),
+        cli_and_api_see_the_same_objects(world),
+        volume_used_or_recreated_meanwhile_is_kept(world, server),
+        network_or_container_used_meanwhile_is_kept(world, server),
+        create_fails_if_volume_or_network_is_removed(world, server),
+        terminating_claim_gets_no_new_users(world),
+        deletions_are_authorized_and_audited(world),
+        stack_and_compose_never_write_together(world),
+        containers_of_a_dead_node_still_count(world),
     ]);
 }
 
@@ -60,7 +60,7 @@ impl Held<'_> {
         hook["rules"][0]["operations"] = json!([self.operation]);
         hook["timeoutSeconds"] = json!(30);
         configure(world, 0, "validating", &[hook]);
-        server.forget();
+        server.clear_reviews();
 
         testbed::clock::threads(|scope| {
             let gate = server.gate.lock();
@@ -74,7 +74,7 @@ impl Held<'_> {
     }
 }
 
-fn both_clients_see_the_same_objects_within_their_scope(world: &World) {
+fn cli_and_api_see_the_same_objects(world: &World) {
     sh(world, 1, "skein volume create --label a=b My_data && skein run --rm -v My_data:/data small:1 true");
     sh(world, 0, "skein network create --label a=b lab");
     for (noun, name) in [("volume", "My_data"), ("network", "lab")] {
@@ -105,7 +105,7 @@ fn both_clients_see_the_same_objects_within_their_scope(world: &World) {
     assert_eq!(pruned, json!({"ImagesDeleted": [{"Untagged": "spare:1"}], "SpaceReclaimed": 0}));
 }
 
-fn a_volume_that_is_taken_into_use_or_recreated_is_kept(world: &World, server: &Server) {
+fn volume_used_or_recreated_meanwhile_is_kept(world: &World, server: &Server) {
     let engine_remove = format!("{ENGINE} -X DELETE localhost/volumes/data");
     let mount = "skein create --name user -v data:/data small:1";
     let recreate = "skein volume rm data && skein volume create data";
@@ -129,7 +129,7 @@ fn a_volume_that_is_taken_into_use_or_recreated_is_kept(world: &World, server: &
     }
 }
 
-fn a_network_or_container_that_is_taken_into_use_is_kept(world: &World, server: &Server) {
+fn network_or_container_used_meanwhile_is_kept(world: &World, server: &Server) {
     sh(world, 0, "skein network create --label app=held lab");
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {"skein.dev/network": "lab"}}}}});
     let prune = Held { line: "skein network prune -f", operation: "DELETE", resource: "networks" };
@@ -147,7 +147,7 @@ fn a_network_or_container_that_is_taken_into_use_is_kept(world: &World, server: 
     assert_contains(&sh(world, 0, "skein prune -f"), "Deleted Containers:");
 }
 
-fn a_container_gets_no_volume_or_network_that_was_just_removed(world: &World, server: &Server) {
+fn create_fails_if_volume_or_network_is_removed(world: &World, server: &Server) {
     for (noun, flags) in [("volume", "-v gone:/data"), ("network", "--network gone")] {
         sh(world, 0, &format!("skein {noun} create gone"));
         let line = &format!("skein create --label app=held {flags} small:1");
@@ -163,7 +163,7 @@ fn a_container_gets_no_volume_or_network_that_was_just_removed(world: &World, se
     sh(world, 0, "skein rm late");
 }
 
-fn nothing_new_starts_on_a_claim_that_is_being_deleted(world: &World) {
+fn terminating_claim_gets_no_new_users(world: &World) {
     sh(world, 0, "skein run --name holder -v doomed:/data small:1 true");
     world.api(0).delete(&format!("/api/v1/namespaces/default/{CLAIMS}/doomed")).unwrap();
     assert_refused(world, "skein run -v doomed:/data small:1 true", "is being removed");
@@ -180,7 +180,7 @@ fn nothing_new_starts_on_a_claim_that_is_being_deleted(world: &World) {
     world.until("the claim is gone", || world.get_list(0, CLAIMS).is_empty());
 }
 
-fn each_deletion_needs_its_permission_and_is_audited(world: &World) {
+fn deletions_are_authorized_and_audited(world: &World) {
     let rules = json!([
         {"verbs": ["get", "list"], "apiGroups": ["*"], "resources": ["*"]},
         {"verbs": ["delete"], "apiGroups": ["*"], "resources": ["*"], "resourceNames": ["mine"]},
@@ -221,7 +221,7 @@ fn each_deletion_needs_its_permission_and_is_audited(world: &World) {
     sh(world, 0, "skein rm theirs && skein volume rm theirs && skein network rm theirs");
 }
 
-fn a_stack_and_its_compose_project_never_write_together(world: &World) {
+fn stack_and_compose_never_write_together(world: &World) {
     let service = json!({
         "image": "small:1", "command": ["sleep", "999"], "stop_grace_period": "1s", "networks": {"default": null},
         "volumes": [{"type": "volume", "source": "data", "target": "/data"}],
@@ -263,7 +263,7 @@ fn a_stack_and_its_compose_project_never_write_together(world: &World) {
     sh(world, 0, "skein stack rm shop");
 }
 
-fn the_containers_of_a_dead_node_still_count(world: &World) {
+fn containers_of_a_dead_node_still_count(world: &World) {
     world.host(2).kill(Kind::Silent).unwrap();
     world.until("the container's state is unknown", || {
         sh(world, 0, "skein inspect -f '{{.State.Status}}' shop-db-1 || true") == "unknown\n"

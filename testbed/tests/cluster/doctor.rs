@@ -8,8 +8,8 @@ use crate::services::sh;
 use crate::world::{World, pod};
 
 #[test]
-fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
-    let world = &World::bare(2, "doctor");
+fn faults_are_reported_with_a_fixing_command() {
+    let world = &World::unjoined(2, "doctor");
     // Faults about the disk's speed depend on the test machine, and are ignored.
     let faults = |words: &str| {
         sh(
@@ -49,7 +49,7 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
     apply_fix(0, &output);
 
     firewall(1, "tcp dport 6443 drop");
-    let output = sh(world, 1, &format!("{} 2>&1", world.join_words(0).join(" ")));
+    let output = sh(world, 1, &format!("{} 2>&1", world.join_command(0).join(" ")));
     assert!(
         output.contains("seen from host1: port 6443/tcp of host2 is closed")
             && !output.contains("from host2"),
@@ -89,7 +89,7 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
 
 /// Two nodes without any image.
 fn empty_cluster(name: &str) -> World {
-    let world = World::bare(2, name);
+    let world = World::unjoined(2, name);
     sh(&world, 0, "skein init");
     world.join(0, 1);
     world
@@ -135,7 +135,7 @@ fn wait_until_nothing_is_left(world: &World) {
 }
 
 #[test]
-fn pod_traffic_reveals_firewalls_and_the_printed_commands_fix_them() {
+fn traffic_checks_reveal_firewalls() {
     let world = &empty_cluster("doctor-firewalls");
     let spec = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
     world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": spec}));
@@ -203,7 +203,7 @@ fn assert_unfinished_overlay_is_no_closed_port(world: &World) {
 }
 
 #[test]
-fn a_broken_overlay_is_diagnosed_and_killed_checks_leave_nothing() {
+fn broken_overlay_is_diagnosed_without_leaks() {
     let world = &empty_cluster("doctor-overlay");
     let drop_on_arrival = |rule: &str| {
         let chain = "chain ip path in { type filter hook prerouting priority -400; }";
@@ -251,8 +251,8 @@ fn a_broken_overlay_is_diagnosed_and_killed_checks_leave_nothing() {
 }
 
 #[test]
-fn a_node_whose_rules_cannot_be_changed_says_so_and_starts_no_pods() {
-    let world = &World::of(1, "doctor-rules");
+fn node_with_locked_rules_starts_no_pods() {
+    let world = &World::cluster(1, "doctor-rules");
     // The kernel lets only its owner change such a table, and removes it when the owner exits.
     let take_over = "echo 'delete table inet skein; add table inet skein { flags owner; }'";
     let script = format!("({take_over}; until [ -e /srv/done ]; do sleep 0.1; done) | nft -i");
@@ -276,8 +276,8 @@ fn a_node_whose_rules_cannot_be_changed_says_so_and_starts_no_pods() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_hold_overlays_is_a_fault() {
-    let world = &World::untouched(1, "doctor-overlayfs");
+fn data_directory_without_overlay_support_is_a_fault() {
+    let world = &World::without_agents(1, "doctor-overlayfs");
     // ramfs has no extended attributes, and is not among the types that are rejected by name.
     let found = sh(
         world,

@@ -38,7 +38,7 @@ fn fails(world: &World, host: usize, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_says(output: &str, phrases: &[&str]) {
+fn assert_contains_all(output: &str, phrases: &[&str]) {
     for phrase in phrases {
         assert!(output.contains(phrase), "{phrase:?} is not in: {output}");
     }
@@ -102,14 +102,14 @@ fn artifact(layer: &[u8]) -> Vec<u8> {
 
 fn put_manifest(client: &Client, name: &str, media_type: &str, manifest: &[u8]) -> u16 {
     let header = format!("content-type: {media_type}\r\n");
-    client.ask("PUT", &format!("/v2/jane/app/manifests/{name}"), &header, manifest).status
+    client.request("PUT", &format!("/v2/jane/app/manifests/{name}"), &header, manifest).status
 }
 
 /// Pushes an artifact, and returns whether that was acknowledged.
 fn push(client: &Client, name: &str, layer: &[u8]) -> bool {
     let upload = |blob: &[u8]| {
         client
-            .ask("POST", &format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(blob)), "", blob)
+            .request("POST", &format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(blob)), "", blob)
             .status
     };
 
@@ -143,8 +143,8 @@ fn refuse_blobs(world: &World, host: usize, refuses: bool) {
 }
 
 #[test]
-fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
-    let world = &World::of(3, "retire");
+fn retiring_nodes_keeps_every_acknowledged_image() {
+    let world = &World::cluster(3, "retire");
     add_user(world);
 
     let clients = [0, 1, 2].map(|host| Client::new(world, host, "jane:secret"));
@@ -211,13 +211,13 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
     assert_eq!(image_health(world), json!({"lost": [], "unavailable": [], "underReplicated": []}));
 
     // The last node can be drained too, and still takes images.
-    assert_says(&succeeds(world, 0, "node drain host1"), &["every node is cordoned", SMALL]);
+    assert_contains_all(&succeeds(world, 0, "node drain host1"), &["every node is cordoned", SMALL]);
     assert!(push(&clients[0], "alone", b"alone"));
 }
 
 #[test]
-fn a_drain_reports_failed_copies_and_survives_the_death_of_its_target() {
-    let world = &World::of(4, "drain-kill");
+fn drain_reports_failed_copies_and_survives_a_kill() {
+    let world = &World::cluster(4, "drain-kill");
     add_user(world);
     succeeds(world, 0, "cordon host1 host2 host3");
     let layer = vec![7; 16 << 20];
@@ -229,11 +229,11 @@ fn a_drain_reports_failed_copies_and_survives_the_death_of_its_target() {
 
     refuse_blobs(world, 1, true);
     succeeds(world, 0, "uncordon host2");
-    assert_says(
+    assert_contains_all(
         &fails(world, 0, "node drain host4 --timeout 2s"),
         &["Copying images", "timed out after 2 s"],
     );
-    assert_says(
+    assert_contains_all(
         &fails(world, 0, "node drain host4"),
         &["no node could take", "app:big (host2: ", "--skip-images"],
     );
@@ -283,8 +283,8 @@ fn events(world: &World, reason: &str, image: &str) -> i64 {
 }
 
 #[test]
-fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost() {
-    let world = &World::of(2, "last-copies");
+fn reset_stops_containers_and_names_lost_data() {
+    let world = &World::cluster(2, "last-copies");
     add_user(world);
     succeeds(world, 0, "cordon host1");
     load(world, 1, "only");
@@ -293,15 +293,15 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
     start_database(world);
     let affected = ["has the last copy", "library/only:1", "jane/app:only", "default/data (pvc-"];
     let output = fails(world, 1, "node reset");
-    assert_says(&output, &affected);
+    assert_contains_all(&output, &affected);
     assert!(!output.contains(SMALL), "{output}");
-    assert_says(&fails(world, 0, "node rm host2"), &affected);
-    assert_says(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
-    assert_says(&fails(world, 1, "node reset --yes --run /run/other"), &["stop the agent first"]);
+    assert_contains_all(&fails(world, 0, "node rm host2"), &affected);
+    assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
+    assert_contains_all(&fails(world, 1, "node reset --yes --run /run/other"), &["stop the agent first"]);
 
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.until("the images are unavailable", || events(world, "ImageUnavailable", "only:1") == 1);
-    assert_says(
+    assert_contains_all(
         &succeeds(world, 0, "cluster status"),
         &["2 images are unavailable", "1 image is under-replicated"],
     );
@@ -309,23 +309,23 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
         (holders(world, "only:1"), image_health(world)["lost"].clone()),
         (vec!["host2".into()], json!([]))
     );
-    assert_says(&fails(world, 1, "node reset"), &affected);
+    assert_contains_all(&fails(world, 1, "node reset"), &affected);
 
     for flag in ["--run /run/other", "--data /srv/other"] {
         let output = fails(world, 1, &format!("node reset --yes {flag}"));
-        assert_says(&output, &["nothing was removed", "--data /var/lib/skein --run /run/skein"]);
+        assert_contains_all(&output, &["nothing was removed", "--data /var/lib/skein --run /run/skein"]);
     }
 
     assert!(database_runs(world));
     let output = succeeds(world, 1, "node reset --yes");
-    assert_says(&output, &affected);
-    assert_says(&output, &[&world.host(1).cgroup_parent()]);
+    assert_contains_all(&output, &affected);
+    assert_contains_all(&output, &[&world.host(1).cgroup_parent()]);
     assert!(!database_runs(world), "the agent's --cgroup-parent was not given");
 
     world.until("the images are lost", || events(world, "ImageLost", "only:1") == 1);
     assert!(holders(world, "only:1").is_empty() && holders(world, SMALL) == ["host1"]);
-    assert_says(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
-    assert_says(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
+    assert_contains_all(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
+    assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
 
     world.host(1).kill(Kind::Silent).unwrap();
     wait_for_state(world, 1, "dead");
@@ -338,12 +338,12 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
         world.get(0, "node", "host2")["spec"]["taints"].to_string().matches("confirmed-dead").count(),
         1
     );
-    assert_says(&succeeds(world, 0, "node rm host2"), &["default/data (pvc-", "2 images are lost"]);
+    assert_contains_all(&succeeds(world, 0, "node rm host2"), &["default/data (pvc-", "2 images are lost"]);
     assert_eq!(events(world, "ImageLost", "only:1"), 1);
 
     let client = Client::new(world, 0, "jane:secret");
     assert_eq!(
-        client.ask("HEAD", "/v2/jane/app/manifests/only", "", b"").status,
+        client.request("HEAD", "/v2/jane/app/manifests/only", "", b"").status,
         404,
         "so clients push it again"
     );
@@ -356,8 +356,8 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
 }
 
 #[test]
-fn a_restore_reports_lost_images_and_saved_archives_bring_them_back() {
-    let world = &World::of(2, "restore-images");
+fn restore_reports_lost_images_until_reloaded() {
+    let world = &World::cluster(2, "restore-images");
     let app = "registry.skein:5000/jane/app:1";
     add_user(world);
     succeeds(world, 0, &format!("tag small:1 {app}"));
@@ -368,14 +368,14 @@ fn a_restore_reports_lost_images_and_saved_archives_bring_them_back() {
 
     world.host(1).kill(Kind::Silent).unwrap();
     wait_for_state(world, 1, "dead");
-    assert_says(
+    assert_contains_all(
         &reset(world, 0),
         &["may have the last copy", SMALL, "could not check", "could not be notified"],
     );
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
     let output = succeeds(world, 0, "cluster restore /srv/backup");
-    assert_says(&output, &["does not contain image data", "3 images are lost"]);
+    assert_contains_all(&output, &["does not contain image data", "3 images are lost"]);
     assert!(holders(world, SMALL).is_empty());
 
     succeeds(world, 0, "load /srv/images.tar");

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use testbed::Kind;
 
 use crate::ingress::ingress;
-use crate::partitions::{file, workload};
-use crate::services::{service, sh};
+use crate::partitions::{srv_file, workload};
+use crate::services::{apply_service, sh};
 use crate::world::{World, pod};
 
 const BALANCER: &str = "10.77.0.200";
@@ -108,8 +108,8 @@ impl Bystanders {
 fn serve_everything(world: &World) -> (usize, Bystanders) {
     sh(world, 0, &format!("skein address-pool add {BALANCER}"));
     let ports = |node_port| json!([{"port": 80, "targetPort": 8080, "nodePort": node_port}]);
-    service(world, "web", json!({"type": "LoadBalancer", "ports": ports(30080)}));
-    service(world, "empty", json!({"type": "NodePort", "ports": ports(30081)}));
+    apply_service(world, "web", json!({"type": "LoadBalancer", "ports": ports(30080)}));
+    apply_service(world, "empty", json!({"type": "NodePort", "ports": ports(30081)}));
 
     let holder = || (0..3).find(|host| sh(world, *host, "ip -o address").contains(BALANCER));
     world.until("the address has a holder", || holder().is_some());
@@ -138,8 +138,8 @@ fn serve_everything(world: &World) -> (usize, Bystanders) {
 }
 
 #[test]
-fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent() {
-    let world = &World::of(3, "isolate");
+fn isolation_blocks_only_skein_and_always_ends() {
+    let world = &World::cluster(3, "isolate");
     let (victim, bystanders) = serve_everything(world);
     let node = world.host(victim).name();
     let witness = (victim + 1) % 3;
@@ -264,8 +264,8 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
 }
 
 #[test]
-fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
-    let world = &World::of(3, "kill");
+fn kill_and_stop_agent_expire_or_can_be_stopped() {
+    let world = &World::cluster(3, "kill");
     world.until("drills are enabled", || world.host(0).run(["skein", "chaos", "enable"]).unwrap().success());
 
     let victim = world.leader(0).unwrap();
@@ -282,7 +282,11 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     world.until("the pods run", || ["db", "web"].iter().all(|app| world.running(0, app) == [node]));
 
     let last_beat = || {
-        file(world, victim, "beats").lines().rev().find_map(|line| line.parse::<f64>().ok()).unwrap_or(0.0)
+        srv_file(world, victim, "beats")
+            .lines()
+            .rev()
+            .find_map(|line| line.parse::<f64>().ok())
+            .unwrap_or(0.0)
     };
     let restarts =
         || world.get(witness, "pod", "db-0")["status"]["containerStatuses"][0]["restartCount"].clone();
@@ -315,7 +319,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
         let web = world.running(witness, "web");
         restarts() == 1 && last_beat() > before + 8.0 && web.len() == 1 && web != [node]
     });
-    assert_eq!(file(world, victim, "term"), "");
+    assert_eq!(srv_file(world, victim, "term"), "");
 
     chaos(world, witness, &format!("stop-agent {node} --for 4s --yes"));
     until_state(world, witness, victim, "agent-away");

@@ -6,12 +6,12 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::backups::{attempt, expect, sh};
+use crate::backups::{attempt, expect, expect_success};
 use crate::world::{World, pod};
 
 const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
 
-pub fn class(name: &str, path: &str) -> Value {
+pub fn storage_class(name: &str, path: &str) -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
         "provisioner": "skein.dev/local-path", "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"path": path},
@@ -30,7 +30,7 @@ pub fn pod_with_claim(world: &World, name: &str, class: &str) -> Value {
     pod
 }
 
-pub fn start(world: &World, pod: &Value) {
+pub fn start_pod(world: &World, pod: &Value) {
     let name = pod["metadata"]["name"].as_str().unwrap();
     world.apply(0, pod);
     world.until(&format!("{name} runs"), || world.phase(0, name) == "Running");
@@ -48,7 +48,7 @@ pub fn volume_path(world: &World, claim: &str) -> String {
 
 /// A node whose data directory is the mount point of its own disk.
 fn node_with_disk(name: &str) -> World {
-    let world = World::untouched(1, name);
+    let world = World::without_agents(1, name);
     let host = world.host(0);
 
     host.kill(testbed::Kind::Silent).unwrap();
@@ -61,15 +61,15 @@ fn node_with_disk(name: &str) -> World {
 
     boot(&world);
     host.start_agent().unwrap();
-    world.until_told_nothing(0);
-    world.unite();
+    world.wait_for_unjoined_agent(0);
+    world.form_cluster();
     world
 }
 
 /// Boots the node with the device files for a second disk. A loop device is released with its mount.
 fn boot(world: &World) {
     world.host(0).boot().unwrap();
-    sh(
+    expect_success(
         world,
         0,
         "mknod /dev/loop-control c 10 237; for i in $(seq 0 255); do mknod /dev/loop$i b 7 $i; done",
@@ -79,13 +79,13 @@ fn boot(world: &World) {
 /// Runs a line on what the second disk would hold after a power cut: a copy of its image lacks all that is only cached.
 fn on_second_disk_after_cut(world: &World, line: &str) -> String {
     let mount = "rm -f /srv/cut.img; cp /srv/ssd.img /srv/cut.img; mount -o loop /srv/cut.img /srv/cut";
-    sh(world, 0, &format!("set -e; {mount}; (cd /srv/cut; {line}); umount /srv/cut"))
+    expect_success(world, 0, &format!("set -e; {mount}; (cd /srv/cut; {line}); umount /srv/cut"))
 }
 
 #[test]
-fn what_skein_writes_for_workloads_survives_a_power_cut() {
+fn workload_data_survives_a_power_cut() {
     let world = &node_with_disk("durable");
-    sh(
+    expect_success(
         world,
         0,
         "mkdir /srv/ssd /srv/cut; mkfs.ext4 -q /srv/ssd.img 32M; mount -o loop,commit=600 /srv/ssd.img /srv/ssd",
@@ -98,21 +98,21 @@ fn what_skein_writes_for_workloads_survives_a_power_cut() {
         "FROM small:1\nRUN busybox mkdir /many; for i in $(busybox seq 100); do echo $i >/many/$i; done\n";
     std::fs::create_dir(world.host(0).srv_path().join("app")).unwrap();
     std::fs::write(world.host(0).srv_path().join("app/Dockerfile"), steps).unwrap();
-    sh(world, 0, "skein build -t app:1 /srv/app");
-    sh(world, 0, "skein run -d --name large --restart always -v many:/many app:1 sleep 9999");
-    sh(world, 0, "skein run -d --name kept --restart always -v page:/www small:1 sleep 9999");
-    sh(world, 0, "skein create --name unstarted small:1 cat /file");
-    sh(world, 0, "skein cp /srv/file kept:/file && skein cp /srv/file unstarted:/file");
+    expect_success(world, 0, "skein build -t app:1 /srv/app");
+    expect_success(world, 0, "skein run -d --name large --restart always -v many:/many app:1 sleep 9999");
+    expect_success(world, 0, "skein run -d --name kept --restart always -v page:/www small:1 sleep 9999");
+    expect_success(world, 0, "skein create --name unstarted small:1 cat /file");
+    expect_success(world, 0, "skein cp /srv/file kept:/file && skein cp /srv/file unstarted:/file");
     expect(world, 0, "skein run --name ended small:1 sh -c 'exit 3'", 3, "");
-    start(world, &pod_with_claim(world, "last", "ssd"));
+    start_pod(world, &pod_with_claim(world, "last", "ssd"));
 
-    sh(world, 0, "cp /srv/ssd.img /srv/after.img");
+    expect_success(world, 0, "cp /srv/ssd.img /srv/after.img");
     let host = world.host(0);
     host.cut_power().unwrap();
     host.wait_for_disk_release().unwrap();
     boot(world);
-    assert_eq!(sh(world, 0, "find /var/lib/skein/pods -name '*.json' -empty"), "");
-    sh(world, 0, "mount -o loop /srv/after.img /srv/ssd");
+    assert_eq!(expect_success(world, 0, "find /var/lib/skein/pods -name '*.json' -empty"), "");
+    expect_success(world, 0, "mount -o loop /srv/after.img /srv/ssd");
     host.start_agent().unwrap();
 
     until_prints(world, "skein exec last -- sh -c 'touch /v/file && echo writable'", "writable");
@@ -123,36 +123,36 @@ fn what_skein_writes_for_workloads_survives_a_power_cut() {
 }
 
 fn each_step_on_a_second_disk_is_durable(world: &World) {
-    world.apply(0, &class("ssd", "/srv/ssd"));
+    world.apply(0, &storage_class("ssd", "/srv/ssd"));
     let mut pod = pod_with_claim(world, "fresh", "ssd");
-    start(world, &pod);
+    start_pod(world, &pod);
     assert_eq!(on_second_disk_after_cut(world, "stat -c %a skein-volumes skein-volumes/*"), "700\n777\n");
 
-    sh(world, 0, "skein exec fresh -- touch /v/file");
+    expect_success(world, 0, "skein exec fresh -- touch /v/file");
     pod["metadata"]["name"] = json!("grouped");
     pod["spec"]["securityContext"]["fsGroup"] = json!(2000);
-    start(world, &pod);
+    start_pod(world, &pod);
     assert_eq!(on_second_disk_after_cut(world, "cd skein-volumes/*; stat -c %g . file"), "2000\n2000\n");
 
     pod["metadata"]["name"] = json!("nested");
     pod["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("a/b");
-    start(world, &pod);
+    start_pod(world, &pod);
     assert_eq!(on_second_disk_after_cut(world, "stat -c %a:%g skein-volumes/*/a/b"), "2777:2000\n");
 
-    sh(world, 0, "skein run -d --name bound -v /srv/ssd/new/path:/v small:1 sleep 9999");
+    expect_success(world, 0, "skein run -d --name bound -v /srv/ssd/new/path:/v small:1 sleep 9999");
     assert_eq!(on_second_disk_after_cut(world, "ls new"), "path\n");
 
-    sh(world, 0, "echo copied >/srv/file; skein cp /srv/file bound:/v/");
+    expect_success(world, 0, "echo copied >/srv/file; skein cp /srv/file bound:/v/");
     assert_eq!(on_second_disk_after_cut(world, "cat new/path/file"), "copied\n");
 
-    sh(world, 0, "skein delete pod fresh grouped nested && skein delete pvc fresh");
+    expect_success(world, 0, "skein delete pod fresh grouped nested && skein delete pvc fresh");
     world.until("the volume is deleted", || world.get_list(0, "pv").is_empty());
     assert_eq!(on_second_disk_after_cut(world, "ls skein-volumes"), "");
 }
 
 #[test]
-fn other_accounts_reach_neither_new_nor_existing_data() {
-    let world = &World::of(1, "private");
+fn data_is_private_to_root() {
+    let world = &World::cluster(1, "private");
     let reachable = || {
         attempt(
             world,
@@ -161,37 +161,39 @@ fn other_accounts_reach_neither_new_nor_existing_data() {
         )
         .1
     };
-    sh(world, 0, "mkdir /srv/disk; chmod 755 /srv /srv/disk /var/lib/skein");
+    expect_success(world, 0, "mkdir /srv/disk; chmod 755 /srv /srv/disk /var/lib/skein");
 
     // With the opt-out, volumes have the layout of earlier releases.
-    let mut open = class("open", "/srv/disk");
+    let mut open = storage_class("open", "/srv/disk");
     open["metadata"]["annotations"] = json!({"skein.dev/private": "false"});
     world.apply(0, &open);
-    world.apply(0, &class("disk", "/srv/disk"));
+    world.apply(0, &storage_class("disk", "/srv/disk"));
     for (name, class) in [("old", "open"), ("new", "disk"), ("default", "local-path")] {
-        start(world, &pod_with_claim(world, name, class));
-        sh(world, 0, &format!("skein exec {name} -- sh -c 'echo one >/v/orders'"));
+        start_pod(world, &pod_with_claim(world, name, class));
+        expect_success(world, 0, &format!("skein exec {name} -- sh -c 'echo one >/v/orders'"));
     }
     let old = volume_path(world, "old");
     assert_eq!(reachable(), format!("{old}/orders\n"));
 
     // An existing volume is protected under its running pod, and keeps its path.
-    sh(world, 0, "skein annotate storageclass open skein.dev/private-");
+    expect_success(world, 0, "skein annotate storageclass open skein.dev/private-");
     world.until("the old volume is private", || reachable().is_empty());
-    sh(world, 0, "skein exec old -- sh -c 'echo two >>/v/orders'");
-    assert_eq!(sh(world, 0, &format!("cat {old}/orders")), "one\ntwo\n");
-    sh(world, 0, "skein delete pod old");
-    start(world, &pod_with_claim(world, "old", "open"));
-    assert_eq!(sh(world, 0, "skein exec old -- cat /v/orders"), "one\ntwo\n");
+    expect_success(world, 0, "skein exec old -- sh -c 'echo two >>/v/orders'");
+    assert_eq!(expect_success(world, 0, &format!("cat {old}/orders")), "one\ntwo\n");
+    expect_success(world, 0, "skein delete pod old");
+    start_pod(world, &pod_with_claim(world, "old", "open"));
+    assert_eq!(expect_success(world, 0, "skein exec old -- cat /v/orders"), "one\ntwo\n");
 
-    sh(world, 0, "chmod 755 /var/lib/skein/volumes /var/lib/skein/layers");
+    expect_success(world, 0, "chmod 755 /var/lib/skein/volumes /var/lib/skein/layers");
     let report = expect(world, 0, "skein doctor", 1, "can reach the volumes in /var/lib/skein/volumes");
     assert!(report.contains("can reach the files in /var/lib/skein/layers"), "{report}");
 
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.until("the next agent has closed its directories", || reachable().is_empty());
-    assert_eq!(sh(world, 0, "stat -c %a /srv/disk /var/lib/skein"), "755\n755\n");
+    assert_eq!(expect_success(world, 0, "stat -c %a /srv/disk /var/lib/skein"), "755\n755\n");
 
     until_prints(world, "skein delete pod old && skein delete pvc old", "persistentvolumeclaim");
-    world.until("its files and link are removed", || sh(world, 0, "find /srv/disk -name '*_old'").is_empty());
+    world.until("its files and link are removed", || {
+        expect_success(world, 0, "find /srv/disk -name '*_old'").is_empty()
+    });
 }

@@ -36,7 +36,7 @@ fn start_stream(world: &World) {
     start("source", "host2", &format!("while printf %030000d 0; do sleep 0.2; done | nc {sink} 9000"));
 }
 
-fn stream_flows(world: &World) {
+fn assert_stream_flows(world: &World) {
     let received = || {
         sh(world, 0, "skein exec sink -- ls -ln /got")
             .split_whitespace()
@@ -51,7 +51,7 @@ fn stream_flows(world: &World) {
 }
 
 /// Checks both ends of every veth, and the overlay devices.
-fn has_mtu(world: &World, mtu: &str) {
+fn assert_mtu(world: &World, mtu: &str) {
     for name in ["sink", "source", "apart"] {
         assert!(sh(world, 0, &format!("skein exec {name} -- ip link show eth0")).contains(mtu), "{name}");
     }
@@ -63,14 +63,14 @@ fn has_mtu(world: &World, mtu: &str) {
 }
 
 #[test]
-fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_connection() {
-    let world = &World::untouched(3, "encryption");
+fn stuck_change_is_cancelled_without_disruption() {
+    let world = &World::without_agents(3, "encryption");
     for host in 0..3 {
         start_agent(world, host);
     }
 
     for host in 0..3 {
-        world.until_told_nothing(host);
+        world.wait_for_unjoined_agent(host);
     }
 
     fails(world, 0, "skein init --encrypt", &[NO_MODULE]);
@@ -92,8 +92,8 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
     );
 
     start_stream(world);
-    stream_flows(world);
-    has_mtu(world, "mtu 1450");
+    assert_stream_flows(world);
+    assert_mtu(world, "mtu 1450");
     assert!(sh(world, 1, "nft list table ip watch").contains("packets 0"), "nothing bypassed the overlay");
 
     fails(world, 0, "skein cluster encryption rotate", &["encryption is off"]);
@@ -107,22 +107,22 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
         &[&format!("host1: {NO_MODULE}"), "host2: has not responded"],
     );
 
-    stream_flows(world);
+    assert_stream_flows(world);
     start_agent(world, 1);
     world.until("host2 reports its error", || encryption(world)["waitsFor"][1]["hasFailed"] == true);
     assert_eq!(encryption(world)["phase"], 1);
 
-    has_mtu(world, "mtu 1390");
-    stream_flows(world);
-    fails(world, 2, &world.join_words(0).join(" "), &["the cluster encrypts pod traffic", NO_MODULE]);
+    assert_mtu(world, "mtu 1390");
+    assert_stream_flows(world);
+    fails(world, 2, &world.join_command(0).join(" "), &["the cluster encrypts pod traffic", NO_MODULE]);
     assert!(sh(world, 0, "skein cluster status").contains("encryption is waiting for host2: this kernel"));
     assert!(sh(world, 1, "skein doctor || true").contains(NO_MODULE));
     assert!(sh(world, 1, "skein net check 2>&1 || true").contains("interface skxwg0 is missing"));
     assert_eq!(sh(world, 1, "stat -c %a /var/lib/skein/member/encryption.json"), "600\n");
 
     assert!(sh(world, 1, "skein cluster encryption cancel").ends_with("Encryption is off.\n"));
-    has_mtu(world, "mtu 1450");
-    stream_flows(world);
+    assert_mtu(world, "mtu 1450");
+    assert_stream_flows(world);
     sh(world, 0, "skein net check");
     assert!(!sh(world, 1, "ip route; nft list table inet skein").contains("247.114."));
 
@@ -146,5 +146,5 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
 
     start_agent(world, 0);
     world.until("host1 serves", || world.status(0).is_some());
-    stream_flows(world);
+    assert_stream_flows(world);
 }

@@ -58,7 +58,7 @@ fn raise_file_limit() {
 /// gets meanwhile ("000" for none).
 fn status_at_a_full_registry(world: &World) -> String {
     let client = Client::new(world, 0, "");
-    world.until("the registry listens", || client.try_ask("GET", "/v2/", "", b"").is_ok());
+    world.until("the registry listens", || client.try_request("GET", "/v2/", "", b"").is_ok());
 
     let mut held = Vec::new();
     // In batches, so that the handshakes overlap.
@@ -77,8 +77,8 @@ fn status_at_a_full_registry(world: &World) -> String {
 }
 
 #[test]
-fn pods_are_held_to_their_storage_and_process_limits() {
-    let world = World::of(1, "exhaustion");
+fn storage_and_process_limits_are_enforced() {
+    let world = World::cluster(1, "exhaustion");
     let limited = |name: &str, line: &str| {
         let mut pod = pod(name, &format!("{line}; sleep 600"), "Always");
         pod["metadata"]["labels"] = json!({"test": "limits"});
@@ -123,14 +123,14 @@ fn pods_are_held_to_their_storage_and_process_limits() {
 }
 
 #[test]
-fn a_full_disk_evicts_the_writer_and_a_container_above_its_limit_keeps_its_files() {
-    let world = World::untouched(1, "pressure");
+fn full_disk_evicts_writer_and_keeps_container_files() {
+    let world = World::without_agents(1, "pressure");
     let data = "/var/lib/skein/pods";
     world.run(0, &["mkdir", "-p", data]);
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", data]);
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
-    world.unite();
+    world.wait_for_unjoined_agent(0);
+    world.form_cluster();
 
     let sleeper = |name: &str| {
         let mut pod = pod(name, "sleep 600", "Always");
@@ -168,8 +168,8 @@ fn a_full_disk_evicts_the_writer_and_a_container_above_its_limit_keeps_its_files
 }
 
 #[test]
-fn a_pod_of_version_0_1_0_stays_exempt_after_a_restart_and_a_reboot() {
-    let world = &World::of(1, "exempt");
+fn pod_of_0_1_0_stays_exempt_from_limits() {
+    let world = &World::cluster(1, "exempt");
     let host = world.host(0);
     world.apply(0, &writer("old"));
     assert_eq!(pid_limit(world, "old"), default_pid_limit(world));
@@ -208,9 +208,9 @@ fn a_pod_of_version_0_1_0_stays_exempt_after_a_restart_and_a_reboot() {
 }
 
 #[test]
-fn silent_connections_block_no_other_client_and_the_agents_flags_lift_the_limits() {
+fn idle_clients_block_nobody_and_flags_lift_limits() {
     raise_file_limit();
-    let world = &World::of(1, "opt-out");
+    let world = &World::cluster(1, "opt-out");
     let storage = || world.get(0, "node", "host1")["status"]["allocatable"]["ephemeral-storage"].clone();
     world.until("the node reports its disk", || storage().is_string());
     assert_eq!(status_at_a_full_registry(world), "401");

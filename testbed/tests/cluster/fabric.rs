@@ -27,7 +27,7 @@ fn node_port(host: usize) -> String {
     format!("10.77.0.{}:{NODE_PORT}", host + 11)
 }
 
-fn answers(world: &World, host: usize) -> bool {
+fn responds(world: &World, host: usize) -> bool {
     world.http(&node_port(host)).is_some_and(|text| text.ends_with("hello\n"))
 }
 
@@ -37,21 +37,21 @@ fn serving(hosts: usize, name: &str) -> World {
 }
 
 fn serving_with(hosts: usize, name: &str, deployment: &Value) -> World {
-    let world = World::of(hosts, name);
+    let world = World::cluster(hosts, name);
     world.apply(0, deployment);
     world.apply(0, &service());
     world.until("the web servers run", || world.running(0, "web").len() == hosts);
 
     for host in 0..hosts {
-        world.until("the node port answers", || answers(&world, host));
+        world.until("the node port answers", || responds(&world, host));
     }
 
     world
 }
 
 #[test]
-fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
-    let world = World::bare(2, "no-nft");
+fn join_without_nft_names_the_package() {
+    let world = World::unjoined(2, "no-nft");
     world.run(0, &["skein", "init"]);
 
     let nft = world.run(1, &["sh", "-c", "command -v nft"]);
@@ -59,7 +59,7 @@ fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
     let hidden = format!("{nft}.away");
     world.run(1, &["mv", nft, &hidden]);
 
-    let join = world.join_words(0);
+    let join = world.join_command(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
@@ -73,10 +73,10 @@ fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
 }
 
 #[test]
-fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
-    let world = World::untouched(1, "no-nf-tables");
+fn kernel_without_nf_tables_is_refused() {
+    let world = World::without_agents(1, "no-nf-tables");
     world.start_agent_under(0, &["without-netfilter"]);
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
 
     let text = world.fails(0, &["skein", "init"]);
     assert!(
@@ -87,25 +87,25 @@ fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
 
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
     world.run(0, &["skein", "init"]);
     assert_eq!(members(&world, 0), 1);
 }
 
 #[test]
-fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
-    let world = World::untouched(2, "no-vxlan");
+fn kernel_without_vxlan_is_refused() {
+    let world = World::without_agents(2, "no-vxlan");
     world.host(0).start_agent().unwrap();
 
     world.start_agent_under(1, &["without-vxlan"]);
 
     for index in 0..2 {
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
 
-    let join = world.join_words(0);
+    let join = world.join_command(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
@@ -119,7 +119,7 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     assert_eq!(members(&world, 0), 1, "no node has joined");
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.host(1).start_agent().unwrap();
-    world.until_told_nothing(1);
+    world.wait_for_unjoined_agent(1);
     world.run(1, &join);
     world.until("both are members", || members(&world, 1) == 2);
 }
@@ -134,7 +134,7 @@ fn blocked(world: &World, node: &str) -> Option<(String, String)> {
 }
 
 #[test]
-fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
+fn foreign_firewall_sets_a_node_condition() {
     let world = serving(2, "firewall");
     assert_eq!(blocked(&world, "host2"), None, "nothing is blocked yet");
 
@@ -154,23 +154,23 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     let (_, message) = blocked(&world, "host2").unwrap();
     let line = message.split_once("with: ").unwrap_or_else(|| panic!("no suggested command: {message}")).1;
     assert_eq!(blocked(&world, "host1"), None, "the other node is not affected");
-    assert!(!answers(&world, 1), "nothing passes through the node");
+    assert!(!responds(&world, 1), "nothing passes through the node");
 
     // One of the two web servers is behind the firewall.
     world.until("the cluster avoids the node", || {
         world.run(0, &["skein", "get", "nodes"]).contains("NotReady,NetworkBlocked")
-            && (0..20).all(|_| answers(&world, 0))
+            && (0..20).all(|_| responds(&world, 0))
     });
     world.run(1, &["sh", "-c", line]);
     world.until("the condition is cleared", || has_status("False"));
 
     for _ in 0..10 {
-        assert!(answers(&world, 0) && answers(&world, 1), "the suggested command lets all traffic through");
+        assert!(responds(&world, 0) && responds(&world, 1), "the suggested command lets all traffic through");
     }
 }
 
 /// A host's interfaces, addresses, routes, rules, processes, mounts, cgroups and files.
-fn presence(world: &World, index: usize) -> BTreeSet<String> {
+fn host_state(world: &World, index: usize) -> BTreeSet<String> {
     let parent = world.host(index).cgroup_parent();
     let script = format!(
         "ip -o link | cut -d: -f2 | cut -d@ -f1; ip -4 -o addr | sed 's/^[0-9]*: //'; ip -4 route show table all; \
@@ -183,17 +183,17 @@ fn presence(world: &World, index: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
-    let world = World::untouched(2, "reset");
+fn reset_removes_only_skeins_state() {
+    let world = World::without_agents(2, "reset");
     let foreign = "ip link add theirs0 type bridge; ip addr add 10.99.0.1/24 dev theirs0; ip link set theirs0 up; \
                    ip route add 10.98.0.0/16 via 10.77.0.100; mkdir /var/lib/skein/theirs; \
                    nft add table ip theirs; nft add chain ip theirs c '{ type filter hook output priority 0; }'";
     world.run(1, &["sh", "-ec", foreign]);
 
-    let before = presence(&world, 1);
+    let before = host_state(&world, 1);
     for index in 0..2 {
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -209,8 +209,8 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
 
     world.apply(0, &server);
     world.apply(0, &service());
-    world.until("the pod runs and answers", || world.phase(0, "p") == "Running" && answers(&world, 1));
-    assert_ne!(presence(&world, 1), before);
+    world.until("the pod runs and answers", || world.phase(0, "p") == "Running" && responds(&world, 1));
+    assert_ne!(host_state(&world, 1), before);
 
     let parent = world.host(1).cgroup_parent();
     let reset = ["skein", "node", "reset", "--cgroup-parent", &parent];
@@ -218,11 +218,11 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
 
     let reset = [&reset[..], &["--yes"]].concat();
     assert!(world.fails(1, &reset).contains("stop the agent first"));
-    assert!(answers(&world, 1), "a refused reset has done nothing");
+    assert!(responds(&world, 1), "a refused reset has done nothing");
 
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.run(1, &reset);
-    let after = presence(&world, 1);
+    let after = host_state(&world, 1);
     assert_eq!(after.difference(&before).collect::<Vec<_>>(), [] as [&String; 0], "left behind");
     assert_eq!(before.difference(&after).collect::<Vec<_>>(), [] as [&String; 0], "wrongly removed");
 
@@ -239,14 +239,14 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     world.run(0, &["skein", "node", "rm", "host2"]);
     world.run(0, &["skein", "delete", "pod", "p"]);
     world.host(1).start_agent().unwrap();
-    world.until_told_nothing(1);
+    world.wait_for_unjoined_agent(1);
 
     world.join(0, 1);
     world.until("both are members again", || members(&world, 1) == 2);
     world.until("the old pod is gone", || world.get(0, "pod", "p").is_null());
     world.apply(0, &server);
     world.until("a pod runs and answers there again", || {
-        world.phase(0, "p") == "Running" && answers(&world, 1)
+        world.phase(0, "p") == "Running" && responds(&world, 1)
     });
 }
 
@@ -274,7 +274,7 @@ fn update(world: &World, version: u32) {
 }
 
 #[test]
-fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced() {
+fn requests_survive_agent_outages_and_rollouts() {
     // No pod without a grace period may precede these: it would stop before all nodes have dropped it from their rules.
     let world = serving_with(3, "agentless", &probed(0));
     world.until("all are ready", || updated(&world));
@@ -345,7 +345,7 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
 }
 
 /// skein's rules, routes and neighbor entries. Packet counts and slot numbers depend on history, and are omitted.
-fn carried(world: &World, host: usize) -> Vec<String> {
+fn network_state(world: &World, host: usize) -> Vec<String> {
     // The DNS server's heartbeats fill one set, not the plan.
     let script = "nft -s list table inet skein | sed '/elements = { 10.43.0.10 timeout/d; s/0x[0-9a-f]*/MARK/g; s/elements = {//; s/[ ,}]*$//; s/^[ \t]*//'; \
                 ip -4 route | grep 'proto 83'; ip neigh show nud permanent; bridge fdb show dev skx1";
@@ -355,7 +355,7 @@ fn carried(world: &World, host: usize) -> Vec<String> {
 }
 
 #[test]
-fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_from_nothing() {
+fn killed_agent_converges_to_the_same_rules() {
     let world = serving(2, "amid");
     let slots = || world.run(1, &["nft", "-s", "list", "map", "inet", "skein", "vip_slots"]);
 
@@ -376,13 +376,13 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
     });
 
     let endpoints = || slots().matches(" . 8080").count();
-    world.until("the rules lead to three", || endpoints() == 3 && answers(&world, 1));
+    world.until("the rules lead to three", || endpoints() == 3 && responds(&world, 1));
 
     // The state of deleted pods is removed a little later.
-    let mut incremental = carried(&world, 1);
+    let mut incremental = network_state(&world, 1);
     let mut unchanged_polls = 0;
     world.until("the network state is stable", || {
-        let now = carried(&world, 1);
+        let now = network_state(&world, 1);
         unchanged_polls = if now == incremental { unchanged_polls + 1 } else { 0 };
         incremental = now;
         unchanged_polls == 20
@@ -393,7 +393,7 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
         world.host(1).run(["nft", "list", "table", "inet", "skein"]).unwrap().success()
     });
 
-    let rebuilt = carried(&world, 1);
+    let rebuilt = network_state(&world, 1);
     let only = |lines: &[String], other: &[String]| -> Vec<String> {
         lines.iter().filter(|line| !other.contains(line)).cloned().collect()
     };
@@ -403,6 +403,6 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
     );
 
     for _ in 0..10 {
-        assert!(answers(&world, 1));
+        assert!(responds(&world, 1));
     }
 }

@@ -10,13 +10,13 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::disk::{MAPS, STORE, has, log, write};
+use crate::disk::{MAPS, STORE, agent_log, has_map, write_large_map};
 use crate::ports;
 use crate::world::World;
 
 /// A cluster in which each store is on its own ext4 file system. The loop devices are released with the hosts' mounts.
 fn on_ext4(hosts: usize, name: &str) -> World {
-    let world = World::untouched(hosts, name);
+    let world = World::without_agents(hosts, name);
     for index in 0..hosts {
         let devices =
             "mknod /dev/loop-control c 10 237; for n in $(seq 0 63); do mknod /dev/loop$n b 7 $n; done";
@@ -24,7 +24,7 @@ fn on_ext4(hosts: usize, name: &str) -> World {
         world.run(index, &["sh", "-c", &format!("{devices}; {disk} && mkdir -p {STORE}")]);
         mount(&world, index);
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -39,7 +39,7 @@ fn on_ext4(hosts: usize, name: &str) -> World {
 /// Kills the agent, and waits until its port is free: a child that it was starting may hold the port briefly.
 fn kill(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
-    drop(ports::take(world, index, 6443));
+    drop(ports::occupy_port(world, index, 6443));
 }
 
 fn mount(world: &World, index: usize) {
@@ -47,7 +47,7 @@ fn mount(world: &World, index: usize) {
 }
 
 /// Stops the agent, checks the file system and mounts it again, as an operator would.
-fn mend(world: &World, index: usize) {
+fn repair_file_system(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     world.run(index, &["umount", STORE]);
     world.run(index, &["sh", "-c", "e2fsck -p /srv/disk; test $? -le 1"]);
@@ -60,7 +60,7 @@ fn store(world: &World, index: usize) -> PathBuf {
     PathBuf::from(format!("/proc/{}/root{STORE}", world.host(index).init_pid().unwrap()))
 }
 
-fn votes(world: &World, index: usize) -> bool {
+fn sees_all_voting(world: &World, index: usize) -> bool {
     let all = world.bed.hosts().len();
     world.status(index).is_some_and(|status| {
         status["voters"].as_array().map_or(0, Vec::len) == all && status["leader"].is_string()
@@ -69,13 +69,13 @@ fn votes(world: &World, index: usize) -> bool {
 
 fn until_all_vote(world: &World) {
     let all = world.bed.hosts().len();
-    world.until("all vote", || (0..all).all(|index| votes(world, index)));
+    world.until("all vote", || (0..all).all(|index| sees_all_voting(world, index)));
 }
 
 /// Writes through all other hosts before, during and after a fault of one host's disk, and returns the acknowledged
 /// names. `inject_fault` returns once that host has noticed the fault. No other agent may restart.
-fn written_meanwhile(world: &World, failing: usize, inject_fault: impl FnOnce()) -> Vec<String> {
-    const MORE: usize = 100;
+fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()) -> Vec<String> {
+    const MIN_WRITES: usize = 100;
 
     let others: Vec<usize> = (0..world.bed.hosts().len()).filter(|index| *index != failing).collect();
     let stop = AtomicBool::new(false);
@@ -92,7 +92,7 @@ fn written_meanwhile(world: &World, failing: usize, inject_fault: impl FnOnce())
 
     let until_more = |what: &str| {
         let before = acknowledged.lock().len();
-        world.until(what, || acknowledged.lock().len() >= before + MORE);
+        world.until(what, || acknowledged.lock().len() >= before + MIN_WRITES);
     };
     let starts =
         || -> Vec<u64> { others.iter().map(|index| world.host(*index).agent().unwrap().starts).collect() };
@@ -132,27 +132,27 @@ fn until_all_have(world: &World, written: &[String]) {
 }
 
 #[test]
-fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
-    let world = World::bare(1, "eio");
+fn sync_error_stops_the_agent_without_acknowledging() {
+    let world = World::unjoined(1, "eio");
     world.run(0, &["skein", "init"]);
-    write(&world, 0, "before").unwrap();
+    write_large_map(&world, 0, "before").unwrap();
     kill(&world, 0);
 
     world.start_agent_under(0, &["without-sync"]);
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
 
-    let text = log(&world, 0);
+    let text = agent_log(&world, 0);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
-    assert!(write(&world, 0, "meanwhile").is_err());
+    assert!(write_large_map(&world, 0, "meanwhile").is_err());
 
     world.host(0).start_agent().unwrap();
-    world.until("the data is intact on a working disk", || has(&world, 0, "before"));
-    assert!(!has(&world, 0, "meanwhile"));
+    world.until("the data is intact on a working disk", || has_map(&world, 0, "before"));
+    assert!(!has_map(&world, 0, "meanwhile"));
 }
 
 #[test]
-fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was_acknowledged() {
-    let world = World::bare(3, "eio3");
+fn voter_with_sync_errors_stops_alone_and_recovers() {
+    let world = World::unjoined(3, "eio3");
     world.run(0, &["skein", "init"]);
 
     for index in 1..3 {
@@ -164,37 +164,37 @@ fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was
     kill(&world, failing);
 
     world.start_agent_under(failing, &["without-sync", "--once", "/srv/bad-disk"]);
-    world.until("it votes again", || votes(&world, failing));
+    world.until("it votes again", || sees_all_voting(&world, failing));
 
-    let written = written_meanwhile(&world, failing, || {
+    let written = write_during_fault(&world, failing, || {
         fs::write(world.host(failing).srv_path().join("bad-disk"), "").unwrap();
         world.until("the agent has exited", || world.host(failing).agent_pid().unwrap().is_none());
     });
-    let text = log(&world, failing);
+    let text = agent_log(&world, failing);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
 
     world.host(failing).start_agent().unwrap();
     until_all_have(&world, &written);
-    world.until("it votes again", || votes(&world, failing));
+    world.until("it votes again", || sees_all_voting(&world, failing));
 }
 
 /// A new segment is durable only once its directory is synced.
 #[test]
-fn a_directory_that_fails_to_sync_ends_the_agent_and_what_was_acknowledged_is_there() {
-    ends_with_a_segment("names", "sync of");
+fn directory_sync_error_loses_no_write() {
+    assert_stops_at_the_segment_end("names", "sync of");
 }
 
 /// A segment's unused space is truncated when the next segment begins.
 #[test]
-fn a_length_that_fails_to_sync_ends_the_agent_and_what_was_acknowledged_is_there() {
-    ends_with_a_segment("lengths", "truncation of log-");
+fn truncation_sync_error_loses_no_write() {
+    assert_stops_at_the_segment_end("lengths", "truncation of log-");
 }
 
 /// Fills the log's first segment, of 8 MiB, while syncs of `target` fail. The agent must log `operation` as the cause.
-fn ends_with_a_segment(target: &str, operation: &str) {
-    const LONG: usize = 900 << 10;
+fn assert_stops_at_the_segment_end(target: &str, operation: &str) {
+    const VALUE_BYTES: usize = 900 << 10;
 
-    let world = World::bare(1, target);
+    let world = World::unjoined(1, target);
     world.run(0, &["skein", "init"]);
     kill(&world, 0);
 
@@ -202,7 +202,8 @@ fn ends_with_a_segment(target: &str, operation: &str) {
     world.until("it leads", || world.leader(0).is_some());
     fs::write(world.host(0).srv_path().join("bad-disk"), "").unwrap();
 
-    let body = |number| json!({"metadata": {"name": format!("m{number}")}, "data": {"v": "x".repeat(LONG)}});
+    let body =
+        |number| json!({"metadata": {"name": format!("m{number}")}, "data": {"v": "x".repeat(VALUE_BYTES)}});
     let written: Vec<String> = (0..20)
         .take_while(|number| world.api(0).post(MAPS, &body(*number)).is_ok())
         .map(|number| format!("m{number}"))
@@ -210,7 +211,7 @@ fn ends_with_a_segment(target: &str, operation: &str) {
     assert!((1..20).contains(&written.len()), "{written:?}");
 
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
-    let text = log(&world, 0);
+    let text = agent_log(&world, 0);
     assert!(text.contains(&format!("the store's log failed: {operation}")), "{text}");
     assert!(text.contains("Input/output error"), "{text}");
 
@@ -219,8 +220,8 @@ fn ends_with_a_segment(target: &str, operation: &str) {
 }
 
 #[test]
-fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
-    let world = World::bare(3, "slow");
+fn leader_with_a_slow_disk_yields_and_stays_a_voter() {
+    let world = World::unjoined(3, "slow");
     world.run(0, &["skein", "init"]);
 
     for index in 1..3 {
@@ -237,68 +238,68 @@ fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
 
     until_all_vote(&world);
     let slow = world.leader(0).unwrap();
-    let written = written_meanwhile(&world, slow, || {
+    let written = write_during_fault(&world, slow, || {
         fs::write(world.host(slow).srv_path().join("slow"), "").unwrap();
         world.until("another one leads", || world.leader(slow).is_some_and(|leader| leader != slow));
     });
 
-    world.until("it is still a voter", || votes(&world, slow));
+    world.until("it is still a voter", || sees_all_voting(&world, slow));
     fs::remove_file(world.host(slow).srv_path().join("slow")).unwrap();
     until_all_have(&world, &written);
 }
 
 #[test]
-fn a_read_only_disk_is_named_and_the_store_is_whole_when_it_is_writable_again() {
+fn read_only_disk_is_reported_and_recovers() {
     let world = on_ext4(1, "read-only");
-    write(&world, 0, "before").unwrap();
+    write_large_map(&world, 0, "before").unwrap();
     kill(&world, 0);
     world.run(0, &["mount", "-o", "remount,ro", STORE]);
 
     world.host(0).start_agent().unwrap();
-    world.until("the error is logged", || log(&world, 0).contains("Read-only file system"));
+    world.until("the error is logged", || agent_log(&world, 0).contains("Read-only file system"));
     world.run(0, &["mount", "-o", "remount,rw", STORE]);
-    world.until("it is back", || has(&world, 0, "before"));
-    write(&world, 0, "after").unwrap();
+    world.until("it is back", || has_map(&world, 0, "before"));
+    write_large_map(&world, 0, "after").unwrap();
 }
 
 /// The mount option `abort` simulates what ext4 does when it detects corruption (`errors=remount-ro`).
 #[test]
-fn a_disk_that_turns_read_only_under_a_leader_ends_it_alone_and_says_so() {
+fn remount_read_only_stops_only_that_leader() {
     let world = on_ext4(3, "remount");
     let failing = world.leader(0).unwrap();
-    let written = written_meanwhile(&world, failing, || {
+    let written = write_during_fault(&world, failing, || {
         world.run(failing, &["mount", "-o", "remount,abort", STORE]);
-        world.until("the error is logged", || log(&world, failing).contains("Read-only file system"));
+        world.until("the error is logged", || agent_log(&world, failing).contains("Read-only file system"));
     });
     assert!(
-        log(&world, failing).contains("the store has failed"),
+        agent_log(&world, failing).contains("the store has failed"),
         "while it ran, not only at the next start"
     );
 
-    mend(&world, failing);
+    repair_file_system(&world, failing);
     until_all_have(&world, &written);
-    world.until("it votes again", || votes(&world, failing));
+    world.until("it votes again", || sees_all_voting(&world, failing));
 }
 
 #[test]
-fn a_disk_that_is_gone_is_no_damage_of_the_store() {
+fn detached_disk_is_not_reported_as_corruption() {
     let world = on_ext4(3, "gone");
     let failing = world.follower();
     let before = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
 
-    let written = written_meanwhile(&world, failing, || {
+    let written = write_during_fault(&world, failing, || {
         testbed::lacking::pull_out(&store(&world, failing)).unwrap();
-        world.until("the error is logged", || log(&world, failing).contains("Input/output error"));
+        world.until("the error is logged", || agent_log(&world, failing).contains("Input/output error"));
         // The agent keeps restarting, because it cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);
     });
 
-    let text = log(&world, failing);
+    let text = agent_log(&world, failing);
     assert!(!text.contains("is corrupted"), "an unreadable disk is not a corrupt one:\n{text}");
 
-    mend(&world, failing);
+    repair_file_system(&world, failing);
     until_all_have(&world, &written);
-    world.until("it votes again", || votes(&world, failing));
+    world.until("it votes again", || sees_all_voting(&world, failing));
     let after = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
     assert_eq!(before, after, "the node keeps its identity");
 }

@@ -57,8 +57,8 @@ fn workloads(node: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_prediction_matches_a_real_failure() {
-    let world = World::of(3, "forecast");
+fn prediction_matches_a_real_failure() {
+    let world = World::cluster(3, "forecast");
     let victim = world.follower();
     let node = world.host(victim).name();
 

@@ -4,14 +4,14 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::partitions::{file, isolate, until_state, workload};
+use crate::partitions::{isolate, srv_file, until_state, workload};
 use crate::world::World;
 
 /// Longer than a lease and the leader's margin together, in seconds.
 const BEYOND_LEASE: f64 = 14.0;
 
 /// A workload that keeps appending the kernel's uptime, which all hosts share, to `/srv/NAME`.
-pub fn beating(kind: &str, name: &str, node: &str) -> Value {
+pub fn heartbeat_workload(kind: &str, name: &str, node: &str) -> Value {
     let beat = format!("read now _ </proc/uptime; echo $now >>/srv/{name}");
     workload(
         kind,
@@ -22,7 +22,7 @@ pub fn beating(kind: &str, name: &str, node: &str) -> Value {
 }
 
 fn beats(world: &World, index: usize, name: &str) -> Vec<f64> {
-    file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
+    srv_file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 fn uptime() -> f64 {
@@ -35,7 +35,7 @@ pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
 
 /// Three hosts, with these workloads running on a follower. Returns that host's index.
 fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
-    let world = World::of(3, name);
+    let world = World::cluster(3, name);
     let victim = world.follower();
     let node = world.host(victim).name().to_string();
 
@@ -64,9 +64,10 @@ fn uid(world: &World, pod: &str) -> Value {
 }
 
 #[test]
-fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_again() {
-    let (world, victim) =
-        cluster("fenced", |node| vec![beating("StatefulSet", "db", node), beating("Job", "work", node)]);
+fn partitioned_pod_is_frozen_before_its_replacement() {
+    let (world, victim) = cluster("fenced", |node| {
+        vec![heartbeat_workload("StatefulSet", "db", node), heartbeat_workload("Job", "work", node)]
+    });
     let old = uid(&world, "db-0");
 
     // The guard alone has to act: the agent is frozen too.
@@ -85,7 +86,7 @@ fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_agai
     for (name, start) in ["db", "work"].into_iter().zip(starts) {
         let end = last_beat(&world, victim, name);
         assert!(end < start, "{name} ran until {end}, and its replacement from {start}");
-        assert_eq!(file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
+        assert_eq!(srv_file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
     }
 
     assert_ne!(uid(&world, "db-0"), old);
@@ -93,9 +94,9 @@ fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_agai
 }
 
 #[test]
-fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_the_leader() {
+fn fenced_pod_pauses_only_during_quorum_loss() {
     let (world, victim) = cluster("thawed", |node| {
-        let mut set = beating("StatefulSet", "db", node);
+        let mut set = heartbeat_workload("StatefulSet", "db", node);
         let probe = json!({"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 1});
         set["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = probe;
         vec![set]
@@ -128,8 +129,8 @@ fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_
 }
 
 #[test]
-fn a_clean_agent_stop_disarms_the_node_until_an_operator_confirms_its_death() {
-    let (world, victim) = cluster("disarmed", |node| vec![beating("StatefulSet", "db", node)]);
+fn clean_stop_disarms_fencing_until_confirm_dead() {
+    let (world, victim) = cluster("disarmed", |node| vec![heartbeat_workload("StatefulSet", "db", node)]);
     let before = uid(&world, "db-0");
     let node = world.host(victim).name();
     let record =

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::disk::{fill, free, with_small_disks, write};
+use crate::disk::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
 use crate::partial_failures::{condition, expose};
 use crate::world::{World, app};
 
@@ -26,12 +26,12 @@ fn serving_nodes(world: &World, seen_by: usize, service: &str) -> Vec<Value> {
     ready.map(|endpoint| endpoint["nodeName"].clone()).collect()
 }
 
-fn answers(world: &World) -> bool {
+fn responds(world: &World) -> bool {
     (0..10).all(|_| world.http(&format!("{BALANCER}:80")).is_some_and(|text| text.contains("hello")))
 }
 
 #[test]
-fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_space() {
+fn full_store_makes_a_node_unfit_until_freed() {
     let world = &with_small_disks(3, "unfit");
     world.load_image(0);
     world.run(0, &["skein", "address-pool", "add", BALANCER]);
@@ -41,19 +41,19 @@ fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_sp
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
     world.apply(0, &web);
     expose(world, "web", "LoadBalancer");
-    world.until("the address answers", || serving_nodes(world, 0, "web").len() == 3 && answers(world));
+    world.until("the address answers", || serving_nodes(world, 0, "web").len() == 3 && responds(world));
 
     let full = holder(world, 0).unwrap();
     let name = world.host(full).name();
     let observer = (full + 1) % 3;
     let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
 
-    fill(world, full);
+    fill_store_disk(world, full);
     let mut count = 0;
     world.until("the store is full", || {
         count += 1;
         // A write can fail while a full leader hands over.
-        let _ = write(world, observer, &format!("m{count}"));
+        let _ = write_large_map(world, observer, &format!("m{count}"));
         prints(&["skein", "node", "ls"], "disk full")
     });
 
@@ -72,7 +72,7 @@ fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_sp
     // The node never learns that it has lost the address, or that the pods in its rules are gone.
     world.run(observer, &["skein", "rollout", "restart", "deployment/web"]);
     world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
-    world.until("the address leads to the new pods", || answers(world));
+    world.until("the address leads to the new pods", || responds(world));
     world.until("the node has released the address", || {
         !world.run(full, &["ip", "address"]).contains(BALANCER)
     });
@@ -88,7 +88,7 @@ fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_sp
     assert_eq!(check.code(), Some(3), "{}", check.stdout);
     assert!(world.fails(observer, &["skein", "node", "rm", name]).contains("--force"));
 
-    free(world, full);
+    free_store_disk(world, full);
     world.until("the node is ready, and has stopped the old pod", || {
         condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
             && world.pods(observer, "web").len() == 3

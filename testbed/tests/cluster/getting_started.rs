@@ -105,8 +105,8 @@ pub fn load_busybox(world: &World) {
 }
 
 #[test]
-fn the_commands_of_the_guide_work_and_print_what_it_shows() {
-    let world = World::bare(3, "guide");
+fn guide_commands_print_what_it_shows() {
+    let world = World::unjoined(3, "guide");
     let mut token = String::new();
     let mut loaded = false;
     for step in steps() {

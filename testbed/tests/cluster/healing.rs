@@ -35,8 +35,8 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-fn replicas_return_to_a_node_without_losing_a_request() {
-    let world = World::of(3, "rebalance");
+fn rebalancing_loses_no_request() {
+    let world = World::cluster(3, "rebalance");
     let index = world.follower();
     let name = world.host(world.follower()).name().to_string();
     assert!(
@@ -115,8 +115,8 @@ fn replicas_return_to_a_node_without_losing_a_request() {
 }
 
 #[test]
-fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
-    let world = World::of(3, "rollback");
+fn failed_rollout_is_rolled_back_across_failover() {
+    let world = World::cluster(3, "rollback");
     let index = world.follower();
     let apply = |document: &Value| {
         let line = format!("echo '{document}' | skein apply --rollback-on-failure -f -");

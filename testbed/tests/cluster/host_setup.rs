@@ -5,8 +5,8 @@ use nix::sys::signal::Signal;
 use crate::world::World;
 
 #[test]
-fn a_waiting_agent_starts_as_a_member_when_its_disk_appears() {
-    let world = &World::bare(1, "late-disk");
+fn agent_resumes_when_its_disk_is_mounted_late() {
+    let world = &World::unjoined(1, "late-disk");
     let host = world.host(0);
     world.run(0, &["skein", "init"]);
     let uid = || world.get(0, "namespace", "default")["metadata"]["uid"].clone();
@@ -17,7 +17,7 @@ fn a_waiting_agent_starts_as_a_member_when_its_disk_appears() {
     host.stop_agent(Signal::SIGKILL).unwrap();
     world.run(0, &["mount", "-t", "tmpfs", "empty", "/var/lib/skein"]);
     host.start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
 
     world.run(0, &["umount", "/var/lib/skein"]);
     world.until("the agent serves its cluster again", || uid() == before);
@@ -25,11 +25,11 @@ fn a_waiting_agent_starts_as_a_member_when_its_disk_appears() {
 
 #[test]
 fn init_and_join_are_refused_in_a_user_namespace() {
-    let world = &World::untouched(1, "user-namespace");
+    let world = &World::without_agents(1, "user-namespace");
     let host = world.host(0);
     let agent = ["unshare", "--map-root-user", "--mount", "--net", "skein", "agent"];
     host.start_program_as_agent(agent.map(String::from).into(), false).unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
 
     let refusal = host.ok(["skein", "init"]).unwrap_err().to_string();
     assert!(refusal.contains("user namespace, such as that of an unprivileged LXC container"), "{refusal}");
@@ -40,5 +40,5 @@ fn init_and_join_are_refused_in_a_user_namespace() {
 
     let report = host.run(["skein", "doctor"]).unwrap().stdout;
     assert!(report.lines().any(|line| line.contains("FAULT") && line.contains("user namespace")), "{report}");
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::images::{files, image_with, packed, registry};
+use crate::images::{image_with, pack, start_registry, unpack};
 use crate::world::{World, pod};
 
 /// A separate port, so that other cases can run their own registries.
@@ -18,8 +18,8 @@ fn refuses(world: &World, line: &str, words: &str) {
     assert!(output.contains(words), "{line}: {output}");
 }
 
-pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
-    let (_served, name) = registry(world, PORT, true);
+pub fn push_pull_save_and_load_follow_docker(world: &World) {
+    let (_served, name) = start_registry(world, PORT, true);
     let archive = image_with("www/verbs", b"verbs\n", "verbs:1");
     std::fs::write(world.host(0).srv_path().join("verbs.tar"), archive).unwrap();
     assert_eq!(skein(world, 0, "cat /srv/verbs.tar | skein load"), "Loaded image: verbs:1\n");
@@ -57,9 +57,9 @@ pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
         "{pulled}"
     );
 
-    a_mirror_login_applies_to_the_mirrored_registry(world, &name);
+    mirror_login_applies_to_the_mirrored_registry(world, &name);
     mistyped_image_names_are_explained(world);
-    a_push_from_the_built_in_registry_includes_all_platforms(world, &name);
+    push_includes_all_platforms(world, &name);
 
     assert_eq!(
         skein(world, 0, &format!("skein logout {name}")),
@@ -72,7 +72,7 @@ pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
 
 /// The archive, with its manifest replaced by an index of two platforms.
 fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
-    let mut files = files(archive);
+    let mut files = unpack(archive);
     let position = files.iter().position(|(path, _)| path == "index.json").unwrap();
     let index: Value = serde_json::from_slice(&files.remove(position).1).unwrap();
     let native = &index["manifests"][0];
@@ -106,10 +106,10 @@ fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     files.push((path(&hex(&both)), both));
     files.push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [top]}).to_string().into()));
 
-    (packed(&files), digest)
+    (pack(&files), digest)
 }
 
-fn a_push_from_the_built_in_registry_includes_all_platforms(world: &World, name: &str) {
+fn push_includes_all_platforms(world: &World, name: &str) {
     let (archive, digest) = for_two_platforms(&image_with("www/two", b"two\n", "two:1"));
     std::fs::write(world.host(0).srv_path().join("two.tar"), archive).unwrap();
     skein(world, 0, "echo secret | skein user add verbs --password-stdin; skein registry trust");
@@ -134,7 +134,7 @@ fn a_push_from_the_built_in_registry_includes_all_platforms(world: &World, name:
 }
 
 /// The mirrored registry does not exist.
-fn a_mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) {
+fn mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) {
     let folder = "/etc/skein/certs.d/mirrored.invalid";
     let text =
         format!("server = \"http://127.0.0.1:1\"\n[host.\"https://{mirror}\"]\nca = \"/srv/{PORT}.crt\"");

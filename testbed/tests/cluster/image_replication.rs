@@ -10,7 +10,7 @@ use crate::images::image_with;
 use crate::world::{World, pod};
 
 /// Writes an archive of `NAME:1`, with a file that contains its name, to a path that the host can read.
-fn archive(world: &World, index: usize, name: &str) {
+fn write_archive(world: &World, index: usize, name: &str) {
     let bytes = image_with("www/name", format!("{name}\n").as_bytes(), &format!("{name}:1"));
     std::fs::write(world.host(index).srv_path().join(format!("{name}.tar")), bytes).unwrap();
 }
@@ -20,7 +20,7 @@ fn load(world: &World, index: usize, name: &str) {
 }
 
 /// Runs a pod on host `index`, which must print the name from its image.
-fn reader(world: &World, seen_by: usize, name: &str, index: usize) {
+fn assert_runs_on(world: &World, seen_by: usize, name: &str, index: usize) {
     let mut reader = pod(name, "cat /www/name", "Never");
     reader["spec"]["containers"][0]["image"] = json!(format!("{name}:1"));
     reader["spec"]["nodeName"] = json!(world.host(index).name());
@@ -51,7 +51,7 @@ fn layer(world: &World, seen_by: usize, index: usize, name: &str) -> PathBuf {
     world.host(index).data_path().join("blobs/sha256").join(digest)
 }
 
-fn an_image_is_removed_by_name_and_its_pods_report_it(world: &World) {
+fn removed_image_is_reported_by_its_pods(world: &World) {
     world.run(0, &["skein", "image", "load", "--name", "gone:1", "/srv/small.tar"]);
     let listed = || world.run(1, &["skein", "image", "ls"]);
     assert!(listed().contains("docker.io/library/gone:1"), "{}", listed());
@@ -73,8 +73,8 @@ fn an_image_is_removed_by_name_and_its_pods_report_it(world: &World) {
     world.run(0, &["skein", "delete", "pod", "orphan"]);
 }
 
-fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
-    archive(world, 0, "second");
+fn unreplicated_load_is_not_acknowledged(world: &World) {
+    write_archive(world, 0, "second");
     let staging = "/var/lib/skein/staging";
 
     for index in [1, 2] {
@@ -95,7 +95,7 @@ fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
     assert_eq!(holders(world, 0, "second").len(), 2);
 }
 
-fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
+fn holder_with_a_corrupt_blob_is_skipped(world: &World) {
     let copies = holders(world, 0, "second");
     assert_eq!((copies.len(), copies[0]), (2, 0), "the first holder is tried first");
 
@@ -106,7 +106,7 @@ fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
     let intact = bytes.clone();
     bytes[intact.len() / 2] ^= 1;
     std::fs::write(&bad, &bytes).unwrap();
-    reader(world, 0, "second", other);
+    assert_runs_on(world, 0, "second", other);
 
     let fetched = std::fs::read(layer(world, 0, other, "second")).unwrap();
     assert!(fetched == intact && fetched == std::fs::read(good).unwrap(), "the second holder's bytes");
@@ -119,9 +119,9 @@ fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
     assert!(std::fs::read(&bad).unwrap() == intact, "they were fetched again");
 }
 
-fn a_dead_holder_is_skipped(world: &World) {
+fn dead_holder_is_skipped(world: &World) {
     let first = world.follower();
-    archive(world, first, "third");
+    write_archive(world, first, "third");
     load(world, first, "third");
     let copies = holders(world, 0, "third");
     assert_eq!((copies.len(), copies[0]), (2, first));
@@ -130,26 +130,26 @@ fn a_dead_holder_is_skipped(world: &World) {
     assert!(!layer(world, 0, other, "third").exists());
 
     world.host(first).kill(Kind::Silent).unwrap();
-    reader(world, 0, "third", other);
+    assert_runs_on(world, 0, "third", other);
 }
 
 #[test]
-fn images_are_replicated_fetched_from_any_holder_and_removed() {
-    let world = World::of(3, "holders");
+fn replication_fetching_and_removal() {
+    let world = World::cluster(3, "holders");
 
     run_in_order(cases![
-        an_image_is_removed_by_name_and_its_pods_report_it(&world),
-        a_load_that_cannot_be_replicated_is_not_acknowledged(&world),
-        a_holder_with_a_corrupt_blob_is_skipped(&world),
-        a_dead_holder_is_skipped(&world),
+        removed_image_is_reported_by_its_pods(&world),
+        unreplicated_load_is_not_acknowledged(&world),
+        holder_with_a_corrupt_blob_is_skipped(&world),
+        dead_holder_is_skipped(&world),
     ]);
 }
 
 #[test]
-fn a_load_is_replicated_when_the_only_other_node_returns() {
-    let world = World::of(2, "only");
-    archive(&world, 0, "second");
-    archive(&world, 0, "third");
+fn load_is_replicated_when_the_other_node_returns() {
+    let world = World::cluster(2, "only");
+    write_archive(&world, 0, "second");
+    write_archive(&world, 0, "third");
     world.host(1).kill(Kind::Silent).unwrap();
 
     // Until then, it is a candidate for a replica.
@@ -170,5 +170,5 @@ fn a_load_is_replicated_when_the_only_other_node_returns() {
     assert_eq!(holders(&world, 0, "third"), [0, 1]);
 
     // The image now survives the loss of either node.
-    reader(&world, 0, "third", 1);
+    assert_runs_on(&world, 0, "third", 1);
 }

@@ -12,12 +12,12 @@ pub fn image_with(path: &str, bytes: &[u8], name: &str) -> Vec<u8> {
     let mut layer = small_image::layer().unwrap();
     layer.truncate(layer.len() - 1024);
     let mut tar = tar::Builder::new(layer);
-    add(&mut tar, path, bytes);
+    append_file(&mut tar, path, bytes);
     small_image::archive_of(&tar.into_inner().unwrap(), name).unwrap()
 }
 
 /// Names and contents of a tar's files.
-pub fn files(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
+pub fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut tar = tar::Archive::new(archive);
     let entries = tar.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();
@@ -29,16 +29,16 @@ pub fn files(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
     entries.collect()
 }
 
-pub fn packed(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+pub fn pack(files: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     for (path, bytes) in files {
-        add(&mut tar, path, bytes);
+        append_file(&mut tar, path, bytes);
     }
     tar.into_inner().unwrap()
 }
 
 /// Writes the path into the header directly, because the `tar` crate refuses paths with `..`.
-fn add(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
+fn append_file(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
     let mut header = tar::Header::new_gnu();
     header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
     header.set_size(bytes.len() as u64);
@@ -50,14 +50,14 @@ fn add(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
 
 /// The archive with one file changed, or left out.
 fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8>>) -> Vec<u8> {
-    let files = files(archive).into_iter().filter_map(|(name, bytes)| {
+    let files = unpack(archive).into_iter().filter_map(|(name, bytes)| {
         if name == path { Some((name, change(bytes)?)) } else { Some((name, bytes)) }
     });
-    packed(&files.collect::<Vec<_>>())
+    pack(&files.collect::<Vec<_>>())
 }
 
 fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
-    let all = files(good);
+    let all = unpack(good);
     let largest = all.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
     let layer = largest.0.clone();
     let size = largest.1.len();
@@ -74,9 +74,9 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     });
 
     let mut escape = tar::Builder::new(Vec::new());
-    add(&mut escape, "../../etc/evil", b"x");
+    append_file(&mut escape, "../../etc/evil", b"x");
 
-    let docker = packed(&[
+    let docker = pack(&[
         (
             "manifest.json".into(),
             br#"[{"Config":"c.json","RepoTags":["x:1"],"Layers":["l/layer.tar"]}]"#.to_vec(),
@@ -107,8 +107,8 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
 }
 
 #[test]
-fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
-    let world = World::of(1, "archive");
+fn bad_archives_are_refused_and_change_nothing() {
+    let world = World::cluster(1, "archive");
     let store_state = || {
         let line = "cd /var/lib/skein && find blobs staging | sort";
         (world.get_list(0, "images"), world.run(0, &["sh", "-c", line]))
@@ -136,10 +136,10 @@ fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
     world.until("the intact archive runs", || world.phase(0, "o") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
 
-    prune_leaves_what_is_used(&world);
+    prune_spares_images_in_use(&world);
 }
 
-fn prune_leaves_what_is_used(world: &World) {
+fn prune_spares_images_in_use(world: &World) {
     let prune = |line: &str| world.run(0, &["sh", "-c", line]);
     world.run(0, &["skein", "tag", "other:1", "unused:1"]);
 
@@ -158,7 +158,7 @@ fn prune_leaves_what_is_used(world: &World) {
     assert!(remaining.contains("other") && !remaining.contains("unused"), "{remaining}");
 }
 
-pub fn layers_that_lead_out_of_their_image_are_named_and_write_nothing(world: &World) {
+pub fn layer_that_escapes_its_root_writes_nothing(world: &World) {
     let archive = image_with("../../../../../../srv/evil", b"x", "evil:1");
     std::fs::write(world.host(0).srv_path().join("evil.tar"), archive).unwrap();
     world.run(0, &["skein", "image", "load", "/srv/evil.tar"]);
@@ -175,7 +175,7 @@ pub fn layers_that_lead_out_of_their_image_are_named_and_write_nothing(world: &W
     world.until("other images run", || world.phase(0, "g") == "Succeeded");
 }
 
-pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_starts_the_pod(world: &World) {
+pub fn missing_image_backs_off_until_loaded(world: &World) {
     let mut missing = pod("late", "true", "Never");
     missing["spec"]["containers"][0]["image"] = json!("late:1");
     world.apply(0, &missing);
@@ -199,7 +199,7 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
 
 /// Starts Debian's registry on the second host, and configures all hosts for it. Returns its process and its address.
 /// A private registry accepts `user` with the password `secret`.
-pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
+pub fn start_registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
     let name = format!("{}:{port}", world.host(1).address());
     let mut scheme = "http";
     let mut tls = String::new();
@@ -207,7 +207,7 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
     let mut ca = String::new();
 
     if is_private {
-        certify(world, port);
+        create_certificate(world, port);
         let users = "user:$2b$04$fHLtWcBJ99GVKrB3z3BCiuNQFG5Xbxmqv8QIdFdWEinU5hB4LKup2\n";
         std::fs::write(world.host(1).srv_path().join(format!("users-{port}")), users).unwrap();
         scheme = "https";
@@ -239,7 +239,7 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
 }
 
 /// Creates a self-signed certificate, as Docker's documentation describes, and copies it to all hosts.
-fn certify(world: &World, port: u16) {
+fn create_certificate(world: &World, port: u16) {
     let name = format!("subjectAltName=IP:{}", world.host(1).address());
     let line = format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/{port}.key -out /srv/{port}.crt -days 9 -subj /CN=ours -addext {name}"
@@ -253,7 +253,7 @@ fn certify(world: &World, port: u16) {
     }
 }
 
-fn dockers_words_pull_tag_list_and_remove(world: &World, app: &str) {
+fn pull_tag_list_and_remove(world: &World, app: &str) {
     let skein = |words: &[&str]| world.run(0, &[&["skein"], words].concat());
     assert!(skein(&["pull", app]).contains(&format!("Status: Image is up to date for {app}")));
     assert!(world.fails(0, &["skein", "pull", &format!("{app}9")]).contains("has no team/app:19"));
@@ -267,7 +267,7 @@ fn dockers_words_pull_tag_list_and_remove(world: &World, app: &str) {
 }
 
 /// Flips a bit in the image's top layer, which the registry then serves without noticing.
-fn spoil_top_layer(world: &World, image: &str) {
+fn corrupt_top_layer(world: &World, image: &str) {
     let manifest =
         world.run(1, &["skopeo", "inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")]);
     let manifest: serde_json::Value = serde_json::from_str(&manifest).unwrap();
@@ -282,9 +282,9 @@ fn spoil_top_layer(world: &World, image: &str) {
     std::fs::write(file, bytes).unwrap();
 }
 
-pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
-    let (public_server, public) = registry(world, 5004, false);
-    let (_private_server, private) = registry(world, 5003, true);
+pub fn pods_pull_from_the_registry_they_name(world: &World) {
+    let (public_server, public) = start_registry(world, 5004, false);
+    let (_private_server, private) = start_registry(world, 5003, true);
 
     let push = |text: &str, to: &str| {
         let archive = image_with("www/pulled", text.as_bytes(), "pulled:1");
@@ -341,7 +341,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     prints("of-old", "pulled\n");
     run("of-new", &app, "Always", "none");
     prints("of-new", "moved\n");
-    dockers_words_pull_tag_list_and_remove(world, &app);
+    pull_tag_list_and_remove(world, &app);
 
     let auths = json!({"auths": {private.clone(): {"username": "user", "password": "secret"}}}).to_string();
     world.apply(
@@ -370,7 +370,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     prints("of-account", "account\n");
 
     push("spoilt\n", "team/app:4");
-    spoil_top_layer(world, &format!("{public}/team/app:4"));
+    corrupt_top_layer(world, &format!("{public}/team/app:4"));
     run("of-a-liar", &format!("{public}/team/app:4"), "IfNotPresent", "none");
     until_described("of-a-liar", &format!("cannot store the image from registry {public}: blob sha256:"));
 
@@ -388,13 +388,13 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
 
 /// A careful administrator's shell has a strict umask.
 #[test]
-fn whoever_starts_the_agent_a_containers_user_reads_its_files() {
-    let world = World::untouched(1, "umask");
+fn agent_umask_does_not_affect_containers() {
+    let world = World::without_agents(1, "umask");
     let host = world.host(0);
     let line = format!("umask 077; exec skein agent --cgroup-parent {}", host.cgroup_parent());
     host.start_program_as_agent(["sh", "-c", &line].map(String::from).to_vec(), true).unwrap();
-    world.until_told_nothing(0);
-    world.unite();
+    world.wait_for_unjoined_agent(0);
+    world.form_cluster();
 
     // The layer has no entries for the file's directories.
     std::fs::write(host.srv_path().join("deep.tar"), image_with("opt/deep/file", b"text\n", "deep:1"))

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::services::{service, sh};
+use crate::services::{apply_service, sh};
 use crate::world::{World, app};
 
 const ADDRESS: &str = "10.77.0.200";
@@ -24,18 +24,18 @@ pub fn tls() -> Value {
     json!([{"hosts": ["web.test"], "secretName": "web-tls"}])
 }
 
-pub fn web(world: &World, replicas: u32) {
+pub fn deploy_web(world: &World, replicas: u32) {
     let mut web = app("web", replicas);
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(2);
     web["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
         json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
     world.apply(0, &web);
-    service(world, "web", json!({}));
+    apply_service(world, "web", json!({}));
     sh(world, 0, "skein rollout status deployment/web");
 }
 
 /// Runs curl outside the cluster, with every name resolved to `address`. Returns both outputs.
-pub fn curl(world: &World, address: &str, flags: &str) -> String {
+pub fn curl_outside(world: &World, address: &str, flags: &str) -> String {
     world
         .bed
         .outside()
@@ -45,7 +45,7 @@ pub fn curl(world: &World, address: &str, flags: &str) -> String {
 }
 
 /// Writes /srv/NAME.crt and /srv/NAME.key.
-pub fn certificate(world: &World, name: &str, valid_for: &str) {
+pub fn write_certificate(world: &World, name: &str, valid_for: &str) {
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext basicConstraints=CA:FALSE";
     sh(
         world,
@@ -56,7 +56,7 @@ pub fn certificate(world: &World, name: &str, valid_for: &str) {
     );
 }
 
-pub fn until_told(world: &World, text: &str) {
+pub fn until_event(world: &World, text: &str) {
     world.until(text, || sh(world, 0, "skein events").contains(text));
 }
 
@@ -67,7 +67,7 @@ fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
     testbed::clock::threads(|scope| {
         let acting = scope.spawn(act);
         while !is_done.swap(acting.is_finished(), Relaxed) {
-            let output = curl(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
+            let output = curl_outside(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
             failures.extend(output.lines().filter(|line| *line != "hello").map(String::from));
         }
     });
@@ -76,8 +76,8 @@ fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
 }
 
 #[test]
-fn an_ingress_is_served_through_changes_and_deaths() {
-    let world = &World::of(3, "ingress");
+fn ingress_is_served_through_changes_and_failures() {
+    let world = &World::cluster(3, "ingress");
     let addresses =
         || sh(world, 0, "skein get ingress web -o jsonpath='{.status.loadBalancer.ingress[*].ip}'");
     assert!(!sh(world, 0, "ss -ltn").contains(":80 "));
@@ -87,7 +87,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     world.apply(0, &ingress("web", json!({}), tls()));
 
     for text in ["Port 80 on host3", "Service web not found", "Secret web-tls not found"] {
-        until_told(world, text);
+        until_event(world, text);
     }
 
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
@@ -109,15 +109,15 @@ fn an_ingress_is_served_through_changes_and_deaths() {
         "skein annotate --overwrite ingress web nginx.ingress.kubernetes.io/proxy-body-size=1k; head -c 3M /dev/zero > /srv/big",
     );
 
-    web(world, 3);
+    deploy_web(world, 3);
     sh(world, 0, &format!("skein address-pool add {ADDRESS}"));
     world.until("it has the pool's address", || {
-        addresses() == ADDRESS && curl(world, ADDRESS, "-kL web.test") == "hello\n"
+        addresses() == ADDRESS && curl_outside(world, ADDRESS, "-kL web.test") == "hello\n"
     });
 
     let failures = failures_while(world, || {
         for name in ["first", "second"] {
-            certificate(world, name, "DNS:web.test");
+            write_certificate(world, name, "DNS:web.test");
             sh(
                 world,
                 0,
@@ -129,7 +129,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
             let flags =
                 format!("-i --cacert {}/{name}.crt https://web.test", world.host(0).srv_path().display());
             world.until("the certificate is served", || {
-                curl(world, ADDRESS, &flags).starts_with("HTTP/2 200")
+                curl_outside(world, ADDRESS, &flags).starts_with("HTTP/2 200")
             });
             world.apply(0, &ingress(name, json!({}), json!([])));
             sh(world, 0, "skein rollout restart deployment/web && skein rollout status deployment/web");
@@ -138,7 +138,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
 
     assert_eq!(failures, [""; 0]);
 
-    let output = curl(
+    let output = curl_outside(
         world,
         ADDRESS,
         &format!("-k --data-binary @{}/big https://web.test", world.host(0).srv_path().display()),
@@ -156,10 +156,14 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
 
     world.host(first).stop_agent(Signal::SIGKILL).unwrap();
-    assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "a request waits for the address to move");
+    assert_eq!(
+        curl_outside(world, ADDRESS, "-kL web.test"),
+        "hello\n",
+        "a request waits for the address to move"
+    );
 
     world.bed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
-    assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
+    assert_eq!(curl_outside(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
 
     world.host(first).start_agent().unwrap();
     world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
@@ -177,14 +181,14 @@ fn an_ingress_is_served_through_changes_and_deaths() {
 }
 
 #[test]
-fn trusted_proxies_take_effect_at_once_and_survive_the_agent() {
-    let world = &World::of(1, "trusted-proxies");
-    web(world, 1);
+fn trusted_proxies_apply_at_once_and_persist() {
+    let world = &World::cluster(1, "trusted-proxies");
+    deploy_web(world, 1);
 
     let denied = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
     world.apply(0, &ingress("web", denied, tls()));
 
-    let get = |flags: &str| curl(world, "10.77.0.11", flags);
+    let get = |flags: &str| curl_outside(world, "10.77.0.11", flags);
     let offloaded = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";
     world.until("the headers are not trusted", || get(offloaded).starts_with("308 "));
 

@@ -16,7 +16,7 @@ fn place(world: &World, name: &str, line: &str, change: impl Fn(&mut serde_json:
     world.until("it runs", || world.phase(0, name) == "Running");
 }
 
-pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
+pub fn cp_port_forward_and_attach_cross_nodes(world: &World) {
     // It listens only on the pod's loopback interface.
     place(
         world,
@@ -57,7 +57,7 @@ pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
 }
 
 /// Such pods respond from the node's own address.
-pub fn a_node_port_reaches_host_network_pods_from_every_node(world: &World) {
+pub fn node_port_reaches_host_network_pods(world: &World) {
     place(world, "on-host", "httpd -f -p 8765 -h /www", |document| {
         document["metadata"]["labels"] = json!({"app": "on-host"});
         document["spec"]["hostNetwork"] = json!(true);
@@ -83,7 +83,7 @@ pub fn a_node_port_reaches_host_network_pods_from_every_node(world: &World) {
     }
 }
 
-pub fn kubectl_attaches_to_the_pod_that_it_runs_and_explains_every_type(world: &World) {
+pub fn kubectl_run_debug_and_explain(world: &World) {
     let line = "read line; echo got $line; exit 4";
     let words = ["run", "once", "-i", "--rm", "--image=small:1", "--restart=Never", "--", "sh", "-c", line];
     let (code, output) = kubectl(world, &words, "three\n");

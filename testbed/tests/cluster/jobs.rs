@@ -9,7 +9,7 @@ use crate::world::World;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 /// Ten minutes of work, abandoned with exit code 0 on SIGTERM.
-const POLITE: &str = "trap 'exit 0' TERM; echo started; sleep 600 & wait";
+const GRACEFUL_WORK: &str = "trap 'exit 0' TERM; echo started; sleep 600 & wait";
 
 /// A Job that prefers one node.
 fn job(name: &str, line: &str, node: &str, mut spec: Value) -> Value {
@@ -52,7 +52,7 @@ fn has_condition(world: &World, name: &str, condition: &str) -> bool {
 
 fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
     for (name, spec) in jobs {
-        world.apply(0, &job(name, POLITE, node, spec.clone()));
+        world.apply(0, &job(name, GRACEFUL_WORK, node, spec.clone()));
     }
 
     for (name, _) in jobs {
@@ -71,17 +71,17 @@ fn until_replaced(world: &World, name: &str, node: &str, failed: i64) {
 }
 
 #[test]
-fn pods_are_counted_once_through_deletion_drain_and_node_loss() {
-    let world = &World::of(3, "jobs");
+fn pods_are_counted_once() {
+    let world = &World::cluster(3, "jobs");
 
     run_in_order(cases![
-        finished_pods_are_deleted(world),
-        a_node_is_drained(world, world.host(2).name()),
-        a_node_is_killed(world, 1),
+        deleted_finished_pods_still_count(world),
+        drained_pods_count_once(world, world.host(2).name()),
+        pods_of_a_killed_node_count_once(world, 1),
     ]);
 }
 
-fn finished_pods_are_deleted(world: &World) {
+fn deleted_finished_pods_still_count(world: &World) {
     world.apply(0, &job("short", "true", world.host(0).name(), json!({"completions": 4})));
     let mut deleted = std::collections::BTreeSet::new();
     world.until("the Job is complete and its pods are gone", || {
@@ -102,7 +102,7 @@ fn finished_pods_are_deleted(world: &World) {
     assert_eq!((counts(world, "short"), deleted.len()), ([4, 0, 0], 4));
 }
 
-fn a_node_is_drained(world: &World, node: &str) {
+fn drained_pods_count_once(world: &World, node: &str) {
     let waits = json!({"podReplacementPolicy": "Failed"});
     start(
         world,
@@ -111,7 +111,7 @@ fn a_node_is_drained(world: &World, node: &str) {
     );
 
     // A pod that never starts reaches no final phase, and must not hold up the drain.
-    let mut stuck = job("stuck", POLITE, node, waits);
+    let mut stuck = job("stuck", GRACEFUL_WORK, node, waits);
     stuck["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{"configMapRef": {"name": "missing"}}]);
     world.apply(0, &stuck);
@@ -131,7 +131,7 @@ fn a_node_is_drained(world: &World, node: &str) {
     world.run(0, &["skein", "uncordon", node]);
 }
 
-fn a_node_is_killed(world: &World, index: usize) {
+fn pods_of_a_killed_node_count_once(world: &World, index: usize) {
     let node = world.host(index).name();
     start(
         world,

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::ingress::{curl, ingress, tls, until_told, web};
+use crate::ingress::{curl_outside, deploy_web, ingress, tls, until_event};
 use crate::services::sh;
 use crate::world::{World, pod};
 
@@ -78,7 +78,7 @@ fn patch_as(world: &World, user: &str, resource: &str, path: &str, patch: &Value
     world.host(0).command(["sh", "-c", &line]).stdin(patch.to_string()).ok().unwrap()
 }
 
-pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
+pub fn dns_has_nodes_records_and_forwarders(world: &World) {
     let dig = resolver(world, "resolving", 1);
     assert_eq!(dig("host3"), "10.77.0.13\n");
     assert_eq!(dig("kube-dns.kube-system.svc.cluster.local"), "10.43.0.10\n");
@@ -139,7 +139,7 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
     sh(world, 0, "skein delete pod/resolving clusterrole/dns-user clusterrolebinding/dns-user --wait=false");
 }
 
-pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &World) {
+pub fn ca_issuer_signs_with_an_existing_key(world: &World) {
     sh(world, 0, "skein create namespace signing");
     let issuer = json!({"name": "own"});
     let until = |text: &str| {
@@ -184,9 +184,9 @@ pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &Worl
 }
 
 #[test]
-fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
-    let world = &World::of(3, "k3s");
-    web(world, 3);
+fn traefik_class_ca_and_dns_survive_failover() {
+    let world = &World::cluster(3, "k3s");
+    deploy_web(world, 3);
 
     let survivor = world.follower();
     let address = format!("10.77.0.1{}", survivor + 1);
@@ -245,8 +245,8 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
 
     let trusted = save(world, survivor, "brief", "ca.crt", "ca.crt");
     let flags = format!("--cacert {}/ca.crt https://web.test", world.host(survivor).srv_path().display());
-    world.until("the site has a trusted certificate", || curl(world, &address, &flags) == "hello\n");
-    assert!(curl(world, &address, &format!("{flags}/index.html")).starts_with("503 "));
+    world.until("the site has a trusted certificate", || curl_outside(world, &address, &flags) == "hello\n");
+    assert!(curl_outside(world, &address, &format!("{flags}/index.html")).starts_with("503 "));
 
     let forged = json!({"spec": {"tls": [{"hosts": ["bank.test"], "secretName": "bank"}]}});
     let output = patch_as(
@@ -273,20 +273,20 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     classless["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/proxy-connect-timeout": "1"});
     world.apply(0, &classless);
     world.until("the policy admits only Traefik", || {
-        curl(world, &address, "classless.test").starts_with("504 ")
+        curl_outside(world, &address, "classless.test").starts_with("504 ")
     });
 
     world.apply(0, &traefik_ingress("internal", json!({}), json!([])));
     sh(world, 0, "skein delete ingressclass edge");
-    world.until("skein replaces Traefik again", || curl(world, &address, &flags) == "hello\n");
-    until_told(world, "skein.dev/replaces-traefik=true");
+    world.until("skein replaces Traefik again", || curl_outside(world, &address, &flags) == "hello\n");
+    until_event(world, "skein.dev/replaces-traefik=true");
     assert!(
-        curl(world, &address, "internal.test").starts_with("404 "),
+        curl_outside(world, &address, "internal.test").starts_with("404 "),
         "it was written for the real Traefik"
     );
 
     sh(world, 0, "skein annotate ingress internal skein.dev/replaces-traefik=true");
-    world.until("it is served on request", || curl(world, &address, "internal.test") == "hello\n");
+    world.until("it is served on request", || curl_outside(world, &address, "internal.test") == "hello\n");
 
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     let victim = (0..3).find(|host| world.host(*host).name() == leader && *host != survivor).unwrap();
@@ -306,5 +306,5 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     assert_eq!(save(world, survivor, "-n kube-system root", "tls.crt", "root.crt"), trusted);
     assert_eq!(save(world, survivor, "web-tls", "tls.crt", "web.crt"), kept);
 
-    world.until("the site answers", || curl(world, &address, &flags) == "hello\n");
+    world.until("the site answers", || curl_outside(world, &address, &flags) == "hello\n");
 }

@@ -39,7 +39,7 @@ fn index_of(world: &World, name: &str) -> usize {
 }
 
 /// A host's own sealing key, and its raft id.
-fn own_key(world: &World, index: usize) -> (SealKey, NodeId) {
+fn seal_key(world: &World, index: usize) -> (SealKey, NodeId) {
     let member = world.host(index).data_path().join("member");
     let text = std::fs::read_to_string(member.join("seal.key")).unwrap();
     let identity: Value =
@@ -60,7 +60,7 @@ fn backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
 }
 
 /// The secrets in every encoding in which they might leak, each with a description.
-fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
+fn secret_encodings(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     let lines: Vec<&str> = secrets.ca_key.lines().filter(|line| !line.starts_with("-----")).collect();
     let der = STANDARD.decode(lines.concat()).unwrap();
     let mut forms: Vec<(String, Vec<u8>)> =
@@ -82,7 +82,7 @@ fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     forms
 }
 
-fn files(directory: &Path, found: &mut Vec<PathBuf>) {
+fn collect_files(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => files(&entry.path(), found),
@@ -93,7 +93,7 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// A file without the blocks that repeat one byte: the unused end of a log, and this test's large values.
-fn read(path: &Path) -> Option<Vec<u8>> {
+fn read_without_padding(path: &Path) -> Option<Vec<u8>> {
     // Sockets and deleted files are skipped.
     let bytes = std::fs::read(path).ok()?;
     Some(
@@ -106,7 +106,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     )
 }
 
-fn holds(bytes: &[u8], needle: &[u8]) -> bool {
+fn contains_bytes(bytes: &[u8], needle: &[u8]) -> bool {
     let mut from = 0;
     while let Some(at) = bytes[from..].iter().position(|byte| *byte == needle[0]) {
         if bytes[from + at..].starts_with(needle) {
@@ -119,8 +119,8 @@ fn holds(bytes: &[u8], needle: &[u8]) -> bool {
 }
 
 #[test]
-fn no_bytes_of_a_secret_are_in_any_machines_files() {
-    let world = World::of(4, "canary");
+fn no_file_holds_a_secret_in_plain_text() {
+    let world = World::cluster(4, "canary");
     world.until("exactly the voters hold the keyring", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters.len() == 3 && voters == holders)
     });
@@ -147,11 +147,11 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 
     let (bytes, ring, cluster) = backup(&world, 0);
     let holder = ring.held().into_keys().next().unwrap();
-    let holder = (0..4).map(|index| own_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
+    let holder = (0..4).map(|index| seal_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
     let secrets = ring.open(&cluster, holder.1, &holder.0).unwrap();
     assert!(secrets.generation() > 1);
 
-    let (key, id) = own_key(&world, index_of(&world, &drained));
+    let (key, id) = seal_key(&world, index_of(&world, &drained));
     assert!(ring.open(&cluster, id, &key).is_err(), "a former voter cannot open the keyring");
 
     // After a restart, the log and the snapshots have been read and written again.
@@ -163,7 +163,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 
     world.until("a leader", || world.status(0).is_some_and(|status| status["leader"].is_string()));
     let sealed = serde_json::to_value(&ring).unwrap()["wraps"][0]["sealed"].as_str().unwrap().to_string();
-    let mut forms = forms(&secrets);
+    let mut forms = secret_encodings(&secrets);
     let recovery = recovery.split_whitespace().max_by_key(|word| word.len()).unwrap();
     assert!(recovery.len() > 40, "{recovery}");
 
@@ -175,15 +175,19 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
         assert_eq!(world.get(index, "secret", "canary")["data"]["bird"], encoded, "it outlives its data key");
     }
 
-    assert!(!holds(&bytes, text.as_bytes()) && !holds(&bytes, encoded.as_bytes()), "in the backup");
+    assert!(
+        !contains_bytes(&bytes, text.as_bytes()) && !contains_bytes(&bytes, encoded.as_bytes()),
+        "in the backup"
+    );
 
     // Finding the sealed keyring proves that the search covers the files in which a secret would be.
     let sealed_in = |kind: &str, index: usize| {
         let mut found = Vec::new();
-        files(&world.host(index).data_path().join("store"), &mut found);
+        collect_files(&world.host(index).data_path().join("store"), &mut found);
         found.iter().any(|path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(kind) && read(path).is_some_and(|bytes| holds(&bytes, sealed.as_bytes()))
+            name.starts_with(kind)
+                && read_without_padding(path).is_some_and(|bytes| contains_bytes(&bytes, sealed.as_bytes()))
         })
     };
 
@@ -194,14 +198,14 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
             let run = PathBuf::from(format!("/proc/{}/root/run/skein", host.init_pid().unwrap()));
             let mut found = vec![host.log_path()];
             for directory in [host.data_path(), host.srv_path(), run] {
-                files(&directory, &mut found);
+                collect_files(&directory, &mut found);
             }
 
             for path in found {
-                let Some(bytes) = read(&path) else { continue };
+                let Some(bytes) = read_without_padding(&path) else { continue };
                 searched += 1;
                 for (what, form) in &forms {
-                    assert!(!holds(&bytes, form), "{what} is in {}", path.display());
+                    assert!(!contains_bytes(&bytes, form), "{what} is in {}", path.display());
                 }
             }
 
@@ -230,12 +234,12 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     world.bed.outside().within(write).unwrap();
     world.until("snapshots have it", || (0..4).all(|index| sealed_in("snap-", index)));
     search_all_files();
-    assert!(holds(&bytes, sealed.as_bytes()) && searched > 40, "{searched} files");
+    assert!(contains_bytes(&bytes, sealed.as_bytes()) && searched > 40, "{searched} files");
 }
 
 #[test]
-fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
-    let world = World::bare(4, "wraps");
+fn only_voters_hold_the_keyring() {
+    let world = World::unjoined(4, "wraps");
     world.run(0, &["skein", "init"]);
 
     // Both sets come from one status, because they may change between two.
@@ -260,8 +264,8 @@ fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
 }
 
 #[test]
-fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
-    let world = World::bare(4, "signs");
+fn any_leader_signs_certificates() {
+    let world = World::unjoined(4, "signs");
     world.run(0, &["skein", "init"]);
 
     for index in 1..3 {
@@ -296,31 +300,31 @@ fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
 }
 
 /// When the certificate on a host's disk expires, in Unix seconds.
-fn ends(world: &World, index: usize) -> i64 {
+fn certificate_expiry(world: &World, index: usize) -> i64 {
     let path = world.host(index).data_path().join("member/node.crt");
     let der = pki::certificate_der(&std::fs::read_to_string(path).unwrap()).unwrap();
     pki::validity(&der).unwrap().1
 }
 
 #[test]
-fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
-    let world = World::untouched(2, "renewal");
+fn certificates_renew_live_and_after_expiry() {
+    let world = World::without_agents(2, "renewal");
     for index in 0..2 {
         let flags = ["--certificate-lifetime-s", "9"];
         world.host(index).start_agent_with(&flags, true).unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
 
     let pids = [0, 1].map(|index| world.host(index).agent_pid().unwrap());
-    let first = [0, 1].map(|index| ends(&world, index));
+    let first = [0, 1].map(|index| certificate_expiry(&world, index));
     let now = || agent::clock::wall().as_second();
 
     for (index, end) in first.into_iter().enumerate() {
         world.until("its first certificate has expired and it has another", || {
-            now() > end && ends(&world, index) > now()
+            now() > end && certificate_expiry(&world, index) > now()
         });
         let address = format!("https://10.77.0.1{}:6443/healthz", index + 1);
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
@@ -330,21 +334,21 @@ fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
     assert_eq!(pids, [0, 1].map(|index| world.host(index).agent_pid().unwrap()));
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
-    let last = ends(&world, 1);
+    let last = certificate_expiry(&world, 1);
     world.until("its certificate has expired", || now() > last + 1);
     world.host(1).start_agent_with(&["--certificate-lifetime-s", "9"], true).unwrap();
-    world.until("it has a new one", || ends(&world, 1) > now());
+    world.until("it has a new one", || certificate_expiry(&world, 1) > now());
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
 }
 
 #[test]
-fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
+fn cluster_recovers_after_all_certificates_expired() {
     const FLAGS: [&str; 2] = ["--certificate-lifetime-s", "9"];
 
-    let world = World::untouched(3, "long-off");
+    let world = World::without_agents(3, "long-off");
     for index in 0..3 {
         world.host(index).start_agent_with(&FLAGS, true).unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
     world.run(0, &["skein", "init"]);
@@ -364,7 +368,7 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
     }
 
     let now = || agent::clock::wall().as_second();
-    let last = (0..3).map(|index| ends(&world, index)).max().unwrap();
+    let last = (0..3).map(|index| certificate_expiry(&world, index)).max().unwrap();
     world.until("all certificates have expired", || now() > last + 1);
 
     for index in 0..3 {
@@ -378,7 +382,7 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
         assert_eq!(world.get(index, "configmap", "before")["metadata"]["name"], "before");
 
         world.apply(index, &map(&format!("after-{index}")));
-        world.until("it has a valid certificate", || ends(&world, index) > now());
+        world.until("it has a valid certificate", || certificate_expiry(&world, index) > now());
 
         let address = format!("https://10.77.0.1{}:6443/healthz", index + 1);
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
@@ -389,8 +393,8 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
 }
 
 #[test]
-fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
-    let world = World::bare(5, "unlock");
+fn recovery_key_unlocks_a_surviving_observer() {
+    let world = World::unjoined(5, "unlock");
     let text = world.run(0, &["skein", "init"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
 
@@ -424,7 +428,7 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
             && note().contains("cannot open the keyring")
     });
 
-    let join = world.join_words(survivor);
+    let join = world.join_command(survivor);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert!(world.fails(4, &join).contains("CA key cannot be opened"));
 
@@ -438,8 +442,8 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
 }
 
 #[test]
-fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_without() {
-    let world = World::bare(2, "restored");
+fn restore_keeps_data_keys_with_the_recovery_key() {
+    let world = World::unjoined(2, "restored");
     world.run(0, &["skein", "init"]);
 
     let text = world.run(0, &["skein", "cluster", "recovery-key"]);
@@ -455,7 +459,7 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
 
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
-    let (node_key, id) = own_key(&world, 1);
+    let (node_key, id) = seal_key(&world, 1);
     let secrets = ring.open(&cluster, id, &node_key).unwrap();
 
     let before = old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap();
@@ -467,12 +471,12 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
 }
 
 #[test]
-fn the_ca_key_in_the_file_of_an_older_agent_is_taken_over_into_the_keyring_and_the_file_goes() {
-    let world = World::bare(2, "old-ca-key");
+fn legacy_ca_key_file_moves_into_the_keyring() {
+    let world = World::unjoined(2, "old-ca-key");
     world.run(0, &["skein", "init"]);
 
     let (bytes, ring, cluster) = backup(&world, 0);
-    let (key, id) = own_key(&world, 0);
+    let (key, id) = seal_key(&world, 0);
     let secrets = ring.open(&cluster, id, &key).unwrap();
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 

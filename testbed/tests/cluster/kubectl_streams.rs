@@ -7,10 +7,10 @@ use testbed::Output;
 
 use crate::world::{World, pod};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The command line of kubectl over WebSocket or SPDY.
-fn kubectl<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
+fn kubectl_command<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
     let switches = if websocket {
         ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true", "KUBECTL_PORT_FORWARD_WEBSOCKETS=true"]
     } else {
@@ -22,23 +22,23 @@ fn kubectl<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// A pod on another node than kubectl, which listens only on localhost.
-fn far_pod(world: &World, name: &str) {
+fn start_remote_pod(world: &World, name: &str) {
     let mut far = pod(name, "httpd -f -p 127.0.0.1:8080 -h /www", "Always");
     far["spec"]["nodeName"] = "host2".into();
     world.apply(0, &far);
     world.until("the pod runs", || world.phase(0, name) == "Running");
 }
 
-pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
-    far_pod(world, "talk");
+pub fn kubectl_exec_and_cp_cross_nodes(world: &World) {
+    start_remote_pod(world, "talk");
 
     for websocket in [true, false] {
-        let run = |words: &[&str]| world.host(0).run(kubectl(websocket, words)).unwrap();
+        let run = |words: &[&str]| world.host(0).run(kubectl_command(websocket, words)).unwrap();
         let both = run(&["exec", "talk", "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
         assert_eq!(both.stdout, "out\n");
         assert!(both.stderr.contains("err\n") && both.stderr.contains("exit code 3"), "{}", both.stderr);
 
-        let cat = kubectl(websocket, &["exec", "-i", "talk", "--", "cat"]);
+        let cat = kubectl_command(websocket, &["exec", "-i", "talk", "--", "cat"]);
         assert_eq!(world.host(0).command(cat).stdin("in").ok().unwrap(), "in");
 
         let refused = |output: Output, why: &str| {
@@ -70,8 +70,10 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
         let script = format!(
             "until test -e /tmp/{websocket}; do sleep 0.1; done; echo late && touch /tmp/done-{websocket}"
         );
-        let client =
-            world.host(0).spawn(kubectl(websocket, &["exec", "talk", "--", "sh", "-c", &script])).unwrap();
+        let client = world
+            .host(0)
+            .spawn(kubectl_command(websocket, &["exec", "talk", "--", "sh", "-c", &script]))
+            .unwrap();
         world.until("it runs", || processes().contains("until test"));
         drop(client);
 
@@ -80,22 +82,22 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
             run(&["exec", "talk", "--", "test", "-e", &format!("/tmp/done-{websocket}")]).success()
         });
 
-        let words = kubectl(websocket, &["exec", "talk", "--", "echo", "one of many"]);
+        let words = kubectl_command(websocket, &["exec", "talk", "--", "echo", "one of many"]);
         let at_once = if websocket { 20 } else { 10 };
         let processes_at_once: Vec<_> = (0..at_once).map(|_| world.host(0).spawn(&words).unwrap()).collect();
         for process in processes_at_once {
-            assert_eq!(process.wait(LIMIT).unwrap().ok().unwrap(), "one of many\n");
+            assert_eq!(process.wait(TIMEOUT).unwrap().ok().unwrap(), "one of many\n");
         }
     }
 
     world.run(0, &["skein", "delete", "pod", "talk"]);
 }
 
-pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World) {
-    far_pod(world, "forward");
+pub fn kubectl_port_forward_reaches_pod_localhost(world: &World) {
+    start_remote_pod(world, "forward");
 
     for websocket in [true, false] {
-        let words = kubectl(websocket, &["port-forward", "forward", ":8080", ":8081"]);
+        let words = kubectl_command(websocket, &["port-forward", "forward", ":8080", ":8081"]);
         let forwarding = world.host(0).spawn(words).unwrap();
         let port = |to: &str| {
             let text = forwarding.stdout();
@@ -106,8 +108,8 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World)
         world.until("both ports are forwarded", || port("-> 8080").is_some() && port("-> 8081").is_some());
         let connect = |to| {
             let address = ([127, 0, 0, 1], port(to).unwrap()).into();
-            let stream = world.host(0).connect(address, LIMIT).unwrap().unwrap();
-            stream.set_read_timeout(Some(LIMIT)).unwrap();
+            let stream = world.host(0).connect(address, TIMEOUT).unwrap().unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             stream
         };
 

@@ -96,8 +96,8 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
-    let world = World::of(3, "once");
+fn forwarded_writes_apply_once_across_failovers() {
+    let world = World::cluster(3, "once");
     let through = world.follower();
     let api = world.api(through);
     api.post(MAPS, &json!({"metadata": {"name": "counter"}, "data": {"n": "0"}})).unwrap();
@@ -180,7 +180,7 @@ fn active_names(api: &Api) -> Option<Vec<String>> {
 
 /// Pauses the leader's agent once the change is visible, lets the next leader finish, and resumes it. Returns
 /// whether any work was left.
-fn interrupted(
+fn pause_leader_during(
     world: &World,
     max_pods: usize,
     change: impl Fn(usize),
@@ -231,8 +231,8 @@ fn interrupted(
 }
 
 #[test]
-fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
-    let world = World::of(3, "paused");
+fn paused_leader_creates_no_surplus_pods() {
+    let world = World::cluster(3, "paused");
     world.apply(0, &app("web", 2));
     world.until("two pods run", || world.running(0, "web").len() == 2);
 
@@ -245,7 +245,7 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
 
     // Retry if the leader finished before the signal arrived.
     let was_interrupted = (0..5).any(|_| {
-        if interrupted(&world, 12, scale, has_started, finished) {
+        if pause_leader_during(&world, 12, scale, has_started, finished) {
             return true;
         }
 
@@ -267,7 +267,10 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
         finished(host) && names.iter().all(|name| !old.contains(name))
     };
     let has_started = |api: &Api| active(api).is_some_and(|count| count != 12);
-    assert!(interrupted(&world, 15, roll, has_started, replaced), "the leader was paused during the rollout");
+    assert!(
+        pause_leader_during(&world, 15, roll, has_started, replaced),
+        "the leader was paused during the rollout"
+    );
 
     world.until("each pod has one shim and there is no other", || {
         let shims = (0..3).map(|host| {

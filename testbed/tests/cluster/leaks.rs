@@ -4,7 +4,7 @@ use testbed::Host;
 
 /// Processes, mounts, pinned namespaces, cgroups, interfaces, routes, addresses and files below /run and /var/lib.
 /// Blobs, unpacked layers, the kept logs of deleted pods and names that change over time are excluded.
-const LOOK: &str = r#"
+const LIST_RESOURCES: &str = r#"
 for p in /proc/[0-9]*; do read -r name < $p/comm && echo "process $name"; done 2>/dev/null
 while read -r _ target _; do echo "mount $target"; done < /proc/mounts
 ip -o link | while read -r _ name _; do echo "interface ${name%%@*}"; done
@@ -15,16 +15,16 @@ true # a file may vanish while find runs
 "#;
 
 /// The host's current resources, as sorted lines.
-pub fn traces(host: &Host) -> Vec<String> {
+pub fn resources_of(host: &Host) -> Vec<String> {
     let parent = host.cgroup_parent();
-    let text = host.ok(["sh", "-c", LOOK, "look", &parent]).unwrap();
+    let text = host.ok(["sh", "-c", LIST_RESOURCES, "look", &parent]).unwrap();
     let mut lines: Vec<String> = text.lines().map(String::from).collect();
     lines.sort();
     lines
 }
 
 /// The lines of one list that the other lacks, for a failure message.
-pub fn more(now: &[String], before: &[String]) -> String {
+pub fn added_lines(now: &[String], before: &[String]) -> String {
     let mut unmatched = before.to_vec();
     let mut added = Vec::new();
 

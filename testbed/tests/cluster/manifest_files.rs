@@ -27,8 +27,8 @@ const DIRECTORY: [(&str, &str); 4] = [
     ),
 ];
 
-pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World) {
-    world.own_maps("files");
+pub fn manifests_in_any_encoding_round_trip(world: &World) {
+    world.create_namespace("files");
     let directory = world.host(0).srv_path().join("files");
     std::fs::create_dir(&directory).unwrap();
 

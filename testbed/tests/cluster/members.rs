@@ -10,7 +10,7 @@ use raft_store::{Supported, Version};
 use serde_json::json;
 use testbed::Kind;
 
-use crate::backups::{attempt, expect, sh};
+use crate::backups::{attempt, expect, expect_success};
 use crate::partitions::until_state;
 use crate::world::World;
 
@@ -21,8 +21,8 @@ fn names(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
-    let world = World::of(3, "remove");
+fn dead_node_is_removed_and_can_join_as_new() {
+    let world = World::cluster(3, "remove");
     let gone = world.follower();
     let name = world.host(gone).name().to_string();
     let voters = || world.status(0).map(|status| status["voters"].as_array().map_or(0, Vec::len));
@@ -79,7 +79,7 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     world.run(gone, &["skein", "node", "reset", "--yes"]);
     world.host(gone).start_agent().unwrap();
 
-    world.until_told_nothing(gone);
+    world.wait_for_unjoined_agent(gone);
 
     world.join(0, gone);
     world.until("three voters again", || voters() == Some(3));
@@ -87,16 +87,16 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
 }
 
 #[test]
-fn a_voter_whose_disk_is_lost_joins_again_under_its_name_once_the_old_one_is_removed() {
-    let world = World::of(3, "lost-disk");
+fn voter_with_a_lost_disk_rejoins_after_removal() {
+    let world = World::cluster(3, "lost-disk");
     let lost = world.follower();
     let name = world.host(lost).name().to_string();
     world.host(lost).stop_agent(Signal::SIGKILL).unwrap();
     world.run(lost, &["skein", "node", "reset", "--yes"]);
     world.host(lost).start_agent().unwrap();
-    world.until_told_nothing(lost);
+    world.wait_for_unjoined_agent(lost);
 
-    let words = world.join_words(0);
+    let words = world.join_command(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let refused = world.fails(lost, &words);
     assert!(refused.contains(&format!("the name \"{name}\" is taken by another node")), "{refused}");
@@ -122,8 +122,8 @@ fn a_voter_whose_disk_is_lost_joins_again_under_its_name_once_the_old_one_is_rem
 }
 
 #[test]
-fn a_leader_is_removed_after_handing_over() {
-    let world = World::of(3, "remove-leader");
+fn leader_is_removed_after_handing_over() {
+    let world = World::cluster(3, "remove-leader");
     let leader = world.status(1).unwrap()["leader"].as_str().unwrap().to_string();
     let other = (0..3).find(|index| world.host(*index).name() != leader).unwrap();
     world.run(other, &["skein", "node", "rm", &leader, "--force"]);
@@ -139,14 +139,14 @@ fn a_leader_is_removed_after_handing_over() {
 }
 
 #[test]
-fn a_join_that_broke_off_half_way_is_repeated_as_the_same_machine_or_removed() {
-    let world = World::bare(2, "half-join");
+fn interrupted_join_is_repeated_or_removed() {
+    let world = World::unjoined(2, "half-join");
     world.run(0, &["skein", "init"]);
 
     // Saving the identity fails, which happens only after the cluster has admitted the node.
     world.run(1, &["touch", "/var/lib/skein/member"]);
 
-    let words = world.join_words(0);
+    let words = world.join_command(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let refused = world.fails(1, &words);
     assert!(refused.contains("/var/lib/skein/member"), "{refused}");
@@ -183,11 +183,11 @@ fn a_join_that_broke_off_half_way_is_repeated_as_the_same_machine_or_removed() {
 }
 
 #[test]
-fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_are_told_why() {
-    let world = World::bare(2, "skew");
+fn join_with_incompatible_version_is_refused() {
+    let world = World::unjoined(2, "skew");
     world.run(0, &["skein", "init"]);
 
-    let words = world.join_words(0);
+    let words = world.join_command(0);
     let address = SocketAddr::new(world.host(0).address().into(), 7443);
 
     let request = JoinRequest {
@@ -235,8 +235,8 @@ fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_
 }
 
 #[test]
-fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
-    let world = World::bare(1, "starting");
+fn commands_wait_for_a_starting_agent() {
+    let world = World::unjoined(1, "starting");
     world.run(0, &["skein", "init"]);
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
@@ -281,14 +281,14 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
 }
 
 #[test]
-fn a_node_that_knows_none_of_the_current_members_is_told_to_reset_and_join() {
-    let world = World::bare(4, "outdated");
+fn outdated_node_is_told_to_reset_and_join() {
+    let world = World::unjoined(4, "outdated");
     let has_voters = |index: usize, count: usize| {
         world.status(index).is_some_and(|status| status["voters"].as_array().map(Vec::len) == Some(count))
     };
     world.run(0, &testbed::cluster::init_command());
     let token = world.run(0, &["skein", "token", "create", "--no-voter"]);
-    sh(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
+    expect_success(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
     world.until("host2 has the state", || has_voters(1, 1));
 
     world.host(1).kill(Kind::Silent).unwrap();
@@ -314,9 +314,9 @@ fn a_node_that_knows_none_of_the_current_members_is_told_to_reset_and_join() {
     expect(&world, 1, "skein cluster recover", 1, remedy);
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
-    sh(&world, 1, "skein node reset --yes");
+    expect_success(&world, 1, "skein node reset --yes");
     world.until("host2 is removed", || attempt(&world, 2, "skein node rm host2").1.contains("not found"));
     world.host(1).start_agent().unwrap();
-    world.until_told_nothing(1);
+    world.wait_for_unjoined_agent(1);
     world.join(2, 1);
 }

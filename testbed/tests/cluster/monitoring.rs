@@ -59,8 +59,8 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
 }
 
 #[test]
-fn usage_is_reported_and_scales_a_deployment_through_the_loss_of_the_leader() {
-    let world = World::of(3, "monitor");
+fn usage_is_reported_and_scales_across_failover() {
+    let world = World::cluster(3, "monitor");
     let host = world.follower();
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     std::fs::write(world.host(host).srv_path().join("kubeconfig"), world.run(host, &["skein", "kubeconfig"]))

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::cases::{cases, run_in_order};
-use crate::services::{TELL, service, sh, telling};
+use crate::services::{ECHO_SERVER, apply_service, echo_pod, sh};
 use crate::world::World;
 
 /// The response that a container gets, if any.
@@ -18,15 +18,15 @@ fn lookup(world: &World, from: &str, what: &str) -> String {
 }
 
 #[test]
-fn containers_know_those_of_their_network_and_no_others() {
-    let world = &World::of(3, "networks");
+fn networks_isolate_containers() {
+    let world = &World::cluster(3, "networks");
 
     run_in_order(cases![
         create_networks_without_overlap(world),
         containers_reach_only_their_network(world),
         pods_are_in_the_network_of_their_namespace(world),
-        lookups_go_on_without_the_agent(world),
-        differences_are_named(world),
+        lookups_work_without_the_agent(world),
+        net_check_reports_differences(world),
         unused_network_is_pruned(world),
     ]);
 }
@@ -36,7 +36,7 @@ fn containers_reach_only_their_network(world: &World) {
         let words = ["skein", "run", "-d", "--stop-timeout=0", "--name", name]
             .into_iter()
             .chain(flags.split_whitespace());
-        world.run(host, &words.chain(["small:1", "sh", "-c", TELL]).collect::<Vec<_>>());
+        world.run(host, &words.chain(["small:1", "sh", "-c", ECHO_SERVER]).collect::<Vec<_>>());
         world.get(0, "pod", name)["status"]["podIP"].as_str().unwrap().to_string()
     };
 
@@ -45,7 +45,7 @@ fn containers_reach_only_their_network(world: &World) {
     assert_eq!((run(1, "lab", "--network my_lab").as_str(), db.as_str()), ("172.20.0.34", "10.44.1.2"));
 
     run(2, "plain", "");
-    let vip = service(world, "data", json!({"selector": {"app": "db"}}));
+    let vip = apply_service(world, "data", json!({"selector": {"app": "db"}}));
 
     for to in ["db:8080", "store:8080", "db.shop:8080", "data"] {
         world.until(to, || fetch(world, "front", to) == Some(format!("db {front}\n")));
@@ -112,7 +112,7 @@ fn create_networks_without_overlap(world: &World) {
 
 fn pods_are_in_the_network_of_their_namespace(world: &World) {
     sh(world, 0, "skein create namespace team && skein annotate namespace team skein.dev/network=late");
-    let mut pod = telling("member", "member", "host3");
+    let mut pod = echo_pod("member", "member", "host3");
     pod["metadata"]["namespace"] = json!("team");
     world.apply(0, &pod);
 
@@ -125,7 +125,7 @@ fn pods_are_in_the_network_of_their_namespace(world: &World) {
     });
 }
 
-fn lookups_go_on_without_the_agent(world: &World) {
+fn lookups_work_without_the_agent(world: &World) {
     let uid = world.get(0, "pod", "db")["metadata"]["uid"].as_str().unwrap().to_string();
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     let dig = format!("nsenter --net=/run/skein/netns/{uid} dig +short +tries=1 @10.43.0.10");
@@ -135,7 +135,7 @@ fn lookups_go_on_without_the_agent(world: &World) {
     world.host(1).start_agent().unwrap();
 }
 
-fn differences_are_named(world: &World) {
+fn net_check_reports_differences(world: &World) {
     let check = || world.host(0).run(["skein", "net", "check"]).unwrap();
     world.until("the check passes", || check().success());
 

@@ -13,7 +13,7 @@ fn sh(world: &World, line: &str) -> String {
 }
 
 #[track_caller]
-fn says(world: &World, line: &str, words: &str) {
+fn assert_prints(world: &World, line: &str, words: &str) {
     let output = sh(world, line);
     assert!(output.contains(words), "{line}: {output}");
 }
@@ -32,9 +32,9 @@ fn sleeper(name: &str, source: Option<(&str, Value)>) -> Value {
 }
 
 #[test]
-fn a_silent_server_holds_up_only_its_own_pod() {
-    let world = &World::of(1, "nfs");
-    says(
+fn silent_server_blocks_only_its_own_pod() {
+    let world = &World::cluster(1, "nfs");
+    assert_prints(
         world,
         &format!("skein volume create {OPTIONS} --opt o=addr=nas,bind bad"),
         "invalid NFS mount option",
@@ -45,8 +45,8 @@ fn a_silent_server_holds_up_only_its_own_pod() {
         "share\nshare"
     );
 
-    says(world, &format!("skein volume create {OPTIONS}2 share"), "exists with other options");
-    says(world, "skein volume inspect share", ":/share");
+    assert_prints(world, &format!("skein volume create {OPTIONS}2 share"), "exists with other options");
+    assert_prints(world, "skein volume inspect share", ":/share");
     only_administrators_name_exports(world);
 
     world.apply(0, &sleeper("user", Some(("persistentVolumeClaim", json!({"claimName": "share"})))));
@@ -102,7 +102,7 @@ fn only_administrators_name_exports(world: &World) {
     };
 
     let jane = "-H 'Impersonate-User: jane'";
-    says(world, &post(jane, "api/v1", "pods", &sleeper("p", None)), "creationTimestamp");
+    assert_prints(world, &post(jane, "api/v1", "pods", &sleeper("p", None)), "creationTimestamp");
 
     for (group, resource, body) in [
         ("api/v1", "pods", &inline),
@@ -110,7 +110,7 @@ fn only_administrators_name_exports(world: &World) {
         ("api/v1", "persistentvolumeclaims", &claim),
         ("apis/apps/v1", "statefulsets", &set),
     ] {
-        says(world, &post(jane, group, resource, body), "cannot name an NFS export");
-        says(world, &post("", group, resource, body), "creationTimestamp");
+        assert_prints(world, &post(jane, group, resource, body), "cannot name an NFS export");
+        assert_prints(world, &post("", group, resource, body), "creationTimestamp");
     }
 }

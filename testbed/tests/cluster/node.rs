@@ -6,22 +6,27 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::leaks::{more, traces};
+use crate::leaks::{added_lines, resources_of};
 use crate::world::{World, pod};
 
 /// Sets the number of pods in the leak test. `make leaks` uses 200.
-const PODS: &str = "SKEIN_TEST_PODS";
+const POD_COUNT_VARIABLE: &str = "SKEIN_TEST_PODS";
 
 fn until_as_before(world: &World, what: &str, before: &[String]) {
     let same = testbed::clock::poll(Duration::from_secs(60), Duration::from_millis(200), || {
-        (traces(world.host(0)) == before).then_some(())
+        (resources_of(world.host(0)) == before).then_some(())
     });
-    let now = traces(world.host(0));
-    assert!(same.is_some(), "{what}: left\n{}\nmissing\n{}", more(&now, before), more(before, &now));
+    let now = resources_of(world.host(0));
+    assert!(
+        same.is_some(),
+        "{what}: left\n{}\nmissing\n{}",
+        added_lines(&now, before),
+        added_lines(before, &now)
+    );
 }
 
 /// The resources of a host after its first pod, which unpacks layers and creates directories.
-fn rested(world: &World) -> Vec<String> {
+fn idle_resources(world: &World) -> Vec<String> {
     world.apply(0, &pod("warm", "true", "Never"));
     world.until("the first pod has ended", || world.phase(0, "warm") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "warm"]);
@@ -30,7 +35,7 @@ fn rested(world: &World) -> Vec<String> {
     let mut last = Vec::new();
     // A pod without a grace period leaves the API first, and the node a moment later.
     world.until("its resources are released", || {
-        let now = traces(world.host(0));
+        let now = resources_of(world.host(0));
         let is_stable = now == last;
         let has_pod_files = now.iter().any(|line| line.contains("/pods/"));
         last = now;
@@ -48,19 +53,22 @@ fn container(world: &World, name: &str) -> Value {
 fn pids(world: &World, word: &str) -> Vec<i32> {
     let line = r#"for p in /proc/[0-9]*; do tr '\0' '\n' < $p/cmdline | grep -qx -e "$1" && echo ${p#/proc/}; done; true"#;
     let text = world.host(0).ok(["sh", "-c", line, "look", word]).unwrap();
-    text.lines().filter_map(|line| line.trim().parse().ok()).filter(|pid| alive(world, *pid, word)).collect()
+    text.lines()
+        .filter_map(|line| line.trim().parse().ok())
+        .filter(|pid| is_alive(world, *pid, word))
+        .collect()
 }
 
 /// Excludes the shell that searched, which has the same argument and has exited by now.
-fn alive(world: &World, pid: i32, word: &str) -> bool {
+fn is_alive(world: &World, pid: i32, word: &str) -> bool {
     let line = format!("tr '\\0' '\\n' < /proc/{pid}/cmdline | grep -qx -e {word}");
     world.host(0).run(["sh", "-c", &line]).unwrap().success()
 }
 
 #[test]
-fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
-    let world = World::of(1, "ended");
-    let before = rested(&world);
+fn finished_pod_releases_all_but_its_logs() {
+    let world = World::cluster(1, "ended");
+    let before = idle_resources(&world);
     let mut job = pod("j", "echo from the job; echo x > /dev/shm/x; echo y > /v/y; exit 3", "Never");
     job["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]);
     job["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
@@ -70,13 +78,13 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
     let status = world.get(0, "pod", "j")["status"].clone();
     let is_pod_file = |line: &String| line.starts_with("/var/lib/skein/pods/");
     let held = || -> Vec<String> {
-        let now = traces(world.host(0));
-        more(&now, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
+        let now = resources_of(world.host(0));
+        added_lines(&now, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
     };
     world.until("it holds nothing but files", || held().is_empty());
     assert!(pids(&world, "shim").is_empty(), "no shim");
 
-    let files = more(&traces(world.host(0)), &before);
+    let files = added_lines(&resources_of(world.host(0)), &before);
     assert!(!files.contains("/upper") && !files.contains("/volumes"), "only records and logs: {files}");
 
     let assert_unchanged = || {
@@ -105,9 +113,9 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
 }
 
 #[test]
-fn a_killed_shim_is_reported_and_the_restart_policy_acts_with_and_without_an_agent() {
-    let world = World::of(1, "shim");
-    let before = rested(&world);
+fn killed_shim_is_reported_and_restarted() {
+    let world = World::cluster(1, "shim");
+    let before = idle_resources(&world);
     world.apply(0, &pod("p", "sleep 4711 & exec sleep 4711", "Always"));
 
     for (restarts, agent_lives) in [true, false].into_iter().enumerate() {
@@ -148,8 +156,8 @@ fn a_killed_shim_is_reported_and_the_restart_policy_acts_with_and_without_an_age
 }
 
 #[test]
-fn a_lost_shim_ends_a_pod_that_never_restarts() {
-    let world = World::of(1, "never");
+fn lost_shim_fails_a_pod_that_never_restarts() {
+    let world = World::cluster(1, "never");
     world.apply(0, &pod("n", "exec sleep 4711", "Never"));
     world.until("the pod runs", || world.phase(0, "n") == "Running");
 
@@ -162,7 +170,7 @@ fn a_lost_shim_ends_a_pod_that_never_restarts() {
 }
 
 /// Four kinds of pods in turn: one that runs, one that finishes, one that keeps failing, and one with volumes and several containers.
-fn one_of_many(number: usize) -> Value {
+fn numbered_pod(number: usize) -> Value {
     let name = format!("many-{number}");
     match number % 4 {
         0 => pod(&name, "exec sleep 1000", "Always"),
@@ -187,28 +195,29 @@ fn one_of_many(number: usize) -> Value {
     }
 }
 
-fn has_begun(pod: &Value) -> bool {
+fn has_started(pod: &Value) -> bool {
     let word = pod["status"]["phase"].as_str().unwrap_or("");
     matches!(word, "Running" | "Succeeded" | "Failed")
 }
 
 #[test]
-fn many_pods_under_an_agent_leave_nothing() {
-    let count: usize = std::env::var(PODS).ok().and_then(|text| text.parse().ok()).unwrap_or(40);
-    let world = World::of(1, "many");
-    let before = rested(&world);
+fn many_pods_leak_nothing() {
+    let count: usize =
+        std::env::var(POD_COUNT_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(40);
+    let world = World::cluster(1, "many");
+    let before = idle_resources(&world);
     let started = testbed::clock::now();
 
     // A node takes 110 pods at a time.
     let numbers: Vec<usize> = (0..count).collect();
     for wave in numbers.chunks(50) {
-        let documents: Vec<String> = wave.iter().map(|number| one_of_many(*number).to_string()).collect();
+        let documents: Vec<String> = wave.iter().map(|number| numbered_pod(*number).to_string()).collect();
         let file = world.host(0).srv_path().join("many.yaml");
         std::fs::write(&file, documents.join("\n---\n")).unwrap();
         world.run(0, &["skein", "apply", "-f", "/srv/many.yaml"]);
         world.until("all pods of the wave have begun", || {
             let pods = world.get_list(0, "pods");
-            pods.len() == wave.len() && pods.iter().all(has_begun)
+            pods.len() == wave.len() && pods.iter().all(has_started)
         });
 
         if wave[0] > 0 || count <= 50 {
@@ -240,7 +249,7 @@ fn many_pods_under_an_agent_leave_nothing() {
     println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - started).as_secs_f64());
 }
 
-pub fn containers_of_a_pod_stop_together_and_those_that_do_not_listen_are_killed(world: &World) {
+pub fn containers_stop_together_or_are_killed(world: &World) {
     // Each container exits only once all others have received SIGTERM, so stopping them one by one would hang.
     let line = |name: &str, others: [&str; 2]| {
         let seen: Vec<String> = others.iter().map(|other| format!("test -e /v/{other}")).collect();

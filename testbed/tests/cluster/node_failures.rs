@@ -9,12 +9,12 @@ use testbed::Kind;
 
 use crate::world::{World, app, pod};
 
-fn leader(world: &World, seen_by: usize) -> Option<String> {
+fn leader_name(world: &World, seen_by: usize) -> Option<String> {
     world.status(seen_by)?["leader"].as_str().map(String::from)
 }
 
 /// Every pod of the application with the node that it is bound to.
-fn bound(world: &World, app: &str) -> Vec<(String, String)> {
+fn placements(world: &World, app: &str) -> Vec<(String, String)> {
     let list = world.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"));
     let items = list.unwrap_or(Value::Null)["items"].as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or("").to_string();
@@ -22,8 +22,8 @@ fn bound(world: &World, app: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
-    let world = World::of(7, "brake");
+fn mass_failure_pauses_eviction_until_confirmed() {
+    let world = World::cluster(7, "brake");
     world.apply(0, &app("web", 14));
     world.until("fourteen pods run", || world.running(0, "web").len() == 14);
 
@@ -35,8 +35,9 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     }
 
     world.until("all three are dead", || dead.iter().all(|name| world.member_state(0, name) == "dead"));
-    let on_dead =
-        || bound(&world, "web").into_iter().filter(|(_, node)| dead.contains(node)).collect::<BTreeSet<_>>();
+    let on_dead = || {
+        placements(&world, "web").into_iter().filter(|(_, node)| dead.contains(node)).collect::<BTreeSet<_>>()
+    };
     world.until("the status reports the pause and its remedy", || {
         let text = world.run(1, &["skein", "cluster", "status"]);
         text.contains("pods are not replaced") && text.contains("skein node confirm-dead")
@@ -54,10 +55,10 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     });
 
     // Force a leader change.
-    let old = leader(&world, 3).unwrap();
+    let old = leader_name(&world, 3).unwrap();
     let index = (0..3).find(|index| world.host(*index).name() == old).unwrap();
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
-    world.until("another one leads", || leader(&world, 3).is_some_and(|now| now != old));
+    world.until("another one leads", || leader_name(&world, 3).is_some_and(|now| now != old));
     world.host(index).start_agent().unwrap();
 
     let mut probe = app("probe", 1);
@@ -71,7 +72,8 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     assert_eq!(on_dead(), held, "and still holds the same pods");
 
     // Any node can end the pause.
-    let other = (0..4).find(|index| Some(world.host(*index).name()) != leader(&world, 3).as_deref()).unwrap();
+    let other =
+        (0..4).find(|index| Some(world.host(*index).name()) != leader_name(&world, 3).as_deref()).unwrap();
     assert_eq!(world.run(other, &["skein", "node", "confirm-dead"]).trim(), "Eviction resumed.");
 
     world.until("all pods run on live nodes", || world.running(3, "web").len() == 14 && on_dead().is_empty());
@@ -80,14 +82,14 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
 }
 
 #[test]
-fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
-    let world = World::of(4, "veto");
-    let old_leader = leader(&world, 0).unwrap();
+fn node_cut_off_from_only_the_leader_is_alive() {
+    let world = World::cluster(4, "veto");
+    let old_leader = leader_name(&world, 0).unwrap();
     let witness = (0..3).find(|index| world.host(*index).name() != old_leader).unwrap();
     world.apply(witness, &app("web", 4));
     world.until("four pods run", || world.running(witness, "web").len() == 4);
 
-    let before = bound(&world, "web");
+    let before = placements(&world, "web");
     world.bed.cut(&old_leader, "host4").unwrap();
     world.bed.cut("host4", &old_leader).unwrap();
 
@@ -98,9 +100,9 @@ fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
     assert!(died.is_none(), "the others reach it");
 
     world.until("a voter that reaches it leads", || {
-        leader(&world, 3).is_some_and(|leader| leader != old_leader)
+        leader_name(&world, 3).is_some_and(|leader| leader != old_leader)
     });
-    assert_eq!(bound(&world, "web"), before, "no pod was replaced");
+    assert_eq!(placements(&world, "web"), before, "no pod was replaced");
 
     world.bed.heal().unwrap();
 
@@ -110,13 +112,13 @@ fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
 }
 
 #[test]
-fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable() {
-    let world = World::of(3, "away");
+fn node_keeps_its_pods_until_it_is_unreachable() {
+    let world = World::cluster(3, "away");
     let index = world.follower();
     let name = world.host(index).name().to_string();
     world.apply(0, &app("web", 3));
     world.until("three pods run", || world.running(0, "web").len() == 3);
-    let before = bound(&world, "web");
+    let before = placements(&world, "web");
     assert!(before.iter().any(|(_, node)| *node == name), "{before:?}");
 
     // The hardest case: the others have dialled all of its connections, so none of them follows it.
@@ -149,7 +151,7 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
     world.apply(0, &app("other", 3));
     world.until("the controllers have run", || world.running(0, "other").len() == 3);
     assert!(!world.running(0, "other").contains(&name), "nothing new goes there");
-    assert_eq!(bound(&world, "web"), before, "nothing was replaced");
+    assert_eq!(placements(&world, "web"), before, "nothing was replaced");
 
     world.host(index).kill(Kind::Silent).unwrap();
     world.until("a silent machine is dead", || world.member_state(0, &name) == "dead");
@@ -160,9 +162,9 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
 }
 
 #[test]
-fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
-    let world = World::of(4, "reached");
-    let old_leader = leader(&world, 0).unwrap();
+fn voter_vetoes_the_death_of_a_suspected_node() {
+    let world = World::cluster(4, "reached");
+    let old_leader = leader_name(&world, 0).unwrap();
     let index = (0..4).find(|index| world.host(*index).name() == old_leader).unwrap();
     let silent = (0..4).find(|other| *other != index).unwrap();
     let witness = (0..4).find(|other| ![index, silent].contains(other)).unwrap();
@@ -197,12 +199,12 @@ fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
     });
 
     assert!(vetoed, "the leader asked the voters, and one that reached it was enough");
-    assert_eq!(leader(&world, witness), Some(old_leader), "the same leader all the time");
+    assert_eq!(leader_name(&world, witness), Some(old_leader), "the same leader all the time");
 }
 
 #[test]
-fn an_image_is_replicated_again_when_its_holder_dies() {
-    let world = World::of(4, "copies");
+fn image_is_replicated_when_its_holder_dies() {
+    let world = World::cluster(4, "copies");
     let holders = || {
         let images = world.get_list(0, "images");
         let list = images[0]["status"]["holders"].as_array().cloned().unwrap_or_default();
@@ -229,8 +231,8 @@ fn an_image_is_replicated_again_when_its_holder_dies() {
 }
 
 #[test]
-fn a_deleted_node_object_is_recreated_when_the_node_returns() {
-    let world = World::of(2, "node");
+fn deleted_node_object_is_recreated() {
+    let world = World::cluster(2, "node");
     let before = world.get(0, "node", "host2");
     world.run(0, &["skein", "delete", "node", "host2"]);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::leaks::traces;
+use crate::leaks::resources_of;
 use crate::world::{World, app};
 
 /// Uids of the application's pods, with their nodes.
@@ -17,16 +17,16 @@ fn uids(world: &World, seen_by: usize, app: &str) -> BTreeMap<String, String> {
 }
 
 /// A pod's resources on a host: mounts, cgroups, files and processes.
-fn held(world: &World, index: usize, uid: &str) -> Vec<String> {
+fn pod_resources(world: &World, index: usize, uid: &str) -> Vec<String> {
     let script = "for p in /proc/[0-9]*; do tr '\\0' ' ' < $p/cmdline && echo; done 2>/dev/null; true";
     let processes = world.run(index, &["sh", "-c", script]);
     let processes = processes.lines().map(|line| format!("process {line}"));
-    traces(world.host(index)).into_iter().chain(processes).filter(|line| line.contains(uid)).collect()
+    resources_of(world.host(index)).into_iter().chain(processes).filter(|line| line.contains(uid)).collect()
 }
 
 #[test]
-fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
-    let world = World::of(3, "returned");
+fn reconnected_node_stops_its_replaced_pods() {
+    let world = World::cluster(3, "returned");
     world.apply(0, &app("web", 6));
     world.until("six pods run", || world.running(0, "web").len() == 6);
 
@@ -47,7 +47,7 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
 
     let agent = world.host(victim).agent_pid().unwrap();
     for uid in &old {
-        let held = held(&world, victim, uid);
+        let held = pod_resources(&world, victim, uid);
         for what in ["process skein shim", "/sys/fs/cgroup/", "/run/skein/pods/", "/var/lib/skein/pods/"] {
             assert!(
                 held.iter().any(|line| line.starts_with(what)),
@@ -60,7 +60,7 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
     world.until("it is alive", || world.member_state(0, &name) == "alive");
 
     for uid in &old {
-        world.until("nothing of its old pods is left", || held(&world, victim, uid).is_empty());
+        world.until("nothing of its old pods is left", || pod_resources(&world, victim, uid).is_empty());
     }
 
     assert_eq!(world.host(victim).agent_pid().unwrap(), agent, "the same agent all the time");
@@ -69,6 +69,6 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
 
     for (uid, node) in now {
         let index = (0..3).find(|index| world.host(*index).name() == node).unwrap();
-        assert!(!held(&world, index, &uid).is_empty(), "the new ones are where they were");
+        assert!(!pod_resources(&world, index, &uid).is_empty(), "the new ones are where they were");
     }
 }

@@ -19,7 +19,7 @@ fn votes(world: &World, index: usize, name: &str) -> bool {
 }
 
 /// The node from which an observer replicates.
-fn feeder(world: &World, index: usize) -> Option<String> {
+fn replication_source(world: &World, index: usize) -> Option<String> {
     world.status(index)?["feed"]["from"].as_str().map(String::from)
 }
 
@@ -36,8 +36,8 @@ fn shows(world: &World, index: usize, name: &str, query: &str) -> bool {
 }
 
 #[test]
-fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_ones_place() {
-    let world = World::bare(5, "observers");
+fn observer_survives_its_source_and_is_promoted() {
+    let world = World::unjoined(5, "observers");
     world.run(0, &["skein", "init"]);
 
     for index in 1..4 {
@@ -59,7 +59,11 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
     let mut dead = String::new();
     world.until("no observer replicates from the leader", || {
         let leader = world.status(0).unwrap_or_default()["leader"].clone();
-        let (Some(direct), Some(of_spare)) = (feeder(&world, 4), feeder(&world, spare)) else { return false };
+        let (Some(direct), Some(of_spare)) =
+            (replication_source(&world, 4), replication_source(&world, spare))
+        else {
+            return false;
+        };
         dead = if direct == name(spare) { of_spare.clone() } else { direct.clone() };
         leader != direct && leader != of_spare && votes(&world, 0, &dead)
     });
@@ -76,7 +80,7 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
 
     write(&world, survivors[0], "after");
     world.until("its state advances", || shows(&world, 4, "after", "?resourceVersion=0"));
-    assert_ne!(feeder(&world, 4), Some(dead.clone()));
+    assert_ne!(replication_source(&world, 4), Some(dead.clone()));
 
     world.until("the spare observer replaces the dead voter", || {
         votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &dead)

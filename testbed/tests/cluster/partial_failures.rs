@@ -12,7 +12,7 @@ use crate::world::{World, pod};
 const BALANCER: &str = "10.77.0.230";
 
 /// Starts a web server on a node, as an endpoint of the Service `app`.
-pub fn serve(world: &World, name: &str, app: &str, node: usize) {
+pub fn start_server(world: &World, name: &str, app: &str, node: usize) {
     let mut server = pod(name, "exec httpd -f -p 8080 -h /www", "Always");
     server["metadata"]["labels"] = json!({"app": app});
     server["spec"]["nodeName"] = json!(world.host(node).name());
@@ -47,7 +47,7 @@ pub fn connects(world: &World, from: usize, address: &str, count: usize) -> bool
     (0..count).all(|_| world.host(from).connect(address, Duration::from_millis(900)).unwrap().is_ok())
 }
 
-fn answers(world: &World, address: &str, count: usize) -> bool {
+fn responds(world: &World, address: &str, count: usize) -> bool {
     (0..count).all(|_| world.http(&format!("{address}:80")).is_some_and(|text| text.contains("hello")))
 }
 
@@ -80,10 +80,10 @@ fn arp_replies(world: &World, address: &str) -> usize {
 }
 
 #[test]
-fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reaches_all() {
-    let world = World::of(3, "paths");
+fn broken_paths_are_avoided_and_reported() {
+    let world = World::cluster(3, "paths");
     for node in 0..3 {
-        serve(&world, &format!("web{node}"), "web", node);
+        start_server(&world, &format!("web{node}"), "web", node);
     }
 
     let service = format!("{}:80", expose(&world, "web", "ClusterIP"));
@@ -97,7 +97,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     let all_serve = |what: &str| {
         for index in 0..3 {
             world.until(what, || connects(&world, index, &service, 30));
-            world.until(what, || answers(&world, &world.host(index).address().to_string(), 15));
+            world.until(what, || responds(&world, &world.host(index).address().to_string(), 15));
         }
     };
 
@@ -133,7 +133,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     world.until("the address has a holder", || holder(&world, 0, path).is_some());
 
     let broken = holder(&world, 0, path).unwrap();
-    serve(&world, "single", "single", (broken + 1) % 3);
+    start_server(&world, "single", "single", (broken + 1) % 3);
 
     let address = world.get(0, "service", "single")["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
     let rules = "add table inet theirs; add chain inet theirs input { type filter hook input priority -5; }; \
@@ -142,7 +142,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
 
     all_serve("no request uses the broken overlay");
     world.until("the address moves to a node that reaches the pod", || {
-        answers(&world, address.as_str().unwrap(), 3)
+        responds(&world, address.as_str().unwrap(), 3)
     });
     assert_eq!(report(0, broken)["reason"], "OverlayBlocked");
     assert!(report(0, broken)["message"].as_str().unwrap().contains("4789/udp"));
@@ -155,8 +155,8 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
 }
 
 #[test]
-fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
-    let world = World::of(3, "holders");
+fn addresses_and_dns_outlive_a_frozen_agent() {
+    let world = World::cluster(3, "holders");
     world.run(0, &["skein", "address-pool", "add", BALANCER]);
     expose(&world, "web", "LoadBalancer");
 
@@ -165,8 +165,8 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
 
     let stopped = holder(&world, 0, path).unwrap();
     let other = (stopped + 1) % 3;
-    serve(&world, "old", "web", other);
-    world.until("the address answers", || answers(&world, BALANCER, 1));
+    start_server(&world, "old", "web", other);
+    world.until("the address answers", || responds(&world, BALANCER, 1));
 
     let mut client = pod("client", "exec sleep 3600", "Always");
     client["spec"]["nodeName"] = json!(world.host(stopped).name());
@@ -191,14 +191,14 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
 
     std::fs::write(host.srv_path().join("go"), "").unwrap();
     world.until("another node answers the lookup", || {
-        crate::partitions::file(&world, stopped, "lookup").contains("web.default.svc.cluster.local")
+        crate::partitions::srv_file(&world, stopped, "lookup").contains("web.default.svc.cluster.local")
     });
-    assert!(answers(&world, BALANCER, 3), "the holder's kernel still forwards");
+    assert!(responds(&world, BALANCER, 3), "the holder's kernel still forwards");
 
     world.apply(other, &replacement);
     world.run(other, &["skein", "delete", "pod", "old"]);
     world.until("the address moves", || holder(&world, other, path).is_some_and(|now| now != stopped));
-    world.until("the address leads to the new pod", || answers(&world, BALANCER, 3));
+    world.until("the address leads to the new pod", || responds(&world, BALANCER, 3));
     world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER) == 1);
     assert!(world.run(stopped, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
 
@@ -210,12 +210,12 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     // Without a quorum, the last agent answers for the Ingress address.
     world.run(0, &["skein", "address-pool", "add", "10.77.0.231"]);
     route(&world, "web");
-    world.until("the Ingress address answers", || answers(&world, "10.77.0.231", 1));
+    world.until("the Ingress address answers", || responds(&world, "10.77.0.231", 1));
 
     let (namespace, name) = api::ingress::SERVICE;
     let first = holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
     let last = (first + 1) % 3;
-    world.until("the last node listens", || answers(&world, &world.host(last).address().to_string(), 1));
+    world.until("the last node listens", || responds(&world, &world.host(last).address().to_string(), 1));
 
     for index in [(first + 2) % 3, first] {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
@@ -223,7 +223,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
 
     let log = || world.bed.logs(world.host(last).name()).unwrap();
     world.until("the last agent takes the address", || log().contains("answering for the Ingress address"));
-    world.until("it serves there", || answers(&world, "10.77.0.231", 5));
+    world.until("it serves there", || responds(&world, "10.77.0.231", 5));
 
     for index in [first, (first + 2) % 3] {
         world.host(index).start_agent().unwrap();
@@ -235,14 +235,14 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
 }
 
 #[test]
-fn a_node_without_a_quorum_is_not_ready_and_stops_serving_once_it_learns_of_its_removal() {
-    let world = World::of(3, "removed");
+fn removed_node_stops_serving() {
+    let world = World::cluster(3, "removed");
     let victim = world.follower();
-    serve(&world, "web", "web", victim);
+    start_server(&world, "web", "web", victim);
     expose(&world, "web", "NodePort");
     route(&world, "web");
     let address = world.host(victim).address().to_string();
-    world.until("its Ingress answers", || answers(&world, &address, 1));
+    world.until("its Ingress answers", || responds(&world, &address, 1));
     let code = |path: &str| status_code(&world, victim, &format!("https://127.0.0.1:{path}"));
     let is_running =
         || world.host(victim).run(["sh", "-c", "grep -qs '^httpd' /proc/[0-9]*/cmdline"]).unwrap().success();

@@ -51,7 +51,7 @@ pub fn until_state(world: &World, index: usize, state: &str) {
 }
 
 /// A file in a host's `/srv`.
-pub fn file(world: &World, index: usize, name: &str) -> String {
+pub fn srv_file(world: &World, index: usize, name: &str) -> String {
     std::fs::read_to_string(world.host(index).srv_path().join(name)).unwrap_or_default()
 }
 
@@ -69,11 +69,11 @@ fn recording(kind: &str, name: &str, node: &str) -> Value {
 }
 
 #[test]
-fn a_short_partition_restarts_nothing_that_must_stay_and_stops_replaced_pods_gracefully() {
-    let world = World::of(3, "partition");
+fn short_partition_spares_or_stops_pods_gracefully() {
+    let world = World::cluster(3, "partition");
     let victim = world.follower();
     let node = world.host(victim).name().to_string();
-    let life = |name: &str| file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
+    let life = |name: &str| srv_file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
 
     let mut database = recording("StatefulSet", "database", &node);
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
@@ -146,8 +146,8 @@ fn a_short_partition_restarts_nothing_that_must_stay_and_stops_replaced_pods_gra
 }
 
 #[test]
-fn a_pod_whose_host_port_is_taken_is_rejected_and_a_waiting_pod_is_logged_once() {
-    let world = World::of(1, "rejected");
+fn pod_with_a_taken_host_port_is_rejected() {
+    let world = World::cluster(1, "rejected");
     let pod = |name: &str| {
         let mut pod = crate::world::pod(name, "sleep 1000", "Always");
         pod["spec"]["nodeName"] = json!("host1");

@@ -14,7 +14,7 @@ fn is_ready(world: &World, name: &str) -> bool {
     conditions.into_iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
+pub fn init_containers_finish_and_sidecars_keep_running(world: &World) {
     let mut initialized = pod("begun", "test -e /own/made && sleep 999", "Always");
     let mount = json!([{"name": "work", "mountPath": "/own"}]);
     let mut init = container("makes", "sleep 1; touch /own/made");
@@ -41,7 +41,7 @@ pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
     assert!(world.run(0, &["skein", "get", "pod", "begun"]).contains("2/2"));
 }
 
-pub fn a_container_restarts_when_its_image_changes(world: &World) {
+pub fn container_restarts_when_its_image_changes(world: &World) {
     let mut changed = pod("changed", "sleep 999", "Never");
     world.apply(0, &changed);
 
@@ -58,7 +58,7 @@ pub fn a_container_restarts_when_its_image_changes(world: &World) {
     });
 }
 
-pub fn the_termination_message_is_reported(world: &World) {
+pub fn termination_message_is_reported(world: &World) {
     world.apply(0, &pod("speaks", "echo -n no more beans > /dev/termination-log; exit 3", "Never"));
     world.until("the message is reported", || {
         let ended =
@@ -67,7 +67,7 @@ pub fn the_termination_message_is_reported(world: &World) {
     });
 }
 
-pub fn containers_that_share_their_processes_signal_each_other(world: &World) {
+pub fn shared_process_namespace_allows_signals(world: &World) {
     let receiver = "trap 'echo told; exit 0' HUP; while :; do sleep 1; done";
     let mut shared = pod("shared", receiver, "Never");
     shared["spec"]["shareProcessNamespace"] = json!(true);
@@ -79,7 +79,7 @@ pub fn containers_that_share_their_processes_signal_each_other(world: &World) {
     assert_eq!(world.run(0, &["skein", "logs", "shared", "-c", "c"]), "told\n");
 }
 
-pub fn a_container_that_keeps_failing_has_an_event(world: &World) {
+pub fn crash_loop_has_an_event(world: &World) {
     world.apply(0, &pod("fails", "exit 1", "Always"));
     world.until("the back-off has an event", || {
         let events = world.run(0, &["skein", "events"]);
@@ -90,7 +90,7 @@ pub fn a_container_that_keeps_failing_has_an_event(world: &World) {
     });
 }
 
-pub fn a_pod_that_exceeds_its_volume_limit_is_evicted(world: &World) {
+pub fn pod_above_its_volume_limit_is_evicted(world: &World) {
     let mut writer = pod("hoards", "head -c 3000000 /dev/zero > /own/file; sleep 999", "Always");
     writer["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {"sizeLimit": "1Mi"}}]);
     writer["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/own"}]);
@@ -102,7 +102,7 @@ pub fn a_pod_that_exceeds_its_volume_limit_is_evicted(world: &World) {
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!(message)));
 }
 
-pub fn a_job_completes_regardless_of_its_sidecars(world: &World) {
+pub fn job_completes_despite_its_sidecars(world: &World) {
     let mut work = pod("x", "true", "Never")["spec"].clone();
     let mut sidecar = container("beside", "trap 'exit 0' TERM; while true; do sleep 1; done");
     sidecar["restartPolicy"] = json!("Always");
@@ -113,7 +113,7 @@ pub fn a_job_completes_regardless_of_its_sidecars(world: &World) {
     world.until("it is done", || world.get(0, "job", "helped")["status"]["succeeded"] == 1);
 }
 
-pub fn hooks_run_after_the_start_and_before_the_stop(world: &World) {
+pub fn hooks_run_after_start_and_before_stop(world: &World) {
     let mut hooked = pod("hooked", "sleep 999", "Always");
     hooked["spec"]["nodeName"] = json!("host1");
     hooked["spec"]["terminationGracePeriodSeconds"] = json!(5);
@@ -134,7 +134,7 @@ pub fn hooks_run_after_the_start_and_before_the_stop(world: &World) {
     world.until("its last hook has run", || out.join("stopped").exists());
 }
 
-pub fn an_https_probe_uses_tls(world: &World) {
+pub fn https_probe_uses_tls(world: &World) {
     let mut probed = pod("tls-probed", "sleep 999", "Always");
     // The agent's port uses TLS, and rejects clients without a certificate.
     let get = json!({"scheme": "HTTPS", "host": world.host(0).address().to_string(), "port": 6443, "path": "/api/v1/pods"});
@@ -149,14 +149,14 @@ pub fn an_https_probe_uses_tls(world: &World) {
     assert!(!is_ready(world, "tls-probed"));
 }
 
-fn logged(world: &World, name: &str, expected: &str) {
+fn until_logged(world: &World, name: &str, expected: &str) {
     world.until("the pod has logged the text", || {
         let output = world.host(0).run(["skein", "logs", name]).unwrap();
         output.stdout.contains(expected)
     });
 }
 
-pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
+pub fn config_map_files_are_mounted_and_updated(world: &World) {
     let config = |text: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "files"}, "data": {"a": text, "b": "two"}});
     world.apply(0, &config("one"));
 
@@ -181,7 +181,7 @@ pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
 
     world.apply(0, &reader);
     world.until("it is ready", || is_ready(world, "files"));
-    logged(world, "files", "made");
+    until_logged(world, "files", "made");
 
     let log = world.run(0, &["skein", "logs", "files"]);
     assert!(log.starts_with("onetwo") && log.contains("2000"), "{log}");
@@ -200,7 +200,7 @@ pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
     assert_eq!(read("/x/a"), "one", "a mounted file stays as it is");
 }
 
-pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
+pub fn environment_has_services_fields_and_limits(world: &World) {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "my-db"}, "spec": {"selector": {"app": "none"}, "ports": [{"port": 5432}]}});
     world.apply(0, &service);
 
@@ -218,16 +218,16 @@ pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
     ]);
 
     world.apply(0, &reader);
-    logged(world, "finds", &format!("5432 2 {}\nNoNewPrivs:\t0", world.host(0).address()));
+    until_logged(world, "finds", &format!("5432 2 {}\nNoNewPrivs:\t0", world.host(0).address()));
 
     let mut with_sysctl = pod("pings", "cat /proc/sys/net/ipv4/ping_group_range; sleep 999", "Always");
     with_sysctl["spec"]["securityContext"] =
         json!({"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "80"}]});
     world.apply(0, &with_sysctl);
-    logged(world, "pings", "0\t2147483647");
+    until_logged(world, "pings", "0\t2147483647");
 }
 
-pub fn a_pod_that_must_not_be_root_does_not_start_as_root_and_one_past_its_deadline_fails(world: &World) {
+pub fn run_as_non_root_and_deadline_are_enforced(world: &World) {
     let mut root = pod("rootless", "sleep 999", "Always");
     root["spec"]["securityContext"] = json!({"runAsNonRoot": true});
     world.apply(0, &root);

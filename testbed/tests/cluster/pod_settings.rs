@@ -20,7 +20,7 @@ fn job(name: &str, line: &str) -> Value {
 }
 
 /// Seconds from the failure of a Job's first pod to the creation of its second.
-fn pause(world: &World, app: &str) -> i64 {
+fn retry_delay_s(world: &World, app: &str) -> i64 {
     let pods = world.get_list(0, "pods");
     let mut attempts: Vec<&Value> =
         pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).collect();
@@ -40,7 +40,7 @@ fn condition(world: &World, job: &str) -> Option<(String, String)> {
     Some((latest["type"].as_str()?.to_owned(), latest["reason"].as_str()?.to_owned()))
 }
 
-fn jobs_were_retried_up_to_their_limit(world: &World) {
+fn jobs_retry_up_to_their_limit(world: &World) {
     let ended = |kind: &str, reason: &str| Some((kind.to_owned(), reason.to_owned()));
     world.until("the second try succeeds", || {
         condition(world, "again") == ended("Complete", "CompletionsReached")
@@ -56,7 +56,7 @@ fn jobs_were_retried_up_to_their_limit(world: &World) {
     assert_eq!((counts("again"), counts("hopeless")), ([1, 1, 0], [0, 2, 0]));
 
     for job in ["again", "hopeless"] {
-        assert!((10..60).contains(&pause(world, job)), "{job}: {} s", pause(world, job));
+        assert!((10..60).contains(&retry_delay_s(world, job)), "{job}: {} s", retry_delay_s(world, job));
     }
 
     let pods = world.get_list(0, "pods");
@@ -81,7 +81,7 @@ fn jobs_were_retried_up_to_their_limit(world: &World) {
     assert!(text.contains("Job has reached the specified backoff limit"), "{text}");
 }
 
-fn an_unschedulable_pod_reports_the_reason(world: &World) {
+fn unschedulable_pod_reports_the_reason(world: &World) {
     let mut big = pod("big", "true", "Never");
     big["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1000"}});
     world.apply(0, &big);
@@ -108,7 +108,7 @@ fn inside(world: &World, words: &[&str]) -> String {
     world.run(0, &line)
 }
 
-fn a_container_has_exactly_the_settings_of_its_spec(world: &World) {
+fn container_has_the_settings_of_its_spec(world: &World) {
     // Check both the main process and one started by exec.
     for process in ["1", "self"] {
         let status = inside(world, &["cat", &format!("/proc/{process}/status")]);
@@ -183,8 +183,8 @@ fn dns_works_while_the_local_agent_is_down(world: &World) {
 }
 
 #[test]
-fn pod_settings_apply_and_failed_or_unschedulable_pods_are_explained() {
-    let world = World::of(2, "inside");
+fn pod_settings_and_job_retries() {
+    let world = World::cluster(2, "inside");
     // Retries are ten seconds apart, so the other checks run in between.
     world.apply(0, &job("again", "[ -e /v/tried ] && echo done && exit 0; touch /v/tried; exit 1"));
     world.apply(0, &job("hopeless", "exit 3"));
@@ -209,9 +209,9 @@ fn pod_settings_apply_and_failed_or_unschedulable_pods_are_explained() {
     world.until("the pod runs", || world.phase(0, "seen") == "Running");
 
     run_in_order(cases![
-        an_unschedulable_pod_reports_the_reason(&world),
-        a_container_has_exactly_the_settings_of_its_spec(&world),
+        unschedulable_pod_reports_the_reason(&world),
+        container_has_the_settings_of_its_spec(&world),
         dns_works_while_the_local_agent_is_down(&world),
-        jobs_were_retried_up_to_their_limit(&world),
+        jobs_retry_up_to_their_limit(&world),
     ]);
 }

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::services::{service, sh};
+use crate::services::{apply_service, sh};
 use crate::world::{World, pod};
 
 /// The name, namespace and host of each pod, and the port that it calls `web`. Each listens on 80, 81 and 82.
@@ -41,8 +41,8 @@ impl Endpoint {
 }
 
 #[test]
-fn pods_have_the_connections_that_their_policies_allow() {
-    let world = &World::of(3, "policies");
+fn network_policies_allow_only_what_they_name() {
+    let world = &World::cluster(3, "policies");
     sh(world, 0, "skein create namespace other && skein label namespace other team=blue");
 
     let [a, b, c, x] = &PODS.map(|(name, namespace, host, web)| {
@@ -101,7 +101,7 @@ fn pods_have_the_connections_that_their_policies_allow() {
     // A node port and the proxies come from the same addresses.
     let system =
         json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}]);
-    let vip = service(
+    let vip = apply_service(
         world,
         "a",
         json!({"type": "NodePort", "selector": {"pod": "a"}, "ports": [{"port": 80, "nodePort": 30080}]}),

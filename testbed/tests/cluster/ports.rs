@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use crate::world::{World, pod};
 
 /// Holds one of the agent's ports until it is dropped.
-pub enum Taker {
+pub enum BoundPort {
     Tcp { _listener: TcpListener },
     Udp { _socket: UdpSocket },
 }
 
 /// Binds the port as soon as it is free: a child that the agent was starting when it exited may hold it briefly.
-pub fn take(world: &World, host: usize, port: u16) -> Taker {
+pub fn occupy_port(world: &World, host: usize, port: u16) -> BoundPort {
     let all = SocketAddr::from(([0, 0, 0, 0], port));
     let bind = || match port {
-        6443 => TcpListener::bind(all).map(|_listener| Taker::Tcp { _listener }),
-        _ => UdpSocket::bind(all).map(|_socket| Taker::Udp { _socket }),
+        6443 => TcpListener::bind(all).map(|_listener| BoundPort::Tcp { _listener }),
+        _ => UdpSocket::bind(all).map(|_socket| BoundPort::Udp { _socket }),
     };
     let mut taken = None;
     world.until("the port is free", || {
@@ -29,7 +29,7 @@ pub fn take(world: &World, host: usize, port: u16) -> Taker {
     taken.unwrap()
 }
 
-fn named(text: &str, port: u16) -> bool {
+fn names_port_conflict(text: &str, port: u16) -> bool {
     let (protocol, command) = if port == 6443 { ("TCP", "ss -ltnp") } else { ("UDP", "ss -lunp") };
     text.contains(&format!("cannot listen on 0.0.0.0:{port} ({protocol}): Address already in use"))
         && text.contains("another agent or program may be using the port")
@@ -44,35 +44,35 @@ fn members(world: &World) -> Vec<[Value; 3]> {
 }
 
 /// The directories in which a node saves its membership.
-fn written(world: &World, host: usize) -> Vec<String> {
+fn saved_state(world: &World, host: usize) -> Vec<String> {
     let found = std::fs::read_dir(world.host(host).data_path()).unwrap().flatten();
     let names = found.map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| matches!(name.as_str(), "member" | "store")).collect()
 }
 
 #[test]
-fn a_taken_port_is_named_before_anything_is_done_and_the_next_try_succeeds() {
-    let world = World::bare(2, "port");
+fn taken_port_is_reported_before_any_change() {
+    let world = World::unjoined(2, "port");
     for port in [6443, 7443] {
-        let socket = take(&world, 0, port);
+        let socket = occupy_port(&world, 0, port);
         let text = world.fails(0, &["skein", "init"]);
-        assert!(named(&text, port), "{text}");
-        assert_eq!(written(&world, 0), [""; 0], "port {port}");
+        assert!(names_port_conflict(&text, port), "{text}");
+        assert_eq!(saved_state(&world, 0), [""; 0], "port {port}");
         drop(socket);
     }
 
     world.run(0, &["skein", "init"]);
-    let words = world.join_words(0);
+    let words = world.join_command(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let alone = members(&world);
     assert_eq!(alone.len(), 1);
 
     for port in [6443, 7443] {
-        let socket = take(&world, 1, port);
+        let socket = occupy_port(&world, 1, port);
         let text = world.fails(1, &words);
-        assert!(named(&text, port), "{text}");
+        assert!(names_port_conflict(&text, port), "{text}");
         assert_eq!(members(&world), alone, "no node was admitted: port {port}");
-        assert_eq!(written(&world, 1), [""; 0], "port {port}");
+        assert_eq!(saved_state(&world, 1), [""; 0], "port {port}");
 
         drop(socket);
     }
@@ -83,14 +83,14 @@ fn a_taken_port_is_named_before_anything_is_done_and_the_next_try_succeeds() {
 }
 
 #[test]
-fn a_begin_that_fails_keeps_the_store_that_lay_there_and_one_that_is_cut_off_is_forgotten() {
-    let world = World::bare(1, "kept-store");
+fn failed_init_keeps_an_earlier_store() {
+    let world = World::unjoined(1, "kept-store");
     let stores = world.host(0).data_path().join("store");
     std::fs::create_dir_all(stores.join("log")).unwrap();
     std::fs::write(stores.join("log/log-0"), "of an identity that was lost").unwrap();
 
     // One failure happens before the store is moved aside, …
-    let socket = take(&world, 0, 6443);
+    let socket = occupy_port(&world, 0, 6443);
     world.fails(0, &["skein", "init"]);
     assert!(stores.join("log/log-0").exists());
 
@@ -120,26 +120,26 @@ fn a_begin_that_fails_keeps_the_store_that_lay_there_and_one_that_is_cut_off_is_
     std::fs::write(world.host(0).data_path().join("member/founding"), &first).unwrap();
 
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
     world.run(0, &["skein", "init"]);
     assert!(is_store_kept() && cluster() != first);
     assert_eq!(members(&world).len(), 1);
 }
 
 #[test]
-fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_free() {
-    let world = World::of(2, "port-away");
+fn agent_restarts_until_its_port_is_free() {
+    let world = World::cluster(2, "port-away");
     let before = members(&world);
     for port in [6443, 7443] {
         world.host(1).stop_agent(Signal::SIGTERM).unwrap();
-        let socket = take(&world, 1, port);
+        let socket = occupy_port(&world, 1, port);
         let log = || std::fs::read_to_string(world.host(1).log_path()).unwrap();
         let earlier = log().len();
 
         // As under systemd: started again and again.
         world.host(1).start_agent().unwrap();
         world.until("it has tried twice, and said why it ends", || {
-            log()[earlier..].lines().filter(|line| named(line, port)).count() >= 2
+            log()[earlier..].lines().filter(|line| names_port_conflict(line, port)).count() >= 2
         });
 
         let name = format!("while-{port}");
@@ -154,24 +154,24 @@ fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_
 }
 
 /// A web server with a host port.
-fn served(name: &str, host_port: u16, node: &str) -> Value {
+fn server_pod(name: &str, host_port: u16, node: &str) -> Value {
     let mut served = pod(name, "httpd -f -p 8080 -h /www", "Always");
     served["spec"]["nodeName"] = json!(node);
     served["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": host_port}]);
     served
 }
 
-fn answers(world: &World, host: usize, port: u16) -> bool {
+fn responds(world: &World, host: usize, port: u16) -> bool {
     let address = format!("10.77.0.{}:{port}", host + 11);
     world.http(&address).is_some_and(|text| text.ends_with("hello\n"))
 }
 
 #[test]
-fn a_host_port_leads_to_its_pod_through_restarts_of_the_agent_until_the_pod_goes() {
-    let world = World::of(2, "host-port");
-    world.apply(0, &served("web", 8081, "host2"));
-    world.until("it answers from outside", || answers(&world, 1, 8081));
-    assert!(!answers(&world, 0, 8081), "on its own machine only");
+fn host_port_survives_agent_restarts() {
+    let world = World::cluster(2, "host-port");
+    world.apply(0, &server_pod("web", 8081, "host2"));
+    world.until("it answers from outside", || responds(&world, 1, 8081));
+    assert!(!responds(&world, 0, 8081), "on its own machine only");
 
     // Nothing that an agent does when it starts takes the port away.
     let agent = world.host(1).agent_pid().unwrap();
@@ -186,24 +186,24 @@ fn a_host_port_leads_to_its_pod_through_restarts_of_the_agent_until_the_pod_goes
     // One answer may come late on a busy machine.
     let mut failed = 0;
     world.until("a later pod has ended", || {
-        failed = if answers(&world, 1, 8081) { 0 } else { failed + 1 };
+        failed = if responds(&world, 1, 8081) { 0 } else { failed + 1 };
         assert!(failed < 2, "while the agent starts");
         world.phase(0, name) == "Succeeded"
     });
 
     world.run(0, &["skein", "delete", "pod", "web"]);
-    world.until("nobody answers any more", || !answers(&world, 1, 8081));
+    world.until("nobody answers any more", || !responds(&world, 1, 8081));
 }
 
 #[test]
-fn a_replica_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_the_agent() {
-    let world = World::of(1, "host-port-wait");
-    world.apply(0, &served("first", 8081, "host1"));
-    world.until("it answers from outside", || answers(&world, 0, 8081));
+fn replica_waits_for_a_taken_host_port() {
+    let world = World::cluster(1, "host-port-wait");
+    world.apply(0, &server_pod("first", 8081, "host1"));
+    world.until("it answers from outside", || responds(&world, 0, 8081));
 
     // Uids are random: with several, one that sorts before the first's is among them.
     let mut replicas = crate::world::app("later", 4);
-    replicas["spec"]["template"]["spec"] = served("later", 8081, "host1")["spec"].clone();
+    replicas["spec"]["template"]["spec"] = server_pod("later", 8081, "host1")["spec"].clone();
     world.apply(0, &replicas);
     world.until("the replicas exist", || world.pods(0, "later").len() == 4);
 
@@ -234,10 +234,10 @@ fn a_replica_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_t
     world.run(0, &["skein", "delete", "pod", "first"]);
 
     let running = || later.iter().filter(|name| world.phase(0, name) == "Running").count();
-    world.until("one of them has it", || running() == 1 && answers(&world, 0, 8081));
+    world.until("one of them has it", || running() == 1 && responds(&world, 0, 8081));
 }
 
-pub fn a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened(world: &World) {
+pub fn unavailable_host_port_is_reported(world: &World) {
     for (name, port, words) in [
         ("own", json!({"containerPort": 8080, "hostPort": 6443}), "hostPort 6443 is reserved for skein"),
         (
@@ -251,7 +251,7 @@ pub fn a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened(world: &Wor
             "hostPort 8083 with hostIP fd00::1 is not supported",
         ),
     ] {
-        let mut server = served(name, 1, "host1");
+        let mut server = server_pod(name, 1, "host1");
         server["spec"]["containers"][0]["ports"] = json!([port]);
         world.apply(0, &server);
         world.until("it is named", || {

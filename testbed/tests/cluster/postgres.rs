@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use testbed::{Kind, images};
 
 use crate::getting_started::load_busybox;
-use crate::partitions::{file, isolate, until_state, workload};
+use crate::partitions::{isolate, srv_file, until_state, workload};
 use crate::world::World;
 
 const SERVER: &str = "chown postgres /data; mkdir -p /tmp; chmod 1777 /tmp
@@ -16,7 +16,7 @@ echo 'host all all all trust' >/data/db/pg_hba.conf
 exec $as postgres -D /data/db -h '*' -k /tmp";
 
 /// Inserts rows forever, and records each commit that the server acknowledges.
-pub const CLIENT: &str = "export PGHOST=db PGUSER=postgres PGCONNECT_TIMEOUT=2
+pub const INSERT_LOOP: &str = "export PGHOST=db PGUSER=postgres PGCONNECT_TIMEOUT=2
 until psql -c 'create table if not exists rows (n int primary key)'; do sleep 0.2; done
 n=0; while :; do n=$((n + 1)); timeout 5 psql -qc \"insert into rows values ($n)\" && echo $n >>/srv/acknowledged; sleep 0.05; done";
 
@@ -35,7 +35,7 @@ pub fn database(node: &str) -> Value {
 #[test]
 fn no_acknowledged_commit_or_image_is_lost() {
     let archive = images::postgres(&images::cache()).unwrap();
-    let world = World::of(3, "postgres");
+    let world = World::cluster(3, "postgres");
     let victim = world.follower();
     let node = world.host(victim).name();
 
@@ -58,11 +58,23 @@ fn no_acknowledged_commit_or_image_is_lost() {
         .apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": ports}));
     world.run(
         0,
-        &["skein", "run", "-d", "--name", "client", "-v", "/srv:/srv", "postgres:15", "sh", "-c", CLIENT],
+        &[
+            "skein",
+            "run",
+            "-d",
+            "--name",
+            "client",
+            "-v",
+            "/srv:/srv",
+            "postgres:15",
+            "sh",
+            "-c",
+            INSERT_LOOP,
+        ],
     );
 
     let lines = |text: String| text.lines().map(String::from).collect::<BTreeSet<_>>();
-    let acknowledged = || lines(file(&world, 0, "acknowledged"));
+    let acknowledged = || lines(srv_file(&world, 0, "acknowledged"));
     let query = |sql| {
         world.run(0, &["skein", "exec", "client", "--", "psql", "-h", "db", "-U", "postgres", "-Atc", sql])
     };

@@ -13,8 +13,8 @@ fn inside(world: &World, pod: &str, line: &str) {
 }
 
 #[test]
-fn probes_decide_who_is_started_ready_and_restarted() {
-    let world = World::of(1, "probes");
+fn probes_control_start_readiness_and_restarts() {
+    let world = World::cluster(1, "probes");
     let mut probed = pod("p", "httpd -f -p 8080 -h /tmp", "Always");
     let container_spec = &mut probed["spec"]["containers"][0];
     container_spec["ports"] = json!([{"name": "web", "containerPort": 8080}]);
@@ -52,7 +52,7 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     assert!(world.run(0, &["skein", "events"]).contains("Liveness probe failed"));
 }
 
-pub fn a_rolling_update_waits_for_readiness(world: &World) {
+pub fn rolling_update_waits_for_readiness(world: &World) {
     let with_probe = |path: &str| {
         let mut web = app("rolling", 2);
         let container = &mut web["spec"]["template"]["spec"]["containers"][0];

@@ -20,12 +20,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use testbed::{Kind, images};
 
-use crate::partitions::file;
-use crate::postgres::CLIENT;
+use crate::partitions::srv_file;
+use crate::postgres::INSERT_LOOP;
 use crate::world::{World, app, pod};
 
 /// Copies an installed program to a node's /srv.
-fn copy(world: &World, name: &str, index: usize) {
+fn copy_program(world: &World, name: &str, index: usize) {
     let from = images::cache().join("programs").join(name);
     let to = world.host(index).srv_path();
     let copied = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
@@ -52,7 +52,7 @@ fn has_result(world: &World, query: &str) -> bool {
 
 fn install(world: &World) {
     for (name, index) in [("bin/traefik", 0), ("bin/prometheus", 0), ("patroni", 1), ("patroni", 2)] {
-        copy(world, name, index);
+        copy_program(world, name, index);
     }
 
     load_python(world, 0);
@@ -60,8 +60,8 @@ fn install(world: &World) {
 }
 
 #[test]
-fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
-    let world = World::of(3, "programs");
+fn programs_with_tokens_survive_a_killed_node() {
+    let world = World::cluster(3, "programs");
     install(&world);
 
     // On failure, the programs' logs say why.
@@ -92,7 +92,7 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
 
     let prometheus_finds = |query: &str| until(query, &|| has_result(&world, &format!("{query} == 1")));
     let lines = |text: String| text.lines().map(String::from).collect::<BTreeSet<_>>();
-    let acknowledged = || lines(file(&world, 0, "acknowledged"));
+    let acknowledged = || lines(srv_file(&world, 0, "acknowledged"));
     let commits_continue = || {
         let before = acknowledged().len();
         until("commits succeed", &|| acknowledged().len() >= before + 10);
@@ -114,7 +114,7 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
         "postgres-python:15",
         "sh",
         "-c",
-        CLIENT,
+        INSERT_LOOP,
     ];
 
     world.run(0, &client);
@@ -141,9 +141,9 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
 }
 
 #[test]
-fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
-    let world = World::of(3, "alerts");
-    copy(&world, "bin/prometheus", 0);
+fn prometheus_scrapes_nodes_and_alerts() {
+    let world = World::cluster(3, "alerts");
+    copy_program(&world, "bin/prometheus", 0);
 
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
     for name in ["prometheus.yml", "alerts.yml"] {

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::ingress::ingress;
-use crate::services::{service, sh};
+use crate::services::{apply_service, sh};
 use crate::world::World;
 
 const PRIMARY: &str = "10.77.0.11";
@@ -32,10 +32,10 @@ fn restart(world: &World, flags: &[&str], shown: &str) {
 }
 
 #[test]
-fn ports_answer_on_every_address_unless_the_agent_or_an_older_cluster_narrows_them() {
-    let world = &World::of(1, "published");
+fn ports_are_published_on_the_selected_addresses() {
+    let world = &World::cluster(1, "published");
     sh(world, 0, &format!("{RUN} --name web -l app=web -p 8095:8080 {SERVER}"));
-    service(
+    apply_service(
         world,
         "web",
         json!({"type": "NodePort", "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]}),

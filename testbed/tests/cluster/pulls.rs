@@ -5,18 +5,18 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use crate::images::{files, image_with};
+use crate::images::{image_with, unpack};
 use crate::world::{World, pod};
 
 /// Serves `app:1` after a short Retry-After, returns a long one for `app:busy`, and has `app:huge`, which fits on no disk.
-struct Counting {
+struct CountingRegistry {
     listener: TcpListener,
     files: Vec<(String, Vec<u8>)>,
     /// The last part of each path.
-    asked: Vec<String>,
+    requests: Vec<String>,
 }
 
-impl Counting {
+impl CountingRegistry {
     fn file(&self, name: &str) -> &[u8] {
         &self.files.iter().find(|(path, _)| path.ends_with(name.trim_start_matches("sha256:"))).unwrap().1
     }
@@ -26,11 +26,11 @@ impl Counting {
         serde_json::from_slice(self.file(index["manifests"][0]["digest"].as_str().unwrap())).unwrap()
     }
 
-    fn times(&self, name: &str) -> usize {
-        self.asked.iter().filter(|request| *request == name).count()
+    fn count(&self, name: &str) -> usize {
+        self.requests.iter().filter(|request| *request == name).count()
     }
 
-    fn answer_who_waits(&mut self) {
+    fn serve_pending(&mut self) {
         while let Ok((mut stream, _)) = self.listener.accept() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
@@ -41,7 +41,7 @@ impl Counting {
             let mut manifest = self.manifest();
             let (status, body) = match name {
                 "busy" => ("429 Too Many Requests\r\nRetry-After: 600", Vec::new()),
-                "1" if self.times("1") == 0 => ("429 Too Many Requests\r\nRetry-After: 1", Vec::new()),
+                "1" if self.count("1") == 0 => ("429 Too Many Requests\r\nRetry-After: 1", Vec::new()),
                 "1" => ("200 OK", manifest.to_string().into()),
                 "huge" => {
                     manifest["layers"][0]["size"] = json!(1_u64 << 50);
@@ -53,18 +53,18 @@ impl Counting {
             let head =
                 format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
             stream.write_all(&[head.into_bytes(), body].concat()).unwrap();
-            self.asked.push(name.into());
+            self.requests.push(name.into());
         }
     }
 }
 
-pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_says(world: &World) {
+pub fn pulls_are_shared_and_honor_retry_after(world: &World) {
     let listener = world.host(0).within(|| TcpListener::bind((world.host(0).address(), 0))).unwrap().unwrap();
     listener.set_nonblocking(true).unwrap();
 
     let address = listener.local_addr().unwrap();
-    let files = files(&image_with("www/counted", b"counted", "counted:1"));
-    let mut registry = Counting { listener, files, asked: Vec::new() };
+    let files = unpack(&image_with("www/counted", b"counted", "counted:1"));
+    let mut registry = CountingRegistry { listener, files, requests: Vec::new() };
 
     let directory = format!("/etc/skein/certs.d/{address}");
     let line =
@@ -73,7 +73,7 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
         world.run(host, &["sh", "-c", &line]);
     }
 
-    let pods = world.own_maps("counted").replace("configmaps", "pods");
+    let pods = world.create_namespace("counted").replace("configmaps", "pods");
     let mut run = |tag: &str, hosts: &[usize], words: &str| {
         for host in hosts {
             let mut pod = pod(&format!("{tag}-{host}"), "true", "Never");
@@ -83,7 +83,7 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
         }
 
         world.until(words, || {
-            registry.answer_who_waits();
+            registry.serve_pending();
             let pod_json = |host| world.api(0).get(&format!("{pods}/{tag}-{host}")).unwrap().to_string();
             hosts.iter().all(|host| pod_json(host).contains(words))
         });
@@ -95,8 +95,8 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
     }
 
     run("1", &[0, 1, 2], "Succeeded");
-    let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
-    assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);
+    let layer = registry.count(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
+    assert_eq!((registry.count("busy"), registry.count("1"), layer), (1, 2, 1), "{:?}", registry.requests);
     assert!(
         !world.run(0, &["skein", "events", "-n", "counted"]).contains("retry after 1 s"),
         "a short Retry-After is waited out silently"

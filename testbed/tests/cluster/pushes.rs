@@ -9,12 +9,12 @@ use serde_json::json;
 use testbed::Kind;
 
 use crate::cases::{cases, run_in_order};
-use crate::registry_client::{Answer, Client};
+use crate::registry_client::{Client, Response};
 use crate::world::World;
 
 const MIB: usize = 1 << 20;
 /// Long enough to be killed while it is copied.
-const LAYER: usize = 32 * MIB;
+const LAYER_BYTES: usize = 32 * MIB;
 const EMPTY: &str = "application/vnd.oci.empty.v1+json";
 
 /// The manifest of an artifact with this layer.
@@ -27,9 +27,9 @@ fn manifest(layer: &[u8]) -> Vec<u8> {
         .into()
 }
 
-fn put(client: &Client, tag: &str, layer: &[u8]) -> std::io::Result<Answer> {
+fn put(client: &Client, tag: &str, layer: &[u8]) -> std::io::Result<Response> {
     let kind = "content-type: application/vnd.oci.image.manifest.v1+json\r\n";
-    client.try_ask("PUT", &format!("/v2/jane/app/manifests/{tag}"), kind, &manifest(layer))
+    client.try_request("PUT", &format!("/v2/jane/app/manifests/{tag}"), kind, &manifest(layer))
 }
 
 /// Like real clients, starts again from the first blob after any failure.
@@ -37,13 +37,13 @@ fn push(client: &Client, tag: &str, layer: &[u8]) {
     client.world.until("it is pushed", || {
         let blobs = [b"{}", layer].into_iter().all(|bytes: &[u8]| {
             let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(bytes));
-            client.try_ask("POST", &target, "", bytes).is_ok_and(|response| response.status == 201)
+            client.try_request("POST", &target, "", bytes).is_ok_and(|response| response.status == 201)
         });
         blobs && put(client, tag, layer).is_ok_and(|response| response.status == 201)
     });
 }
 
-fn is_whole(client: &Client, tag: &str, layer: &[u8]) {
+fn assert_complete(client: &Client, tag: &str, layer: &[u8]) {
     let response = client.get(&format!("/v2/jane/app/manifests/{tag}"));
     assert_eq!((response.status, response.body), (200, manifest(layer)), "{tag} at host{}", client.host + 1);
 
@@ -62,7 +62,7 @@ fn staged(world: &World, host: usize) -> usize {
     std::fs::read_dir(world.host(host).data_path().join("staging")).map_or(0, Iterator::count)
 }
 
-fn returns(world: &World, host: usize) {
+fn boot_again(world: &World, host: usize) {
     world.host(host).boot().unwrap();
     world.host(host).start_agent().unwrap();
     world.until("all nodes are alive, and there is a leader", || {
@@ -73,7 +73,7 @@ fn returns(world: &World, host: usize) {
 }
 
 /// Runs `request`, and kills the host that `victim` names as soon as it names one. Returns that host.
-fn while_dying(
+fn kill_during(
     world: &World,
     request: impl FnOnce() + Send,
     victim: impl Fn() -> Option<usize>,
@@ -99,56 +99,56 @@ fn while_dying(
     })
 }
 
-fn the_machine_that_takes_it_dies(world: &World, clients: &[Client]) {
-    let layer = vec![1; LAYER];
+fn push_survives_death_of_the_receiver(world: &World, clients: &[Client]) {
+    let layer = vec![1; LAYER_BYTES];
     let first = world.follower();
     let upload =
-        clients[first].ask("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
-    let mut half = clients[first].begin("PATCH", &upload, "", LAYER).unwrap();
-    std::io::Write::write_all(&mut half, &layer[..LAYER / 2]).unwrap();
+        clients[first].request("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
+    let mut half = clients[first].send_head("PATCH", &upload, "", LAYER_BYTES).unwrap();
+    std::io::Write::write_all(&mut half, &layer[..LAYER_BYTES / 2]).unwrap();
     world.until("it has some of it", || staged(world, first) == 1);
     world.host(first).kill(Kind::Silent).unwrap();
 
     let other = (first + 1) % 3;
     push(&clients[other], "taker", &layer);
-    returns(world, first);
+    boot_again(world, first);
     assert_eq!(staged(world, first), 0, "the partial blob is removed");
 
     for client in clients {
-        is_whole(client, "taker", &layer);
+        assert_complete(client, "taker", &layer);
     }
 }
 
-fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
-    let layer = vec![2; LAYER];
+fn push_survives_death_of_the_replica(world: &World, clients: &[Client]) {
+    let layer = vec![2; LAYER_BYTES];
     let receiver = world.follower();
     let copying = || (0..3).find(|host| *host != receiver && staged(world, *host) > 0);
-    let killed = while_dying(world, || push(&clients[receiver], "copier", &layer), copying);
+    let killed = kill_during(world, || push(&clients[receiver], "copier", &layer), copying);
 
     let killed = killed.expect("a second machine copies it before it is acknowledged");
     for client in clients.iter().filter(|client| client.host != killed) {
-        is_whole(client, "copier", &layer);
+        assert_complete(client, "copier", &layer);
     }
 
-    returns(world, killed);
+    boot_again(world, killed);
 }
 
-fn the_leader_dies(world: &World, clients: &[Client]) {
-    let layer = vec![3; LAYER];
+fn push_survives_death_of_the_leader(world: &World, clients: &[Client]) {
+    let layer = vec![3; LAYER_BYTES];
     let receiver = world.follower();
     let leader = world.leader(0).unwrap();
 
     let is_copied = || (0..3).any(|host| host != receiver && staged(world, host) > 0).then_some(leader);
-    let killed = while_dying(world, || push(&clients[receiver], "leader", &layer), is_copied);
+    let killed = kill_during(world, || push(&clients[receiver], "leader", &layer), is_copied);
     for client in clients.iter().filter(|client| Some(client.host) != killed) {
-        is_whole(client, "leader", &layer);
+        assert_complete(client, "leader", &layer);
     }
 
-    returns(world, leader);
+    boot_again(world, leader);
 }
 
-fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
-    let layer = vec![4; LAYER];
+fn pull_survives_death_of_the_sender(world: &World, clients: &[Client]) {
+    let layer = vec![4; LAYER_BYTES];
     let receiver = world.follower();
     push(&clients[receiver], "sender", &layer);
 
@@ -156,11 +156,11 @@ fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
     let has = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
     let third = (0..3).find(|host| !has(host)).expect("two keep it");
     let sender = || (staged(world, third) > 0).then_some(receiver);
-    let killed = while_dying(world, || is_whole(&clients[third], "sender", &layer), sender);
-    returns(world, killed.expect("the third fetches it"));
+    let killed = kill_during(world, || assert_complete(&clients[third], "sender", &layer), sender);
+    boot_again(world, killed.expect("the third fetches it"));
 }
 
-fn most_machines_are_dead(world: &World, clients: &[Client]) {
+fn quorum_loss_allows_pulls_but_no_pushes(world: &World, clients: &[Client]) {
     let layer = vec![9; MIB];
     push(&clients[0], "last", &layer);
 
@@ -168,7 +168,7 @@ fn most_machines_are_dead(world: &World, clients: &[Client]) {
         world.host(host).kill(Kind::Silent).unwrap();
     }
 
-    is_whole(&clients[0], "last", &layer);
+    assert_complete(&clients[0], "last", &layer);
     let refused = put(&clients[0], "later", &layer).unwrap();
     assert_eq!(
         (refused.status, refused.code().as_str()),
@@ -177,28 +177,28 @@ fn most_machines_are_dead(world: &World, clients: &[Client]) {
     );
 }
 
-fn an_agent_starts_anew(world: &World, clients: &[Client]) {
+fn agent_restart_drops_partial_uploads(world: &World, clients: &[Client]) {
     let upload =
-        clients[0].ask("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
-    assert_eq!(clients[0].ask("PATCH", &upload, "", b"one chunk").status, 202);
+        clients[0].request("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
+    assert_eq!(clients[0].request("PATCH", &upload, "", b"one chunk").status, 202);
 
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
     world.until("the upload is unknown to the new agent", || {
-        let result = clients[0].try_ask("PATCH", &upload, "", b", another");
+        let result = clients[0].try_request("PATCH", &upload, "", b", another");
         result.is_ok_and(|response| response.code() == "BLOB_UPLOAD_UNKNOWN")
     });
     assert_eq!(staged(world, 0), 0);
 }
 
-fn a_disk_is_full(world: &World, clients: &[Client]) {
+fn full_disk_refuses_a_push_cleanly(world: &World, clients: &[Client]) {
     let staging = "/var/lib/skein/staging";
     world.run(1, &["mount", "-t", "tmpfs", "-o", "size=4m", "none", staging]);
 
     let layer = vec![5; 8 * MIB];
     let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(&layer));
-    let refused = clients[1].ask("POST", &target, "", &layer);
+    let refused = clients[1].request("POST", &target, "", &layer);
     let output = refused.json()["errors"][0]["message"].to_string();
     assert!(refused.status == 503 && output.contains("free some space with 'skein image rm'"), "{refused:?}");
     assert_eq!(world.run(1, &["ls", staging]), "", "a blob that does not fit leaves nothing behind");
@@ -207,7 +207,7 @@ fn a_disk_is_full(world: &World, clients: &[Client]) {
     push(&clients[1], "full", &layer);
 }
 
-fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
+fn concurrent_pushes_are_all_complete(world: &World, clients: &[Client]) {
     let layer = vec![6; 8 * MIB];
     let others = [vec![7; MIB], vec![8; MIB]];
     testbed::clock::threads(|scope| {
@@ -227,35 +227,35 @@ fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
     });
 
     for number in 0..5 {
-        is_whole(&clients[number % 3], &format!("same-{number}"), &layer);
+        assert_complete(&clients[number % 3], &format!("same-{number}"), &layer);
     }
 
     let named = clients[2].get("/v2/jane/app/manifests/contended").body;
     let last = others.iter().find(|other| manifest(other) == named).expect("one of both is the last");
-    is_whole(&clients[2], "contended", last);
+    assert_complete(&clients[2], "contended", last);
 
     for other in &others {
-        is_whole(&clients[2], &Digest::of(&manifest(other)).to_string(), other);
+        assert_complete(&clients[2], &Digest::of(&manifest(other)).to_string(), other);
     }
 
     assert_eq!((0..3).map(|host| staged(world, host)).sum::<usize>(), 0);
 }
 
 #[test]
-fn a_push_that_was_acknowledged_outlives_whoever_fails() {
-    let world = World::of(3, "pushes");
+fn acknowledged_pushes_survive_failures() {
+    let world = World::cluster(3, "pushes");
     world.run(0, &["sh", "-c", "echo secret | skein user add jane --password-stdin"]);
 
     let clients = [0, 1, 2].map(|host| Client::new(&world, host, "jane:secret"));
 
     run_in_order(cases![
-        many_push_the_same_at_once(&world, &clients),
-        a_disk_is_full(&world, &clients),
-        an_agent_starts_anew(&world, &clients),
-        the_machine_that_takes_it_dies(&world, &clients),
-        the_machine_that_copies_it_dies(&world, &clients),
-        a_machine_that_sends_it_dies(&world, &clients),
-        the_leader_dies(&world, &clients),
-        most_machines_are_dead(&world, &clients),
+        concurrent_pushes_are_all_complete(&world, &clients),
+        full_disk_refuses_a_push_cleanly(&world, &clients),
+        agent_restart_drops_partial_uploads(&world, &clients),
+        push_survives_death_of_the_receiver(&world, &clients),
+        push_survives_death_of_the_replica(&world, &clients),
+        pull_survives_death_of_the_sender(&world, &clients),
+        push_survives_death_of_the_leader(&world, &clients),
+        quorum_loss_allows_pulls_but_no_pushes(&world, &clients),
     ]);
 }

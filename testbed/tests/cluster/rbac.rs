@@ -36,7 +36,7 @@ fn binding(name: &str, role: &str, account: &str) -> Value {
 
 /// A namespace `team`, and the token of its administrator.
 fn team(world: &World) -> String {
-    world.own_maps("team");
+    world.create_namespace("team");
     world.until("the default roles exist", || {
         world.api(0).get(&format!("{RBAC}/clusterroles/admin")).is_ok_and(|role| role["rules"][0].is_object())
     });
@@ -208,8 +208,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 }
 
 #[test]
-fn every_route_is_denied_unless_a_role_allows_it() {
-    let world = World::of(1, "routes");
+fn routes_are_denied_unless_a_role_allows_them() {
+    let world = World::cluster(1, "routes");
     let lead = team(&world);
     let nobody = account(&world, "default", "nobody");
     let mut wrong = Vec::new();
@@ -254,7 +254,7 @@ fn until_logged(world: &World, host: usize, file: &str, expected: &[&str]) {
     }
 }
 
-fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
+fn namespace_admin_cannot_escalate(world: &World, lead: &str) {
     let mut client = ApiClient::new(world, 1, Some(lead));
     let bindings = format!("{RBAC}/namespaces/team/rolebindings");
     let mut create = |path: &str, object: Value| client.send("POST", path, &object).0;
@@ -286,7 +286,7 @@ fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
     }
 }
 
-fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
+fn audit_log_records_requests_but_no_secrets(world: &World, lead: &str) {
     let mut client = ApiClient::new(world, 0, Some(lead));
     let secrets = "/api/v1/namespaces/team/secrets";
 
@@ -314,7 +314,7 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
     let manifest =
         json!({"schemaVersion": 2, "mediaType": media, "config": config, "layers": []}).to_string();
 
-    let pushed = jane.ask(
+    let pushed = jane.request(
         "PUT",
         "/v2/jane/app/manifests/1",
         &format!("content-type: {media}\r\n"),
@@ -335,14 +335,14 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
 }
 
 #[test]
-fn roles_hold_on_every_node_through_failures_and_are_audited() {
-    let world = &World::of(3, "rbac");
+fn roles_and_audit_log() {
+    let world = &World::cluster(3, "rbac");
     let lead = &team(world);
     let reader = &account(world, "team", "reader");
 
     run_in_order(cases![
-        a_namespace_admin_cannot_gain_more_rights(world, lead),
-        the_audit_log_records_who_did_what_and_no_secret(world, lead),
+        namespace_admin_cannot_escalate(world, lead),
+        audit_log_records_requests_but_no_secrets(world, lead),
         roles_hold_through_failover_and_quorum_loss(world, reader),
     ]);
 }

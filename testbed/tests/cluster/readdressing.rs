@@ -3,10 +3,10 @@
 use nix::sys::signal::Signal;
 use testbed::Kind;
 
-use crate::partial_failures::{condition, connects, expose, serve};
+use crate::partial_failures::{condition, connects, expose, start_server};
 use crate::world::World;
 
-fn give(world: &World, index: usize, last: u8) {
+fn set_address(world: &World, index: usize, last: u8) {
     let line = format!(
         "ip -4 addr flush dev eth0; ip addr add 10.77.0.{last}/24 dev eth0; ip route replace default via 10.77.0.100"
     );
@@ -20,7 +20,7 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
     }
 
     for (index, last) in addresses.iter().enumerate() {
-        give(world, index, *last);
+        set_address(world, index, *last);
     }
 
     for host in world.bed.hosts() {
@@ -48,10 +48,10 @@ fn until_healed(world: &World, addresses: [u8; 3]) {
 }
 
 #[test]
-fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_are_new() {
-    let world = World::of(3, "addresses");
+fn cluster_heals_after_addresses_change() {
+    let world = World::cluster(3, "addresses");
     for node in 0..3 {
-        serve(&world, &format!("web{node}"), "web", node);
+        start_server(&world, &format!("web{node}"), "web", node);
     }
 
     for addresses in [[11, 13, 12], [13, 12, 11]] {
@@ -100,17 +100,17 @@ fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_
 }
 
 #[test]
-fn a_single_node_follows_its_new_address() {
-    let world = World::of(1, "single-address");
-    serve(&world, "web", "web", 0);
+fn single_node_follows_its_new_address() {
+    let world = World::cluster(1, "single-address");
+    start_server(&world, "web", "web", 0);
     expose(&world, "web", "NodePort");
     let port = world.get(0, "service", "web")["spec"]["ports"][0]["nodePort"].clone();
-    give(&world, 0, 23);
+    set_address(&world, 0, 23);
     world.until("the Node has the new address", || {
         world.get(0, "node", "host1")["status"]["addresses"][0]["address"] == "10.77.0.23"
     });
     world.until("the node port answers there", || world.http(&format!("10.77.0.23:{port}")).is_some());
-    assert!(world.join_words(0).iter().any(|word| word.starts_with("10.77.0.23")));
+    assert!(world.join_command(0).iter().any(|word| word.starts_with("10.77.0.23")));
 
     world.run(0, &["sh", "-c", "ip -4 addr flush dev eth0; ip addr add 10.77.0.24/24 dev eth0"]);
     assert!(world.fails(0, &["skein", "doctor"]).contains("there is no default route"));

@@ -5,12 +5,12 @@ use std::net::UdpSocket;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::images::{files, image_with, packed, registry};
+use crate::images::{image_with, pack, start_registry, unpack};
 use crate::services::sh;
 use crate::world::{World, pod};
 
-const OWN: &str = ::api::ARCHITECTURE;
-const OTHER: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
+const NATIVE: &str = ::api::ARCHITECTURE;
+const FOREIGN: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
 
 /// Answers the waiting queries: `mirror.lan` has this address, and no other name exists.
 pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
@@ -33,9 +33,9 @@ pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
 }
 
 #[test]
-fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_stub() {
-    let world = &World::of(2, "resolvers");
-    let (_registry, address) = registry(world, 5004, false);
+fn names_resolve_despite_unusual_resolvers() {
+    let world = &World::cluster(2, "resolvers");
+    let (_registry, address) = start_registry(world, 5004, false);
     std::fs::write(world.host(1).srv_path().join("app.tar"), image_with("www/a", b"a", "app:1")).unwrap();
 
     sh(
@@ -89,7 +89,7 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
 
     let mut manifests = Vec::new();
     for architecture in architectures {
-        let image = files(&image_with("www/which", format!("built for {architecture}").as_bytes(), "a:1"));
+        let image = unpack(&image_with("www/which", format!("built for {architecture}").as_bytes(), "a:1"));
         let layer =
             add("layer.v1.tar", image.into_iter().map(|(_, bytes)| bytes).max_by_key(Vec::len).unwrap());
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Env": ["PATH=/bin"]},
@@ -112,13 +112,13 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
     let top = if is_indexed { add("index.v1+json", index(&manifests)) } else { manifests.remove(0) };
     all.push(("index.json".into(), index(&[top])));
 
-    packed(&all)
+    pack(&all)
 }
 
 #[test]
-fn images_are_kept_for_the_architectures_of_all_nodes() {
-    let world = &World::of(2, "platforms");
-    let (_registry, address) = registry(world, 5004, false);
+fn images_are_kept_for_every_nodes_architecture() {
+    let world = &World::cluster(2, "platforms");
+    let (_registry, address) = start_registry(world, 5004, false);
 
     let write = |architectures: &[&str], is_indexed| {
         std::fs::write(world.host(1).srv_path().join("a.tar"), archive(architectures, is_indexed)).unwrap();
@@ -155,35 +155,35 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
         world.until(words, || sh(world, 0, &line).contains(words));
     };
 
-    assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], OWN);
-    push(&[OTHER, "s390x", OWN], "both:1");
+    assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], NATIVE);
+    push(&[FOREIGN, "s390x", NATIVE], "both:1");
     sh(world, 1, &format!("skein pull {address}/both:1"));
-    assert_eq!(recorded("both:1"), [OWN]);
+    assert_eq!(recorded("both:1"), [NATIVE]);
 
     // Stands in for a node that has joined.
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "pi"}, "spec": {"unschedulable": true}});
     world.api(0).post("/api/v1/nodes", &node).unwrap();
 
-    let status = json!({"status": {"nodeInfo": {"architecture": OTHER}}});
+    let status = json!({"status": {"nodeInfo": {"architecture": FOREIGN}}});
     world.api(0).merge("/api/v1/nodes/pi/status", &status).unwrap();
     world.until("both nodes know it", || {
-        (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == OTHER)
+        (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == FOREIGN)
     });
     sh(world, 1, &format!("skein pull {address}/both:1; skein load --name loaded:1 /srv/a.tar"));
 
     for (pod, name) in [("pulled", format!("{address}/both:1")), ("loaded", "loaded:1".into())] {
         assert_eq!(recorded(&name), ["amd64", "arm64"], "{name}");
-        run(pod, &name, &format!("built for {OWN}"));
+        run(pod, &name, &format!("built for {NATIVE}"));
     }
 
-    let mismatch = format!("is for {OTHER}, but this node is {OWN}");
-    push(&[OTHER], "foreign:1");
+    let mismatch = format!("is for {FOREIGN}, but this node is {NATIVE}");
+    push(&[FOREIGN], "foreign:1");
     run("foreign", &format!("{address}/foreign:1"), &mismatch);
-    write(&[OTHER], false);
+    write(&[FOREIGN], false);
     assert!(sh(world, 1, "skein load --name lone:1 /srv/a.tar 2>&1").contains(&mismatch));
 
     run("lone", "lone:1", "ImagePlatformMismatch");
     sh(world, 1, "mkdir /srv/b && echo 'FROM lone:1' >/srv/b/Dockerfile && skein build -t derived:1 /srv/b");
-    assert_eq!(recorded("derived:1"), [OTHER]);
+    assert_eq!(recorded("derived:1"), [FOREIGN]);
     assert!(sh(world, 1, "skein run --rm derived:1 true 2>&1").contains(&mismatch));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::disk::{STORE, crc32c, log, with_small_disks};
+use crate::disk::{STORE, agent_log, crc32c, with_small_disks};
 use crate::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
@@ -24,7 +24,7 @@ fn files_of(directory: &Path, prefix: &str) -> Vec<PathBuf> {
 }
 
 /// Flips a bit in the body of a batch in the middle of the log.
-fn rot(world: &World, index: usize) {
+fn corrupt_log(world: &World, index: usize) {
     let segment = log_files(world, index, "log-").pop().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
     let batch_starts: Vec<usize> =
@@ -53,8 +53,8 @@ fn write(world: &World, index: usize, name: &str) {
 }
 
 #[test]
-fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
-    let world = World::of(3, "rot");
+fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
+    let world = World::cluster(3, "rot");
     let corrupted = world.follower();
     let name = world.host(corrupted).name().to_owned();
     let witness = (0..3).find(|index| *index != corrupted).unwrap();
@@ -71,14 +71,14 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
     let started = container(&world);
     let old = member(&world, witness, &name);
     world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, corrupted);
+    corrupt_log(&world, corrupted);
     world.host(corrupted).start_agent().unwrap();
 
     world.until("it rejoins under a new identity", || {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
-            && log(&world, corrupted).contains("rejoined the cluster under a new identity")
+            && agent_log(&world, corrupted).contains("rejoined the cluster under a new identity")
     });
 
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
@@ -121,8 +121,8 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
 }
 
 #[test]
-fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_identity() {
-    let world = World::of(3, "older");
+fn rolled_back_store_rejoins_with_a_new_identity() {
+    let world = World::cluster(3, "older");
     let older = world.follower();
     let others: Vec<usize> = (0..3).filter(|index| *index != older).collect();
     let host = world.host(older);
@@ -151,7 +151,7 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
     world.until("it logs the rollback", || {
-        log(&world, older).contains("the store was rolled back to an older copy")
+        agent_log(&world, older).contains("the store was rolled back to an older copy")
     });
 
     let alone = world.fails(others[0], &["skein", "get", "nodes"]);
@@ -169,7 +169,7 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
 }
 
 #[test]
-fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
+fn corrupt_store_is_moved_aside_on_its_own_disk() {
     let world = with_small_disks(3, "rot-mounted");
     let corrupted = world.follower();
     let name = world.host(corrupted).name().to_owned();
@@ -181,7 +181,7 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
 
     let old = member(&world, witness, &name);
     world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, corrupted);
+    corrupt_log(&world, corrupted);
     world.host(corrupted).start_agent().unwrap();
 
     world.until("it is back under a new identity", || {
@@ -196,8 +196,8 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
 }
 
 #[test]
-fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_back() {
-    let world = World::bare(1, "rot-alone");
+fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
+    let world = World::unjoined(1, "rot-alone");
     world.run(0, &["skein", "init"]);
 
     for n in 0..5 {
@@ -223,13 +223,13 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     }
 
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, 0);
+    corrupt_log(&world, 0);
 
     let before: Vec<Vec<u8>> =
         log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     world.host(0).start_agent_with(&[], false).unwrap();
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
-    let text = log(&world, 0);
+    let text = agent_log(&world, 0);
     assert!(text.contains("no other node is known"), "{text}");
 
     let remedy = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
@@ -241,7 +241,7 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
 
     world.run(0, &["skein", "node", "reset", "--yes"]);
     world.host(0).start_agent().unwrap();
-    world.until_told_nothing(0);
+    world.wait_for_unjoined_agent(0);
     world.run(0, &["skein", "cluster", "restore", &format!("/var/lib/skein/backups/{file}")]);
     assert_eq!(world.get(0, "configmap", "m4")["data"]["k"], "m4");
 
@@ -249,8 +249,8 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
 }
 
 #[test]
-fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
-    let world = World::of(2, "rot-beside");
+fn observer_recovers_from_a_corrupt_sole_voter() {
+    let world = World::cluster(2, "rot-beside");
     let voters = world.status(0).unwrap()["voters"].clone();
     assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
 
@@ -270,11 +270,11 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
         world.api(other).get(path).is_ok()
     });
     world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, corrupted);
+    corrupt_log(&world, corrupted);
     world.host(corrupted).start_agent_with(&[], false).unwrap();
     world.until("the agent has exited", || world.host(corrupted).agent_pid().unwrap().is_none());
 
-    let text = log(&world, corrupted);
+    let text = agent_log(&world, corrupted);
     assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
 
@@ -292,17 +292,17 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
 
     world.run(corrupted, &["skein", "node", "reset", "--yes"]);
     world.host(corrupted).start_agent().unwrap();
-    world.until_told_nothing(corrupted);
+    world.wait_for_unjoined_agent(corrupted);
     world.join(other, corrupted);
     world.until("it shows what was written", || world.get(corrupted, "configmap", "m4")["data"]["k"] == "m4");
     write(&world, corrupted, "after");
 }
 
 #[test]
-fn a_replica_that_holds_another_value_than_the_others_is_named_though_its_log_is_the_same() {
+fn diverged_replica_is_reported() {
     const HEADER: usize = 48; // docs/formats/raft-store.md, "Snapshot"
 
-    let world = World::bare(3, "differs");
+    let world = World::unjoined(3, "differs");
     world.run(0, &["skein", "init"]);
     write(&world, 0, "told");
     world.join(0, 1);

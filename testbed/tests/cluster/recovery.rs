@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::backups::{destroy, sh};
+use crate::backups::{destroy, expect_success};
 use crate::disk::{self, STORE, with_small_disks};
 use crate::world::{World, app, pod};
 
@@ -13,8 +13,8 @@ fn config_map(name: &str) -> serde_json::Value {
 }
 
 #[test]
-fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
-    let world = World::of(4, "recover");
+fn recover_continues_after_losing_two_of_three() {
+    let world = World::cluster(4, "recover");
     let status = world.status(0).unwrap();
     let mut voters: Vec<String> =
         status["voters"].as_array().unwrap().iter().map(|name| name.as_str().unwrap().into()).collect();
@@ -160,8 +160,8 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
 }
 
 #[test]
-fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_kept() {
-    let world = World::of(4, "newest");
+fn recover_keeps_the_newest_log_and_its_tail() {
+    let world = World::cluster(4, "newest");
     let status = world.status(0).unwrap();
     let index = |name: &serde_json::Value| (0..4).find(|index| *name == world.host(*index).name()).unwrap();
     let leader = index(&status["leader"]);
@@ -211,7 +211,7 @@ fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_
 }
 
 #[test]
-fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
+fn recover_and_reset_work_on_separate_disks() {
     let world = with_small_disks(4, "mounted");
     let status = world.status(0).unwrap();
     let votes =
@@ -231,7 +231,7 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
 
-    disk::fill(&world, other);
+    disk::fill_store_disk(&world, other);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
     for index in &lost {
         words.extend(["--lost", world.host(*index).name()]);
@@ -239,12 +239,12 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
 
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other survivor logs why it cannot follow", || {
-        let text = disk::log(&world, other);
+        let text = disk::agent_log(&world, other);
         text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
     assert_eq!(world.status(other).unwrap()["epoch"], 0, "it keeps running in the old epoch");
 
-    disk::free(&world, other);
+    disk::free_store_disk(&world, other);
     world.until("a new epoch with a leader on both survivors", || {
         [survivor, other].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
@@ -265,10 +265,10 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
 }
 
 #[test]
-fn backups_are_made_as_scheduled_and_the_oldest_go() {
-    const NAME: &str = ".skein-backup";
+fn snapshots_follow_schedule_and_retention() {
+    const EXTENSION: &str = ".skein-backup";
 
-    let world = World::bare(1, "scheduled");
+    let world = World::unjoined(1, "scheduled");
     world.run(0, &["skein", "init"]);
 
     let directory = world.host(0).data_path().join("backups");
@@ -276,7 +276,7 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
     let snapshots = || {
         let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().into_string().unwrap());
-        let mut names: Vec<String> = names.filter(|name| name.ends_with(NAME)).collect();
+        let mut names: Vec<String> = names.filter(|name| name.ends_with(EXTENSION)).collect();
         names.sort();
         names
     };
@@ -320,8 +320,8 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
 }
 
 #[test]
-fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
-    let world = World::bare(2, "backup");
+fn snapshot_restores_into_a_new_cluster() {
+    let world = World::unjoined(2, "backup");
     world.run(0, &["skein", "init"]);
     world.load_image(0);
     world.apply(0, &app("web", 2));
@@ -371,8 +371,8 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
 }
 
 #[test]
-fn while_one_survivor_begins_no_other_can_be_told_to() {
-    let world = World::bare(3, "one-begins");
+fn only_one_survivor_can_start_a_recovery() {
+    let world = World::unjoined(3, "one-begins");
     world.run(0, &["skein", "init"]);
 
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
@@ -417,17 +417,17 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
 }
 
 #[test]
-fn a_restore_keeps_the_settings_of_nodes_and_runs_no_pod_twice() {
+fn restore_keeps_node_settings_and_reruns_no_pod() {
     const NODES: [&str; 2] = ["host1", "host2"];
 
-    let world = World::of(2, "restored");
+    let world = World::cluster(2, "restored");
     let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"}, "spec": {
         "backoffLimit": 0,
         "template": {"metadata": {"labels": {"app": "once"}}, "spec": pod("", "sleep 600", "Never")["spec"]},
     }});
     job["spec"]["template"]["spec"]["nodeName"] = json!("host1");
     world.apply(0, &job);
-    sh(&world, 1, "skein run -d --name manual small:1 sleep 600");
+    expect_success(&world, 1, "skein run -d --name manual small:1 sleep 600");
     world.until("the Job runs", || world.running(0, "once") == ["host1"]);
 
     let taints = json!([{"key": "dedicated", "effect": "PreferNoSchedule"}]);
@@ -438,9 +438,9 @@ fn a_restore_keeps_the_settings_of_nodes_and_runs_no_pod_twice() {
         world.api(0).merge(&format!("/api/v1/nodes/{name}/status"), &resources).unwrap();
     }
 
-    sh(&world, 0, "skein cluster backup /srv/state");
+    expect_success(&world, 0, "skein cluster backup /srv/state");
     destroy(&world, 0..2);
-    sh(&world, 0, "skein cluster restore /srv/state && skein image load /srv/small.tar");
+    expect_success(&world, 0, "skein cluster restore /srv/state && skein image load /srv/small.tar");
     world.join(0, 1);
 
     for name in NODES {
@@ -460,6 +460,6 @@ fn a_restore_keeps_the_settings_of_nodes_and_runs_no_pod_twice() {
         assert_eq!(status["state"]["terminated"]["reason"], "ContainerStatusUnknown", "{pod}");
     }
 
-    sh(&world, 0, "skein start manual");
+    expect_success(&world, 0, "skein start manual");
     world.until("the container runs on request", || world.phase(0, "manual") == "Running");
 }

@@ -27,7 +27,7 @@ fn prints(world: &World, name: &str, image: &str, text: &str) {
 }
 
 /// `push` copies `/srv/pushed.tar` of the second host to a name of jane's.
-fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
+fn pod_fetches_only_its_own_platform(world: &World, push: &str) {
     let client = Client::new(world, 1, "jane:secret");
     let platform = |architecture: &str, text: &str| {
         let archive = image_with("www/pushed", text.as_bytes(), "pushed:1");
@@ -51,7 +51,10 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
     let kind = "application/vnd.oci.image.index.v1+json";
     let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": [other, native]}).to_string();
     let headers = format!("content-type: {kind}\r\n");
-    assert_eq!(client.ask("PUT", "/v2/jane/platforms/manifests/1", &headers, index.as_bytes()).status, 201);
+    assert_eq!(
+        client.request("PUT", "/v2/jane/platforms/manifests/1", &headers, index.as_bytes()).status,
+        201
+    );
 
     let has_other = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&layer).exists();
     let third = (0..3).find(|host| !has_other(host)).unwrap();
@@ -69,7 +72,7 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
     world.run(0, &["skein", "delete", "pod", "of-platforms"]);
 }
 
-pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
+pub fn registry_works_with_real_clients(world: &World) {
     for user in ["jane", "eve"] {
         sh(world, 0, &format!("echo secret | skein user add {user} --password-stdin"));
     }
@@ -132,7 +135,7 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     sh(world, 2, &build);
     prints(world, "of-buildah", &format!("{REGISTRY}/jane/buildah:1"), "built\n");
 
-    a_pod_takes_its_own_platform_of_an_image(world, &push.replace("jane/app", "jane/platforms"));
+    pod_fetches_only_its_own_platform(world, &push.replace("jane/app", "jane/platforms"));
     let tags = format!("{skopeo} list-tags docker://{REGISTRY}/jane/app --creds jane:secret");
     assert!(sh(world, 0, &tags).contains("\"1\""));
 
@@ -142,8 +145,8 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
 }
 
 #[test]
-fn while_an_agent_is_away_the_next_machine_is_the_registry() {
-    let world = World::of(3, "away");
+fn registry_fails_over_while_an_agent_is_down() {
+    let world = World::cluster(3, "away");
     sh(&world, 0, "echo secret | skein user add jane --password-stdin --admin");
     sh(&world, 2, "skein registry trust");
     sh(&world, 0, "skein tag small:1 registry.skein:5000/app:1");

@@ -22,13 +22,13 @@ pub struct Client<'a> {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
@@ -71,7 +71,7 @@ impl<'a> Client<'a> {
     }
 
     /// Sends the head of a request whose body has `length` bytes.
-    pub fn begin(
+    pub fn send_head(
         &self,
         method: &str,
         target: &str,
@@ -89,40 +89,47 @@ impl<'a> Client<'a> {
     }
 
     /// `headers` are whole lines.
-    pub fn try_ask(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> std::io::Result<Answer> {
-        let mut stream = self.begin(method, target, headers, body.len())?;
+    pub fn try_request(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &str,
+        body: &[u8],
+    ) -> std::io::Result<Response> {
+        let mut stream = self.send_head(method, target, headers, body.len())?;
         stream.write_all(body)?;
         stream.flush()?;
-        answer(stream, method == "HEAD")
+        read_response(stream, method == "HEAD")
     }
 
-    pub fn ask(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Answer {
-        self.try_ask(method, target, headers, body)
+    pub fn request(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Response {
+        self.try_request(method, target, headers, body)
             .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
-    pub fn get(&self, target: &str) -> Answer {
-        self.ask("GET", target, "", b"")
+    pub fn get(&self, target: &str) -> Response {
+        self.request("GET", target, "", b"")
     }
 
     /// Pushes a blob in one request.
     pub fn push_blob(&self, repository: &str, bytes: &[u8]) -> Digest {
         let digest = Digest::of(bytes);
-        let pushed = self.ask("POST", &format!("/v2/{repository}/blobs/uploads/?digest={digest}"), "", bytes);
+        let pushed =
+            self.request("POST", &format!("/v2/{repository}/blobs/uploads/?digest={digest}"), "", bytes);
         assert_eq!(pushed.status, 201, "{}", String::from_utf8_lossy(&pushed.body));
         digest
     }
 }
 
 /// Reads a response. One to HEAD has a length, but no body.
-fn answer(stream: impl Read, is_head: bool) -> std::io::Result<Answer> {
+fn read_response(stream: impl Read, is_head: bool) -> std::io::Result<Response> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
 
     let status = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
     let status = status.ok_or_else(|| std::io::Error::other(format!("no response: {line:?}")))?;
-    let mut answer = Answer { status, headers: Vec::new(), body: Vec::new() };
+    let mut answer = Response { status, headers: Vec::new(), body: Vec::new() };
     loop {
         line.clear();
         reader.read_line(&mut line)?;

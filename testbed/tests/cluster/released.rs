@@ -10,7 +10,7 @@ use crate::backups;
 use crate::services::sh;
 use crate::world::World;
 
-fn files(release: &str) -> PathBuf {
+fn release_directory(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release)
 }
 
@@ -21,7 +21,7 @@ fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
 }
 
 /// Whether `found` has everything in `expected`. A later build may add fields.
-pub fn holds(found: &Value, expected: &Value) -> bool {
+pub fn is_superset(found: &Value, expected: &Value) -> bool {
     match expected {
         Value::Object(fields) => fields.iter().all(|(name, value)| holds(&found[name], value)),
         Value::Array(items) => {
@@ -33,8 +33,8 @@ pub fn holds(found: &Value, expected: &Value) -> bool {
 }
 
 /// Compares every object with what the release returned for it.
-fn shows_all(world: &World, release: &str) {
-    let text = std::fs::read(files(release).join("objects.json")).unwrap();
+fn assert_objects_unchanged(world: &World, release: &str) {
+    let text = std::fs::read(release_directory(release).join("objects.json")).unwrap();
     let expected: Vec<Value> = serde_json::from_slice(&text).unwrap();
     assert!(expected.len() > 10);
 
@@ -43,18 +43,18 @@ fn shows_all(world: &World, release: &str) {
         let kind = object["kind"].as_str().unwrap().to_lowercase();
         let words = ["skein", "get", &kind, &text("name"), "-n", &text("namespace"), "-o", "json"];
         let found: Value = serde_json::from_str(&world.run(0, &words)).unwrap();
-        assert!(holds(&found, &object), "{release}: {object}\nis now\n{found}");
+        assert!(is_superset(&found, &object), "{release}: {object}\nis now\n{found}");
     }
 }
 
 /// Starts three agents on a release's data directories.
 fn open_stores(release: &str) -> World {
-    let world = World::untouched(3, &format!("released-{release}"));
+    let world = World::without_agents(3, &format!("released-{release}"));
     for host in world.bed.hosts() {
         let inside = format!("{}/data", host.name());
         let directory = host.data_path();
         let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &inside, "-Jf"];
-        unpack("tar", &args, &files(release).join("stores.tar.xz"));
+        unpack("tar", &args, &release_directory(release).join("stores.tar.xz"));
         host.start_agent().unwrap();
     }
 
@@ -62,7 +62,7 @@ fn open_stores(release: &str) -> World {
         let status = world.status(0).unwrap_or_default();
         status["leader"].is_string() && status["voters"].as_array().is_some_and(|all| all.len() == 3)
     });
-    shows_all(&world, release);
+    assert_objects_unchanged(&world, release);
 
     let newest = raft_store::Supported::OURS.newest.0;
     world.until("the cluster version is raised", || {
@@ -73,26 +73,26 @@ fn open_stores(release: &str) -> World {
 }
 
 fn restore_backup(release: &str, recovery_key: &str) -> World {
-    let world = World::bare(1, &format!("backup-{release}"));
-    let backup = unpack("xz", &["-dc"], &files(release).join("cluster.skein-backup.xz"));
+    let world = World::unjoined(1, &format!("backup-{release}"));
+    let backup = unpack("xz", &["-dc"], &release_directory(release).join("cluster.skein-backup.xz"));
     std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
 
     let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
     world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
-    shows_all(&world, release);
+    assert_objects_unchanged(&world, release);
 
     world
 }
 
 #[test]
-fn the_stores_of_1b41fc6_open_and_accept_writes() {
+fn stores_of_1b41fc6_open_and_accept_writes() {
     let world = open_stores("1b41fc6");
     world.run(1, &["skein", "scale", "deployment/redis", "--replicas", "2"]);
     assert_eq!(world.get(0, "deployment", "redis")["spec"]["replicas"], 2);
 }
 
 #[test]
-fn the_backup_of_1b41fc6_is_restored() {
+fn backup_of_1b41fc6_is_restored() {
     restore_backup(
         "1b41fc6",
         "skein-recovery1.b16b2cdc2903f2be834b324de71b77e18cfe6ab05bce768bcf272276f0f88387",
@@ -100,7 +100,7 @@ fn the_backup_of_1b41fc6_is_restored() {
 }
 
 #[test]
-fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container() {
+fn stores_of_ab0409d_open_with_all_their_data() {
     let world = &open_stores("ab0409d");
     world.until("the stored quota applies, and is reported", || {
         let status = world.run(0, &["sh", "-c", "skein cluster status 2>&1; true"]);
@@ -128,7 +128,7 @@ fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container(
 }
 
 #[test]
-fn the_backup_of_ab0409d_is_restored_with_its_secret_and_user() {
+fn backup_of_ab0409d_is_restored() {
     let key = "skein-recovery1.e37f3efbf31267154114d4d34d734b06acedb99e9fb72913f29b7465626264a3";
     jane_logs_in(&restore_backup("ab0409d", key), 0);
 }
@@ -137,7 +137,7 @@ fn the_backup_of_ab0409d_is_restored_with_its_secret_and_user() {
 const NOTE_LAYER: &str = "401ddcdfe8eb94a4c8b2fad64c864bf6e6f6e31671c590f098c3b79e91a335b2";
 
 #[test]
-fn the_stores_of_469c8bf_open_with_their_secret_user_image_volume_container_and_widget() {
+fn stores_of_469c8bf_open_with_all_their_data() {
     let world = &open_stores("469c8bf");
     // Through the node that has no copy of the image.
     jane_pulls_her_image(world, 1, NOTE_LAYER);
@@ -159,7 +159,7 @@ fn the_stores_of_469c8bf_open_with_their_secret_user_image_volume_container_and_
 }
 
 #[test]
-fn the_backup_of_469c8bf_is_restored_with_its_secret_user_and_widget() {
+fn backup_of_469c8bf_is_restored() {
     let key = "skein-recovery1.e5bc0c527f69044f38fde2dbb96b2b3b83a4899e7ee20347c76eac8e55ba2785";
     let world = &restore_backup("469c8bf", key);
 
@@ -169,20 +169,28 @@ fn the_backup_of_469c8bf_is_restored_with_its_secret_user_and_widget() {
 }
 
 #[test]
-fn the_restic_repository_of_469c8bf_is_restored_with_its_volumes_and_image() {
-    let world = &World::bare(2, "repository-469c8bf");
+fn restic_repository_of_469c8bf_is_restored() {
+    let world = &World::unjoined(2, "repository-469c8bf");
     let srv = world.host(0).srv_path();
-    unpack("tar", &["-C", srv.to_str().unwrap(), "-xJf"], &files("469c8bf").join("repository.tar.xz"));
+    unpack(
+        "tar",
+        &["-C", srv.to_str().unwrap(), "-xJf"],
+        &release_directory("469c8bf").join("repository.tar.xz"),
+    );
     std::fs::write(srv.join("password"), "example-password").unwrap();
 
-    backups::sh(world, 0, "skein backup restore --repository /srv/repository --password-file /srv/password");
+    backups::expect_success(
+        world,
+        0,
+        "skein backup restore --repository /srv/repository --password-file /srv/password",
+    );
     assert_secret_is_readable(world);
     assert_widget_keeps_its_rule_and_owner(world);
     jane_pulls_her_image(world, 0, NOTE_LAYER);
 
     // Both volumes belong to host2, and are restored when it joins.
     world.join(0, 1);
-    backups::until(world, 0, "the volumes are restored", || {
+    backups::until_with_restic(world, 0, "the volumes are restored", || {
         world.api(0).get("/skein/v1/backup-status").is_ok_and(|status| status["restoring"] == json!([]))
     });
 

@@ -6,13 +6,13 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::backups::{expect, sh};
+use crate::backups::{expect, expect_success};
 use crate::disk::MAPS;
 use crate::world::{World, app};
 
 #[test]
-fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
-    let world = World::of(3, "alone");
+fn restarted_node_serves_only_committed_state() {
+    let world = World::cluster(3, "alone");
     let survivor = world.leader(0).unwrap();
     let write = |n: u32| {
         let body = json!({"metadata": {"name": format!("m{n}")}});
@@ -81,7 +81,7 @@ fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
 /// Starts workloads on the second node. Each appends a line to the file of its name in /srv whenever it starts.
 fn start_workloads(world: &World) {
     let script = |name: &str| format!("echo started; echo >>/srv/{name}; exec httpd -f -p 8080 -h /www");
-    sh(world, 0, "skein create secret generic key --from-literal=KEY=value");
+    expect_success(world, 0, "skein create secret generic key --from-literal=KEY=value");
 
     for (kind, name) in [("DaemonSet", "daemon"), ("DaemonSet", "secret"), ("Deployment", "replica")] {
         let mut workload = app(name, 1);
@@ -105,16 +105,16 @@ fn start_workloads(world: &World) {
         [("always", "-p 8081:8080"), ("movable", "--reschedule"), ("volume", "-v data:/data")]
     {
         let run = format!("skein run -d --name {name} --restart always -v /srv:/srv {flags} small:1");
-        sh(world, 1, &format!("{run} sh -c '{}'", script(name)));
+        expect_success(world, 1, &format!("{run} sh -c '{}'", script(name)));
     }
 }
 
 #[test]
-fn a_node_that_reboots_without_a_quorum_starts_only_what_cannot_run_elsewhere() {
+fn reboot_starts_only_what_cannot_run_elsewhere() {
     const STARTING: [&str; 2] = ["daemon", "always"];
     const WAITING: [&str; 4] = ["secret", "replica", "movable", "volume"];
 
-    let world = World::of(2, "no-quorum");
+    let world = World::cluster(2, "no-quorum");
     let node = world.host(1);
     let starts = |name: &str| std::fs::read(node.srv_path().join(name)).unwrap_or_default().len();
     let all_run = |restarts: usize| {
@@ -143,7 +143,7 @@ fn a_node_that_reboots_without_a_quorum_starts_only_what_cannot_run_elsewhere() 
     // Each command waits for a quorum first, so they run together.
     let commands =
         format!("skein logs {daemon} & skein ps -a --format '{{{{.Names}}}} {{{{.State}}}}'; wait");
-    let shown = sh(&world, 1, &commands);
+    let shown = expect_success(&world, 1, &commands);
     for text in ["started", "always running", "movable exited", "volume exited", "cannot reach a quorum"] {
         assert!(shown.contains(text), "{text}: {shown}");
     }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::world::{World, app};
 
-pub fn a_deployment_goes_back_waits_and_starts_anew(world: &World) {
+pub fn rollout_undo_pause_and_restart(world: &World) {
     let rollout = |verb: &str| world.run(0, &["skein", "rollout", verb, "deployment/back"]);
     let version = |text: &str| {
         let mut deployment = app("back", 1);

@@ -62,8 +62,8 @@ impl Runs<'_> {
 }
 
 #[test]
-fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind() {
-    let world = World::of(3, "scenario-drills");
+fn scenario_runs_drills_checks_budgets_and_cleans_up() {
+    let world = World::cluster(3, "scenario-drills");
     // The command runs on the node that is the leader at the time, or on another.
     let runs_on = |is_leader: bool| {
         let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();

@@ -11,15 +11,15 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const SLOT: &str = "example.com/slot";
 
 #[test]
-fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
-    let world = &World::of(3, "scheduling");
+fn priorities_resources_and_readiness_gates() {
+    let world = &World::cluster(3, "scheduling");
     let leader = world.leader(0).unwrap();
     let host = (leader + 1) % 3;
 
     run_in_order(cases![
         extended_resources_survive_an_agent_restart(world, host),
         readiness_gates_hold_back_endpoints_and_rollouts(world, host),
-        only_permitted_users_name_a_system_class(world, host),
+        system_classes_need_a_permission(world, host),
         high_priority_pods_preempt_after_node_loss(world, host, leader),
         critical_pods_stop_last(world, host),
     ]);
@@ -127,7 +127,7 @@ fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) 
     world.run(host, &["skein", "delete", "deployment", "gated"]);
 }
 
-fn only_permitted_users_name_a_system_class(world: &World, host: usize) {
+fn system_classes_need_a_permission(world: &World, host: usize) {
     let as_ann = |class: &str| {
         let mut workload = app("tenant", 0);
         workload["spec"]["template"]["spec"]["priorityClassName"] = json!(class);

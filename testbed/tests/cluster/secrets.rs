@@ -9,7 +9,7 @@ fn secret(name: &str, text: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"password": text, "user": "me"}})
 }
 
-pub fn a_pod_reads_secrets_as_variables_and_as_files_that_follow_their_changes(world: &World) {
+pub fn secrets_reach_pods_as_variables_and_files(world: &World) {
     let line = "echo $PASSWORD $ALL_user; stat -f -c %T /files; sleep 999";
     let mut reader = pod("reads-secrets", line, "Always");
     reader["spec"]["volumes"] =
@@ -39,7 +39,7 @@ pub fn a_pod_reads_secrets_as_variables_and_as_files_that_follow_their_changes(w
     world.until("the file follows", || read() == "changed");
 }
 
-pub fn kubectl_makes_every_type_of_secret_and_none_that_lacks_its_keys(world: &World) {
+pub fn kubectl_creates_and_validates_secrets(world: &World) {
     let run = |words: &[&str]| {
         let (code, output) = kubectl(world, words, "");
         assert_eq!(code, 0, "{words:?}: {output}");

@@ -7,7 +7,7 @@ use crate::world::{World, app};
 const KUBECTL: &str = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn map(name: &str, data: Value) -> Value {
+fn config_map(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
@@ -23,7 +23,7 @@ fn run(world: &World, document: &Value, command: &str) -> String {
 pub fn apply_client_side(world: &World, name: &str, program: &str) {
     run(
         world,
-        &map(name, json!({"changed": "1", "dropped": "1", "later": "1"})),
+        &config_map(name, json!({"changed": "1", "dropped": "1", "later": "1"})),
         &format!("{program} apply"),
     );
 }
@@ -32,19 +32,19 @@ pub fn apply_client_side(world: &World, name: &str, program: &str) {
 pub fn assert_migrates(world: &World, name: &str, program: &str) {
     let apply = format!("{program} apply --server-side");
     let data = || world.get(0, "configmap", name)["data"].clone();
-    run(world, &map(name, json!({"changed": "2", "later": "1"})), &apply);
+    run(world, &config_map(name, json!({"changed": "2", "later": "1"})), &apply);
     assert_eq!(data(), json!({"changed": "2", "later": "1"}), "{program}");
 
     world.api(0).merge(&format!("{MAPS}/{name}"), &json!({"data": {"other": "1"}})).unwrap();
-    run(world, &map(name, json!({"changed": "3"})), &apply);
+    run(world, &config_map(name, json!({"changed": "3"})), &apply);
     assert_eq!(data(), json!({"changed": "3", "other": "1"}), "{program}");
 
     // The annotation is current, so a return to client-side apply works too.
-    run(world, &map(name, json!({"last": "1"})), &format!("{program} apply"));
+    run(world, &config_map(name, json!({"last": "1"})), &format!("{program} apply"));
     assert_eq!(data(), json!({"last": "1", "other": "1"}), "{program}");
 }
 
-pub fn kubectl_and_skein_migrate_from_client_side_apply(world: &World) {
+pub fn client_side_apply_migrates_to_server_side(world: &World) {
     for (name, before, after) in
         [("ssa-a", KUBECTL, KUBECTL), ("ssa-b", "skein", KUBECTL), ("ssa-c", KUBECTL, "skein")]
     {
@@ -54,7 +54,7 @@ pub fn kubectl_and_skein_migrate_from_client_side_apply(world: &World) {
     }
 }
 
-pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
+pub fn conflicts_are_reported_and_managed_fields_hidden(world: &World) {
     let apply = |flags: &str| format!("skein apply --server-side {flags}");
     let mut web = app("ssa", 0);
     let path = "/apis/apps/v1/namespaces/default/deployments/ssa";
@@ -114,7 +114,7 @@ pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
     world.run(0, &["skein", "delete", "deployment", "ssa"]);
 }
 
-pub fn the_size_limit_applies_to_dry_runs_and_managed_fields_give_way(world: &World) {
+pub fn size_limit_covers_dry_runs_and_managed_fields(world: &World) {
     let send = |method: &str, path: &str, media: &str, body: &Value| {
         world.api(0).ask(method, path, media, &body.to_string())
     };

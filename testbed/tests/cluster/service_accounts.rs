@@ -113,7 +113,7 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
     }
 }
 
-pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
+pub fn token_is_bound_to_its_audience_and_pod(world: &World) {
     let mut bound = pod("bound", "exec sleep 1000", "Never");
     let source = json!({"serviceAccountToken": {"audience": "vault", "expirationSeconds": 600, "path": "t"}});
 
@@ -174,7 +174,7 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     assert_eq!(status_with(world, 0, &requested), 401);
 }
 
-pub fn a_pod_starts_without_its_account_and_gets_the_token_later(world: &World) {
+pub fn pod_gets_its_token_once_the_account_exists(world: &World) {
     let mut deployment = app("early", 1);
     deployment["spec"]["template"]["spec"]["serviceAccountName"] = json!("late");
     world.apply(0, &deployment);
@@ -205,7 +205,7 @@ pub fn a_pod_starts_without_its_account_and_gets_the_token_later(world: &World) 
     run("delete deployment early");
 }
 
-pub fn a_token_secret_is_filled_for_permitted_users_and_ends_with_its_account(world: &World) {
+pub fn token_secret_is_filled_and_ends_with_its_account(world: &World) {
     let metadata = json!({"name": "robot", "annotations": {"kubernetes.io/service-account.name": "robot"}});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token", "metadata": metadata});
     let run = |line: &str| run(world, line, &secret);
@@ -249,10 +249,10 @@ pub fn a_token_secret_is_filled_for_permitted_users_and_ends_with_its_account(wo
 }
 
 #[test]
-fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
+fn tokens_survive_failover_reboot_and_quorum_loss() {
     const OBSERVER: usize = 3;
 
-    let world = World::bare(4, "tokens");
+    let world = World::unjoined(4, "tokens");
     world.run(0, &["skein", "init"]);
     for index in 1..3 {
         world.join(0, index);

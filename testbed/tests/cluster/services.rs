@@ -9,7 +9,7 @@ use testbed::bed::OUTSIDE;
 use crate::world::{World, pod};
 
 /// A web server that responds with its host name and its client's address.
-pub const TELL: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
+pub const ECHO_SERVER: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
 printf '#!/bin/sh\necho; echo `hostname` $REMOTE_ADDR' > $f; busybox chmod +x $f; exec httpd -f -p 0.0.0.0:8080"#;
 const ADDRESS: &str = "10.77.0.200";
 
@@ -17,16 +17,16 @@ pub fn sh(world: &World, host: usize, line: &str) -> String {
     world.run(host, &["sh", "-c", line])
 }
 
-/// A pod that runs [`TELL`] on a node.
-pub fn telling(name: &str, app: &str, node: &str) -> Value {
-    let mut pod = pod(name, TELL, "Always");
+/// A pod that runs [`ECHO_SERVER`] on a node.
+pub fn echo_pod(name: &str, app: &str, node: &str) -> Value {
+    let mut pod = pod(name, ECHO_SERVER, "Always");
     pod["metadata"]["labels"] = json!({"app": app});
     pod["spec"]["nodeName"] = json!(node);
     pod
 }
 
 /// Applies a Service with port 80, which by default selects the application of its name. Returns its ClusterIP.
-pub fn service(world: &World, name: &str, overrides: Value) -> String {
+pub fn apply_service(world: &World, name: &str, overrides: Value) -> String {
     let mut spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
     spec.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
     world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}));
@@ -34,7 +34,7 @@ pub fn service(world: &World, name: &str, overrides: Value) -> String {
 }
 
 /// The pods that respond to twenty connections from a host.
-fn answering(world: &World, host: usize, to: &str) -> Vec<String> {
+fn responders(world: &World, host: usize, to: &str) -> Vec<String> {
     let all = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
     let names: BTreeSet<&str> = all.lines().filter_map(|line| line.split(' ').next()).collect();
     names.into_iter().map(String::from).collect()
@@ -44,21 +44,21 @@ fn from_outside(world: &World, to: &str) -> Option<String> {
     Some(world.http(to)?.lines().last()?.to_string())
 }
 
-pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
-    world.apply(0, &telling("led-1", "led", "host1"));
-    world.apply(0, &telling("led-2", "led", "host2"));
-    let vip = service(world, "led", json!({}));
-    world.until("both answer", || answering(world, 2, &vip) == ["led-1", "led-2"]);
+pub fn session_affinity_and_local_traffic_policy(world: &World) {
+    world.apply(0, &echo_pod("led-1", "led", "host1"));
+    world.apply(0, &echo_pod("led-2", "led", "host2"));
+    let vip = apply_service(world, "led", json!({}));
+    world.until("both answer", || responders(world, 2, &vip) == ["led-1", "led-2"]);
 
-    service(
+    apply_service(
         world,
         "led",
         json!({"type": "NodePort", "internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local"}),
     );
     let port = world.get(0, "service", "led")["spec"]["ports"][0]["nodePort"].clone();
     for (host, local_pod) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
-        world.until("the node's local pod responds", || answering(world, host, &vip) == [local_pod]);
-        assert_eq!(answering(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
+        world.until("the node's local pod responds", || responders(world, host, &vip) == [local_pod]);
+        assert_eq!(responders(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
         let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
         assert_eq!(
             seen,
@@ -67,26 +67,26 @@ pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
         );
     }
 
-    service(world, "led", json!({"sessionAffinity": "ClientIP"}));
-    world.until("somebody answers", || !answering(world, 2, &vip).contains(&"nobody".into()));
-    let [chosen] = &answering(world, 2, &vip)[..] else { panic!("several answer") };
+    apply_service(world, "led", json!({"sessionAffinity": "ClientIP"}));
+    world.until("somebody answers", || !responders(world, 2, &vip).contains(&"nobody".into()));
+    let [chosen] = &responders(world, 2, &vip)[..] else { panic!("several answer") };
     sh(world, 0, &format!("skein delete pod {chosen}"));
     let other = if chosen == "led-1" { "led-2" } else { "led-1" };
-    world.until("the other takes over", || answering(world, 2, &vip) == [other]);
+    world.until("the other takes over", || responders(world, 2, &vip) == [other]);
     sh(world, 0, &format!("skein delete service/led pod/{other}"));
 }
 
-pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &World) {
-    let mut pod = telling("unready", "unready", "host1");
+pub fn unready_pods_resolve_only_if_published(world: &World) {
+    let mut pod = echo_pod("unready", "unready", "host1");
     pod["spec"]["hostname"] = json!("one");
     pod["spec"]["subdomain"] = json!("unready");
     pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
     world.apply(0, &pod);
 
     let dig = || sh(world, 1, "dig @10.43.0.10 SRV unready.default.svc.cluster.local");
-    service(world, "unready", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
+    apply_service(world, "unready", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
     world.until("it has a name", || dig().contains("0 100 8080 one.unready.default.svc.cluster.local."));
-    service(world, "unready", json!({"clusterIP": "None"}));
+    apply_service(world, "unready", json!({"clusterIP": "None"}));
     world.until("it has none", || dig().contains("NXDOMAIN"));
 
     let output = world.fails(
@@ -101,7 +101,7 @@ pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &Wo
     sh(world, 0, "skein delete service/unready pod/unready");
 }
 
-pub fn kubectl_applies_a_tcp_and_a_udp_port_of_one_number(world: &World) {
+pub fn kubectl_applies_tcp_and_udp_on_one_port(world: &World) {
     for protocols in [&["TCP"][..], &["TCP", "UDP"], &["UDP"], &["TCP", "UDP"]] {
         let port = |name: &&str| json!({"name": name.to_lowercase(), "port": 53, "protocol": name});
         let ports: Vec<Value> = protocols.iter().map(port).collect();
@@ -123,7 +123,7 @@ fn holders(world: &World) -> Vec<usize> {
     (0..3).filter(|host| sh(world, *host, "ip -4 addr show dev eth0").contains(ADDRESS)).collect()
 }
 
-fn the_holder(world: &World) -> usize {
+fn wait_for_holder(world: &World) -> usize {
     let mut found = Vec::new();
     world.until("one node has the address, and it responds", || {
         found = holders(world);
@@ -133,17 +133,17 @@ fn the_holder(world: &World) -> usize {
 }
 
 #[test]
-fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() {
-    let world = &World::of(3, "balancer");
+fn load_balancer_address_has_one_reachable_holder() {
+    let world = &World::cluster(3, "balancer");
     let names = ["host1", "host2", "host3"];
     let address = &format!("{ADDRESS}:80");
 
     for name in names {
-        world.apply(0, &telling(name, "web", name));
+        world.apply(0, &echo_pod(name, "web", name));
     }
 
     let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
-    service(world, "web", local);
+    apply_service(world, "web", local);
     world.until("an event says what to do", || {
         sh(world, 0, "skein events").contains("skein address-pool add")
     });
@@ -161,14 +161,14 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
         "skein wait --for=condition=Ready pod -l app=web && skein address-pool add 10.77.0.200-10.77.0.201",
     );
 
-    let first = the_holder(world);
+    let first = wait_for_holder(world);
     assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE}", names[first])));
     assert!(
         world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
     );
     assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
 
-    let responses = while_asking(world, address, || {
+    let responses = responses_during(world, address, || {
         world.host(first).stop_agent(Signal::SIGKILL).unwrap();
         world.host(first).start_agent().unwrap();
         world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
@@ -180,21 +180,21 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
     world.bed.partition(&[&[names[first]], &others]).unwrap();
     world.until("another one answers", || from_outside(world, address).is_some());
 
-    let responses = while_asking(world, address, || {
+    let responses = responses_during(world, address, || {
         world.bed.heal().unwrap();
         world.until("it is back", || {
             sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
         });
     });
 
-    let second = the_holder(world);
+    let second = wait_for_holder(world);
     assert!(second != first && responses == [Some(format!("{} {OUTSIDE}", names[second]))], "{responses:?}");
 
     sh(world, second, &format!("skein delete pod {}", names[second]));
-    world.until("it follows its endpoints", || the_holder(world) != second);
+    world.until("it follows its endpoints", || wait_for_holder(world) != second);
 
     for (range, is_allowed) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
-        service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
+        apply_service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
         world.until("the ranges apply", || from_outside(world, address).is_some() == is_allowed);
     }
 
@@ -203,7 +203,7 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
 }
 
 /// The distinct consecutive responses that a client gets while `act` runs.
-fn while_asking(world: &World, address: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
+fn responses_during(world: &World, address: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
     let mut responses = vec![from_outside(world, address)];
     testbed::clock::threads(|scope| {
         let acting = scope.spawn(act);

@@ -4,21 +4,21 @@ use std::fs;
 
 use testbed::Kind;
 
-use crate::fencing::{beating, first_beat_elsewhere, last_beat};
+use crate::fencing::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::world::World;
 
 /// Three nodes whose syncs can be delayed.
 fn cluster(name: &str) -> World {
-    let world = World::untouched(3, name);
+    let world = World::without_agents(3, name);
 
     for (index, host) in world.bed.hosts().iter().enumerate() {
         let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
         let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
         host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
-    world.unite();
+    world.form_cluster();
     world
 }
 
@@ -36,11 +36,11 @@ fn until_leader(world: &World, seen_by: usize, former: Option<usize>) -> usize {
 }
 
 #[test]
-fn slow_disks_elect_a_leader_and_keep_fenced_pods_running() {
+fn slow_disks_elect_a_leader_and_freeze_no_pod() {
     let world = cluster("slow-disks");
     let sets = ["db1", "db2", "db3"];
     for (index, set) in sets.into_iter().enumerate() {
-        world.apply(0, &beating("StatefulSet", set, world.host(index).name()));
+        world.apply(0, &heartbeat_workload("StatefulSet", set, world.host(index).name()));
         world.until("the pod runs", || world.running(0, set) == [world.host(index).name()]);
     }
 
@@ -72,7 +72,7 @@ fn slow_disks_elect_a_leader_and_keep_fenced_pods_running() {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_yields_and_names_its_disk() {
+fn leader_with_a_stalled_disk_yields() {
     let world = cluster("stalled-leader");
     let stalled = until_leader(&world, 0, None);
     let other = (stalled + 1) % 3;

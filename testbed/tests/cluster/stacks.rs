@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::services::{TELL, sh};
+use crate::services::{ECHO_SERVER, sh};
 use crate::world::World;
 
 const DEPLOY: &str = "PATH=/srv/bin:$PATH skein stack deploy --wait-timeout 40 --wait shop 2>&1";
 
 fn project() -> Value {
     let after = |service: &str, condition: &str| json!({service: {"condition": condition, "required": true}});
-    let serve = TELL.replace('$', "$$");
+    let serve = ECHO_SERVER.replace('$', "$$");
     let mut project = json!({
         "name": "shop",
         "services": {
@@ -74,8 +74,8 @@ fn inside(world: &World, service: &str, line: &str) -> String {
 }
 
 #[test]
-fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
-    let world = &World::of(3, "stacks");
+fn stack_starts_in_order_updates_and_fails_over() {
+    let world = &World::cluster(3, "stacks");
     let mut project = project();
     let stand_in = r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker";
     sh(world, 0, &format!("mkdir /srv/bin; {stand_in}; printf one > /srv/token"));

@@ -7,22 +7,22 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::backups::sh;
-use crate::durability::{class, pod_with_claim, start, until_prints, volume_path};
+use crate::backups::expect_success;
+use crate::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
 use crate::world::{World, pod};
 
 const STALLED: &str = "/srv/disk/skein-volumes";
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
-fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_the_agent() {
-    let world = &World::of(1, "stalled");
+fn stalled_volume_blocks_no_agent_thread() {
+    let world = &World::cluster(1, "stalled");
     let host = world.host(0);
     world.write_kubeconfig();
-    sh(world, 0, "mkdir /srv/disk; mount -t tmpfs disk /srv/disk; mount --make-shared /srv/disk");
-    world.apply(0, &class("disk", "/srv/disk"));
-    start(world, &pod_with_claim(world, "deleted", "disk"));
-    sh(world, 0, "skein run -d --name user -v /srv/disk:/v small:1 sleep 9999");
+    expect_success(world, 0, "mkdir /srv/disk; mount -t tmpfs disk /srv/disk; mount --make-shared /srv/disk");
+    world.apply(0, &storage_class("disk", "/srv/disk"));
+    start_pod(world, &pod_with_claim(world, "deleted", "disk"));
+    expect_success(world, 0, "skein run -d --name user -v /srv/disk:/v small:1 sleep 9999");
 
     let mount = "mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other silent";
     let stall =
@@ -40,7 +40,7 @@ fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_th
         json!([{"name": "v", "mountPath": "/v", "subPath": "skein-volumes/part"}]);
     world.apply(0, &nested);
 
-    sh(world, 0, "skein delete pod deleted && skein delete pvc deleted");
+    expect_success(world, 0, "skein delete pod deleted && skein delete pvc deleted");
 
     // Only helpers wait for it.
     world.until("the operations are blocked", || blocked_threads(world, "[0-9]*") >= 4);
@@ -49,7 +49,7 @@ fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_th
 
     other_volumes_work(world);
 
-    let copy = copy.wait(LIMIT).unwrap();
+    let copy = copy.wait(TIMEOUT).unwrap();
     assert!(!copy.success() && copy.stderr.contains("does not respond"), "{}", copy.stderr);
     for name in ["grouped", "nested"] {
         until_prints(world, &format!("skein get pod {name} -o json"), "does not respond");
@@ -57,10 +57,10 @@ fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_th
     until_prints(world, "skein get events -A", "VolumeFailedDelete");
 
     host.kill_agent(Signal::SIGTERM).unwrap();
-    host.agent_after(Some(agent), LIMIT).unwrap();
+    host.agent_after(Some(agent), TIMEOUT).unwrap();
     until_prints(world, "skein exec user echo adopted", "adopted");
 
-    sh(world, 0, &format!("umount -cil {STALLED}"));
+    expect_success(world, 0, &format!("umount -cil {STALLED}"));
     stall.signal(Signal::SIGKILL).unwrap();
     for name in ["grouped", "nested"] {
         world.until("the pod starts once its volume responds", || world.phase(0, name) == "Running");
@@ -69,17 +69,20 @@ fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_th
 
 /// How many threads of the processes with matching IDs wait for FUSE.
 fn blocked_threads(world: &World, pids: &str) -> usize {
-    sh(world, 0, &format!("grep -ls fuse /proc/{pids}/task/*/wchan || true")).lines().count()
+    expect_success(world, 0, &format!("grep -ls fuse /proc/{pids}/task/*/wchan || true")).lines().count()
 }
 
 fn other_volumes_work(world: &World) {
-    start(world, &pod_with_claim(world, "healthy", "local-path"));
+    start_pod(world, &pod_with_claim(world, "healthy", "local-path"));
 
-    let metrics =
-        sh(world, 0, "kubectl --kubeconfig /srv/kubeconfig get --raw /metrics | grep ^kubelet_volume_stats");
+    let metrics = expect_success(
+        world,
+        0,
+        "kubectl --kubeconfig /srv/kubeconfig get --raw /metrics | grep ^kubelet_volume_stats",
+    );
     assert!(metrics.contains("\"healthy\"") && !metrics.contains("\"grouped\""), "{metrics}");
 
     let path = volume_path(world, "healthy");
-    sh(world, 0, "skein delete pod healthy && skein delete pvc healthy");
+    expect_success(world, 0, "skein delete pod healthy && skein delete pvc healthy");
     until_prints(world, &format!("test -e {path} || echo removed"), "removed");
 }

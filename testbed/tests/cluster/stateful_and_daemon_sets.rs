@@ -6,7 +6,7 @@ use crate::api::kubectl;
 use crate::world::{World, app};
 
 /// The web servers of [`app`] as another kind of workload.
-pub fn set(kind: &str, name: &str, extra: &Value) -> Value {
+pub fn workload_of_kind(kind: &str, name: &str, extra: &Value) -> Value {
     let mut set = app(name, 2);
     set["kind"] = json!(kind);
 
@@ -22,12 +22,12 @@ pub fn set(kind: &str, name: &str, extra: &Value) -> Value {
     set
 }
 
-fn says(world: &World, words: &[&str], expected: &str) {
+fn kubectl_prints(world: &World, words: &[&str], expected: &str) {
     let (code, output) = kubectl(world, words, "");
     assert!(code == 0 && output.contains(expected), "{words:?}: {output}");
 }
 
-pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world: &World) {
+pub fn stateful_set_resolves_peers_and_rolls_back(world: &World) {
     world.apply(
         0,
         &json!({
@@ -38,8 +38,11 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
 
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     let claims = json!([{"metadata": {"name": "data"}, "spec": claim}]);
-    let mut ring =
-        set("StatefulSet", "ring", &json!({"serviceName": "ring", "volumeClaimTemplates": claims}));
+    let mut ring = workload_of_kind(
+        "StatefulSet",
+        "ring",
+        &json!({"serviceName": "ring", "volumeClaimTemplates": claims}),
+    );
     let container = &mut ring["spec"]["template"]["spec"]["containers"][0];
 
     // Each pod records where it first started.
@@ -49,12 +52,12 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
     world.apply(0, &ring);
 
     let complete = "partitioned roll out complete: 2 new pods";
-    says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
+    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
     let fetch = ["skein", "exec", "ring-0", "--", "wget", "-q", "-O", "-", "http://ring-1.ring:8080"];
     assert_eq!(world.run(1, &fetch), "ring-1\n");
 
     let volume = world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"].clone();
-    says(world, &["set", "image", "sts/ring", "c=missing:1"], "image updated");
+    kubectl_prints(world, &["set", "image", "sts/ring", "c=missing:1"], "image updated");
     world.until("the last one cannot start", || {
         let pod = world.get(0, "pod", "ring-1");
         let reason = pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
@@ -62,21 +65,21 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
     });
 
     assert_eq!(world.get(0, "pod", "ring-0")["spec"]["containers"][0]["image"], "small:1");
-    says(world, &["rollout", "undo", "sts/ring"], "rolled back");
-    says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
+    kubectl_prints(world, &["rollout", "undo", "sts/ring"], "rolled back");
+    kubectl_prints(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
     assert_eq!(world.run(1, &fetch), "ring-1\n");
     assert_eq!(world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"], volume);
 
-    says(world, &["rollout", "history", "sts/ring"], "\n2         <none>\n3         <none>\n");
-    says(world, &["scale", "sts/ring", "--replicas=1"], "scaled");
+    kubectl_prints(world, &["rollout", "history", "sts/ring"], "\n2         <none>\n3         <none>\n");
+    kubectl_prints(world, &["scale", "sts/ring", "--replicas=1"], "scaled");
     world.until("the last one is gone", || world.pods(0, "ring") == ["ring-0"]);
     world.run(0, &["skein", "delete", "statefulset/ring", "service/ring"]);
     world.until("its pod goes with it", || world.pods(0, "ring").is_empty());
     world.run(0, &["skein", "delete", "pvc/data-ring-0", "pvc/data-ring-1"]);
 }
 
-pub fn a_daemon_set_runs_and_is_updated_on_every_node(world: &World) {
-    world.apply(0, &set("DaemonSet", "each", &json!({})));
+pub fn daemon_set_runs_and_updates_on_every_node(world: &World) {
+    world.apply(0, &workload_of_kind("DaemonSet", "each", &json!({})));
     let hosts = || {
         let mut hosts = world.running(0, "each");
         hosts.sort();
@@ -85,7 +88,7 @@ pub fn a_daemon_set_runs_and_is_updated_on_every_node(world: &World) {
 
     let rolled = ["rollout", "status", "ds/each", "--timeout=60s"];
     let complete = "daemon set \"each\" successfully rolled out";
-    says(world, &rolled, complete);
+    kubectl_prints(world, &rolled, complete);
     assert_eq!(hosts(), ["host1", "host2", "host3"]);
 
     let version = || {
@@ -94,12 +97,12 @@ pub fn a_daemon_set_runs_and_is_updated_on_every_node(world: &World) {
         daemons.map(|pod| pod["spec"]["containers"][0]["env"][0]["value"].clone()).collect::<Vec<_>>()
     };
 
-    says(world, &["set", "env", "ds/each", "VERSION=2"], "env updated");
-    says(world, &rolled, complete);
+    kubectl_prints(world, &["set", "env", "ds/each", "VERSION=2"], "env updated");
+    kubectl_prints(world, &rolled, complete);
     assert_eq!(version(), ["2", "2", "2"]);
 
-    says(world, &["rollout", "undo", "ds/each"], "rolled back");
-    says(world, &rolled, complete);
+    kubectl_prints(world, &["rollout", "undo", "ds/each"], "rolled back");
+    kubectl_prints(world, &rolled, complete);
     assert_eq!((version(), hosts().len()), (vec![Value::Null; 3], 3));
 
     world.run(0, &["skein", "delete", "daemonset/each"]);

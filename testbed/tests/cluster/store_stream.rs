@@ -22,7 +22,7 @@ fn get(key: &str, read: Read) -> Ask {
     Ask::Get { key: Key::from(key), read }
 }
 
-pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
+pub fn store_stream_serves_only_stream_keys(world: &World) {
     let access = ours::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
@@ -85,8 +85,8 @@ pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
 const AHEAD: u64 = 40;
 
 #[test]
-fn a_stream_waits_for_a_future_revision_with_a_timeout() {
-    let world = World::of(3, "atleast");
+fn stream_waits_for_a_revision_until_timeout() {
+    let world = World::cluster(3, "atleast");
     let access = ours::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
@@ -129,8 +129,8 @@ fn a_stream_waits_for_a_future_revision_with_a_timeout() {
 }
 
 #[test]
-fn a_leader_without_followers_returns_errors_and_recovers() {
-    let world = World::of(3, "silence");
+fn leader_without_followers_fails_and_recovers() {
+    let world = World::cluster(3, "silence");
     let access = ours::access(&world.api(0)).unwrap();
     let mut leader = None;
     world.until("somebody leads", || {

@@ -85,7 +85,7 @@ fn late_output(name: impl std::fmt::Display) -> String {
     format!("until test -e go-{name}; do sleep 0.1; done; busybox seq 30000")
 }
 
-pub fn a_command_gets_all_input_of_a_client_that_has_left(world: &World) {
+pub fn exec_gets_all_input_after_a_disconnect(world: &World) {
     let container = Container::run(world, "ending-exec", "sleep 1000");
     for route in ROUTES {
         let mut client = container.exec(route, &format!("busybox sha256sum > short-{route}"));
@@ -110,7 +110,7 @@ pub fn a_command_gets_all_input_of_a_client_that_has_left(world: &World) {
     container.remove();
 }
 
-pub fn a_client_that_half_closes_and_reads_late_gets_all_output(world: &World) {
+pub fn half_closed_client_gets_all_output(world: &World) {
     let container = Container::run(world, "ending-half", "sleep 1000");
     let input: Vec<u8> = (0..1u32 << 20).flat_map(u32::to_le_bytes).collect();
     for route in ROUTES {
@@ -125,7 +125,7 @@ pub fn a_client_that_half_closes_and_reads_late_gets_all_output(world: &World) {
     container.remove();
 }
 
-pub fn a_terminal_is_hung_up_after_its_last_input(world: &World) {
+pub fn terminal_hangs_up_after_its_last_input(world: &World) {
     let container = Container::run(world, "ending-terminal", "sleep 1000");
     for route in ROUTES {
         let script = format!(
@@ -144,7 +144,7 @@ pub fn a_terminal_is_hung_up_after_its_last_input(world: &World) {
     container.remove();
 }
 
-pub fn a_container_gets_all_input_of_an_attached_client_that_has_left(world: &World) {
+pub fn attach_gets_all_input_after_a_disconnect(world: &World) {
     let names = ROUTES.map(|route| route.to_string()).join(" ");
     let late = late_output("$name");
     let script = format!(
@@ -161,7 +161,7 @@ pub fn a_container_gets_all_input_of_an_attached_client_that_has_left(world: &Wo
     container.remove();
 }
 
-pub fn a_forwarded_connection_delivers_everything_whichever_side_ends_first(world: &World) {
+pub fn port_forward_delivers_all_in_any_close_order(world: &World) {
     let container = Container::run(world, "ending-forward", "sleep 1000");
     let input = vec![7; 300_000];
     let routes = ROUTES.into_iter().filter(|route| route.0 != Docker);
@@ -195,7 +195,7 @@ pub fn a_forwarded_connection_delivers_everything_whichever_side_ends_first(worl
     container.remove();
 }
 
-pub fn a_copy_completes_after_its_client_has_left(world: &World) {
+pub fn copy_completes_after_a_disconnect(world: &World) {
     let container = Container::run(world, "ending-copy", "sleep 1000");
 
     // Kubernetes' clients copy through `exec`.

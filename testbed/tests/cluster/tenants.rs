@@ -83,7 +83,7 @@ fn annotated(mut object: Value, key: &str, value: &str) -> Value {
     object
 }
 
-fn of_image(name: &str, image: &str) -> Value {
+fn pod_with_image(name: &str, image: &str) -> Value {
     let mut pod = pod(name, "true", "Never");
     pod["spec"]["containers"][0]["image"] = json!(image);
     pod
@@ -96,8 +96,8 @@ fn with_host_pid(name: &str) -> Value {
 }
 
 #[test]
-fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
-    let world = &World::of(3, "tenants");
+fn namespace_admin_is_confined() {
+    let world = &World::cluster(3, "tenants");
     let ann = Ann { world, host: world.follower() };
     ann.sh("skein create namespace ann && skein network create own && skein network create other");
     ann.sh("skein annotate namespace ann skein.dev/network=own");
@@ -112,7 +112,7 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
         private_images_need_access(ann),
         images_pulled_by_others_need_credentials(ann),
         ingresses_stay_within_the_namespace(ann),
-        a_change_of_classes_gives_away_no_host(ann),
+        class_change_gives_away_no_host(ann),
         restrictions_hold_after_failover(ann),
     ]);
 }
@@ -132,7 +132,7 @@ fn restrictions_hold_after_failover(ann: Ann<'_>) {
         "cannot use network",
     );
 
-    ann.may_not("POST", PODS, &of_image("p", "registry.skein:5000/jane/next:1"), "cannot run image");
+    ann.may_not("POST", PODS, &pod_with_image("p", "registry.skein:5000/jane/next:1"), "cannot run image");
     ann.may("POST", DEPLOYMENTS, &with_host_pid("late"));
     ann.until_shown(&format!("{DEPLOYMENTS}/late"), "ReplicaFailure");
     assert!(!ann.sh("skein get pods -n ann").contains("late-"));
@@ -283,33 +283,33 @@ fn private_images_need_access(ann: Ann<'_>) {
     ann.sh("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
     let digest = publish(ann, "app");
     let why = "cannot run image";
-    let pinned = annotated(of_image("p", "small:1"), "image", &format!("small:1={digest}"));
-    let mut init = of_image("p", "small:1");
+    let pinned = annotated(pod_with_image("p", "small:1"), "image", &format!("small:1={digest}"));
+    let mut init = pod_with_image("p", "small:1");
     init["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
 
-    for pod in [of_image("p", PRIVATE), of_image("p", &format!("small@{digest}")), pinned, init] {
+    for pod in [pod_with_image("p", PRIVATE), pod_with_image("p", &format!("small@{digest}")), pinned, init] {
         ann.may_not("POST", PODS, &pod, why);
     }
 
-    let containers = json!({"spec": {"containers": of_image("p", PRIVATE)["spec"]["containers"]}});
+    let containers = json!({"spec": {"containers": pod_with_image("p", PRIVATE)["spec"]["containers"]}});
     ann.may_not("PATCH", &format!("{PODS}/audited"), &containers, why);
     ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"template": containers}}), why);
 
     // A bare ID is no image name, so the node does not resolve it.
-    ann.may("POST", PODS, &of_image("by-id", &digest));
+    ann.may("POST", PODS, &pod_with_image("by-id", &digest));
     ann.until_shown(&format!("{PODS}/by-id"), "ImagePull");
 
     add_pull_secret(ann, "ann", "wrong", "registry.skein:5000", "guess");
     add_pull_secret(ann, "ann", "right", "registry.skein:5000", "secret");
-    ann.may_not("POST", PODS, &with_secret(of_image("p", PRIVATE), "wrong"), why);
-    ann.may("POST", PODS, &with_secret(of_image("proven", PRIVATE), "right"));
+    ann.may_not("POST", PODS, &with_secret(pod_with_image("p", PRIVATE), "wrong"), why);
+    ann.may("POST", PODS, &with_secret(pod_with_image("proven", PRIVATE), "right"));
     ann.until_shown(&format!("{PODS}/proven"), "Succeeded");
 
     let dry_run = &format!("{PODS}?dryRun=All");
     ann.sh("skein repository share jane/app --read ann");
-    ann.may("POST", dry_run, &of_image("p", PRIVATE));
+    ann.may("POST", dry_run, &pod_with_image("p", PRIVATE));
     ann.grant("use", "repositories", "jane/granted");
-    ann.may("POST", dry_run, &of_image("p", "registry.skein:5000/jane/granted:1"));
+    ann.may("POST", dry_run, &pod_with_image("p", "registry.skein:5000/jane/granted:1"));
 }
 
 /// The built-in registry stands in for another one that requires a password.
@@ -327,12 +327,12 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
     }
 
     add_pull_secret(ann, "default", "corp", "corp.test", "secret");
-    world.apply(ann.host, &with_secret(of_image("first", image), "corp"));
+    world.apply(ann.host, &with_secret(pod_with_image("first", image), "corp"));
     world.until("the owner's pod has run", || world.phase(ann.host, "first") == "Succeeded");
-    ann.may_not("POST", PODS, &of_image("p", &format!("small@{digest}")), "cannot run image");
+    ann.may_not("POST", PODS, &pod_with_image("p", &format!("small@{digest}")), "cannot run image");
 
     for policy in ["Never", "Always"] {
-        let mut pod = with_secret(of_image(&policy.to_lowercase(), image), "corp");
+        let mut pod = with_secret(pod_with_image(&policy.to_lowercase(), image), "corp");
         pod["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
         ann.may("POST", PODS, &pod);
         ann.until_shown(&format!("{PODS}/{}", policy.to_lowercase()), "another namespace's credentials");
@@ -386,7 +386,7 @@ fn ingress_of_class(name: &str, class: &str, host: &str) -> Value {
 }
 
 /// The namespace `default` has the host `shop.example`.
-fn a_change_of_classes_gives_away_no_host(ann: Ann<'_>) {
+fn class_change_gives_away_no_host(ann: Ann<'_>) {
     let api = ann.world.api(ann.host);
     let apply_class = |name: &str, controller: &str| {
         let class = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use testbed::Kind;
 
 use crate::cases::{Stage, cases, run_stages};
-use crate::ingress::{curl, ingress};
-use crate::services::{service, sh};
+use crate::ingress::{curl_outside, ingress};
+use crate::services::{apply_service, sh};
 use crate::world::World;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -26,27 +26,27 @@ const SERVER: &str = "trap 'touch /v/$0.term' TERM; hostname >/tmp/index.html; h
 touch /v/$0.up; until test -e /v/$0.exit; do sleep 0.2; done; busybox rm -f /v/$0.exit /v/$0.sick";
 
 #[test]
-fn probes_hooks_and_endpoints_behave_as_in_kubernetes() {
-    let world = &World::of(3, "termination");
+fn probes_hooks_and_endpoints() {
+    let world = &World::cluster(3, "termination");
 
     let concurrent = cases![
-        a_hung_container_becomes_unready_and_delays_no_other(world),
-        a_post_start_hook_delays_only_readiness_and_later_containers(world),
-        a_start_on_a_stalled_volume_delays_no_probe_or_stop(world),
-        a_container_that_cannot_start_delays_no_other(world),
+        hung_container_is_unready_and_delays_no_other(world),
+        post_start_delays_readiness_and_later_containers(world),
+        stalled_start_delays_no_probe_or_stop(world),
+        container_that_cannot_start_delays_no_other(world),
         hooks_run_at_once_and_sidecars_stop_last(world),
-        a_terminating_pod_serves_until_another_is_ready(world),
-        a_sidecars_ports_are_published(world),
+        terminating_pod_serves_until_another_is_ready(world),
+        sidecar_ports_are_published(world),
         probes_follow_redirects(world),
-        pods_that_cannot_run_fail_with_the_kubelets_reasons(world),
+        rejected_pods_have_the_kubelets_reasons(world),
     ];
 
-    let last = cases![a_terminating_peer_keeps_its_name_until_its_node_dies(world)];
+    let last = cases![terminating_peer_keeps_its_name_until_node_loss(world)];
 
     run_stages([Stage::concurrent(concurrent), Stage::in_order(last)]);
 }
 
-fn a_hung_container_becomes_unready_and_delays_no_other(world: &World) {
+fn hung_container_is_unready_and_delays_no_other(world: &World) {
     let mut hung = container("a");
     hung["livenessProbe"] = fails_with("a.sick");
     let pod = TestPod::start(world, "hung", json!({"containers": [hung, container("b")]}));
@@ -65,7 +65,7 @@ fn a_hung_container_becomes_unready_and_delays_no_other(world: &World) {
     pod.remove();
 }
 
-fn a_post_start_hook_delays_only_readiness_and_later_containers(world: &World) {
+fn post_start_delays_readiness_and_later_containers(world: &World) {
     let mut hooked = container("b");
     hooked["readinessProbe"] = Value::Null;
     hooked["lifecycle"] = json!({"postStart": blocking_hook("b")});
@@ -89,7 +89,7 @@ fn a_post_start_hook_delays_only_readiness_and_later_containers(world: &World) {
     assert!(!pod.file("c.up").exists());
 }
 
-fn a_start_on_a_stalled_volume_delays_no_probe_or_stop(world: &World) {
+fn stalled_start_delays_no_probe_or_stop(world: &World) {
     // A FUSE mount without a daemon blocks every call until its descriptor is closed.
     let script = "mkdir /tmp/silent; exec 3<>/dev/fuse
         mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 silent /tmp/silent; echo mounted; exec sleep 9999";
@@ -117,7 +117,7 @@ fn a_start_on_a_stalled_volume_delays_no_probe_or_stop(world: &World) {
     pod.remove();
 }
 
-fn a_container_that_cannot_start_delays_no_other(world: &World) {
+fn container_that_cannot_start_delays_no_other(world: &World) {
     let mut waiting = container("a");
     waiting["envFrom"] = json!([{"configMapRef": {"name": "late"}}]);
     let pod = TestPod::create(world, "waiting", json!({"containers": [waiting, container("b")]}));
@@ -164,15 +164,15 @@ fn hooks_run_at_once_and_sidecars_stop_last(world: &World) {
     assert_eq!(std::fs::read_to_string(pod.file("s.hook")).unwrap(), "ran\n");
 }
 
-fn a_terminating_pod_serves_until_another_is_ready(world: &World) {
+fn terminating_pod_serves_until_another_is_ready(world: &World) {
     let old = TestPod::start(world, "last", json!({"containers": [container("a")]}));
-    let anywhere = service(world, "last", json!({}));
+    let anywhere = apply_service(world, "last", json!({}));
     let local =
-        service(world, "local", json!({"selector": {"app": "last"}, "internalTrafficPolicy": "Local"}));
-    service(world, "headless", json!({"selector": {"app": "last"}, "clusterIP": "None"}));
+        apply_service(world, "local", json!({"selector": {"app": "last"}, "internalTrafficPolicy": "Local"}));
+    apply_service(world, "headless", json!({"selector": {"app": "last"}, "clusterIP": "None"}));
     world.apply(0, &ingress("last", json!({}), json!([])));
 
-    let through_ingress = || curl(world, "10.77.0.11", "http://last.test/");
+    let through_ingress = || curl_outside(world, "10.77.0.11", "http://last.test/");
     world.until("the Ingress responds", || through_ingress() == "last\n");
     world.until("the pod has a name", || resolves(world, "headless"));
 
@@ -197,14 +197,14 @@ fn a_terminating_pod_serves_until_another_is_ready(world: &World) {
     new.remove();
 }
 
-fn a_sidecars_ports_are_published(world: &World) {
+fn sidecar_ports_are_published(world: &World) {
     let mut sidecar = container("s");
     sidecar["restartPolicy"] = json!("Always");
     sidecar["ports"] = json!([{"name": "web", "containerPort": 8080, "hostPort": 8099}]);
     let mut spec = json!({"initContainers": [sidecar], "containers": [container("a")]});
     let pod = TestPod::start(world, "sidecar", spec.clone());
 
-    let named = service(world, "sidecar", json!({"ports": [{"port": 80, "targetPort": "web"}]}));
+    let named = apply_service(world, "sidecar", json!({"ports": [{"port": 80, "targetPort": "web"}]}));
     for address in [named, format!("{}:8099", world.host(NODE).address())] {
         world.until(&address, || responders(world, 0, &address) == ["sidecar"]);
     }
@@ -234,7 +234,7 @@ fn probes_follow_redirects(world: &World) {
     pod.remove();
 }
 
-fn pods_that_cannot_run_fail_with_the_kubelets_reasons(world: &World) {
+fn rejected_pods_have_the_kubelets_reasons(world: &World) {
     let sysctl = |name, value| json!({"securityContext": {"sysctls": [{"name": name, "value": value}]}});
 
     for (name, mut spec, reason) in [
@@ -252,12 +252,15 @@ fn pods_that_cannot_run_fail_with_the_kubelets_reasons(world: &World) {
     }
 }
 
-fn a_terminating_peer_keeps_its_name_until_its_node_dies(world: &World) {
+fn terminating_peer_keeps_its_name_until_node_loss(world: &World) {
     let spec = json!({"containers": [container("a")], "hostname": "one", "subdomain": "peer"});
     let pod = TestPod::start(world, "peer", spec);
-    service(world, "peer", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
-    let address =
-        service(world, "any-peer", json!({"selector": {"app": "peer"}, "publishNotReadyAddresses": true}));
+    apply_service(world, "peer", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
+    let address = apply_service(
+        world,
+        "any-peer",
+        json!({"selector": {"app": "peer"}, "publishNotReadyAddresses": true}),
+    );
 
     pod.delete();
     pod.until_file("a.term");

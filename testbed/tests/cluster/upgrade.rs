@@ -21,8 +21,8 @@ use testbed::bed::cgroups;
 use testbed::images;
 use testbed::wire::Bind;
 
-use crate::leaks::traces;
-use crate::released::holds;
+use crate::leaks::resources_of;
+use crate::released::is_superset;
 use crate::server_side_apply;
 use crate::world::{World, app, pod};
 use release::{FIRST, Release, SECOND, THIRD};
@@ -33,10 +33,10 @@ const INSTALLED: &str = "/srv/bin/skein";
 const OLD: &str = "/usr/local/bin/skein-released";
 const NEW: &str = "/usr/local/bin/skein";
 const HOSTS: usize = 3;
-const PAUSE: Duration = Duration::from_millis(20);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster whose nodes have the release installed.
-fn released(release: Release) -> World {
+fn cluster_of_release(release: Release) -> World {
     let commit = release.commit;
     let source = images::cache().join("released").join(commit).join("skein");
     assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
@@ -50,14 +50,14 @@ fn released(release: Release) -> World {
     let world = World::with_config(config);
     for index in 0..HOSTS {
         install(&world, index, OLD);
-        start(&world, index);
+        start_installed_agent(&world, index);
     }
 
     for index in 0..HOSTS {
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
-    world.unite();
+    world.form_cluster();
     assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
 
     world
@@ -69,7 +69,7 @@ fn install(world: &World, index: usize, binary: &str) {
     world.run(index, &["sh", "-c", &line]);
 }
 
-pub fn start(world: &World, index: usize) {
+pub fn start_installed_agent(world: &World, index: usize) {
     let host = world.host(index);
     let words = [INSTALLED, "agent", "--cgroup-parent", &host.cgroup_parent()];
     host.start_program_as_agent(words.map(String::from).to_vec(), true).unwrap();
@@ -84,13 +84,13 @@ fn upgrade(world: &World, index: usize, slow: bool) {
         until_vouched_for(world, index);
     }
 
-    start(world, index);
+    start_installed_agent(world, index);
     let newest = raft_store::Supported::OURS.newest.0;
     world.until("it runs the new binary", || {
         world.status(index).is_some_and(|status| status["version"]["newest"] == newest)
     });
     world.until("all are alive, and there is no note about voters", || {
-        (0..HOSTS).filter_map(|index| world.status(index)).filter(is_whole).count() == HOSTS
+        (0..HOSTS).filter_map(|index| world.status(index)).filter(is_healthy).count() == HOSTS
     });
 }
 
@@ -132,7 +132,7 @@ fn until_vouched_for(world: &World, index: usize) {
     world.until("a voter vouches for the machine", || vouch_count() > before);
 }
 
-fn is_whole(status: &Value) -> bool {
+fn is_healthy(status: &Value) -> bool {
     let members = status["members"].as_array().map(Vec::as_slice).unwrap_or_default();
     members.len() == HOSTS
         && members.iter().all(|member| member["state"] == "alive")
@@ -153,7 +153,7 @@ fn serves(world: &World, index: usize) -> bool {
 }
 
 /// Requests each node's NodePort in turn until the sender of `stop` is dropped. Returns the successes' count and the failures.
-fn ask(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
+fn request_until_stopped(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
     let mut answered = 0;
     let mut failed = Vec::new();
     let started = testbed::clock::now();
@@ -164,7 +164,7 @@ fn ask(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
             failed.push(format!("{} after {:.1?}", world.host(index).name(), started.elapsed()));
         }
 
-        if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
+        if stop.recv_timeout(REQUEST_INTERVAL) != Err(RecvTimeoutError::Timeout) {
             break;
         }
     }
@@ -195,7 +195,7 @@ fn client(world: &World, index: usize, service: &str) -> Value {
 }
 
 /// The log of a node's client pod, read through node `through`.
-fn said(world: &World, through: usize, index: usize) -> Vec<String> {
+fn client_log(world: &World, through: usize, index: usize) -> Vec<String> {
     let name = format!("on-{}", world.host(index).name());
     let log = world.host(through).run(["skein", "logs", &name]).unwrap().stdout;
     log.lines().map(String::from).collect()
@@ -217,7 +217,7 @@ fn start_pods(world: &World) {
     let service = world.get(0, "service", "web")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     for index in 0..HOSTS {
         world.apply(0, &client(world, index, &service));
-        world.until("its client is answered", || !said(world, 0, index).is_empty());
+        world.until("its client is answered", || !client_log(world, 0, index).is_empty());
     }
 }
 
@@ -304,7 +304,8 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let first = world.leader(0).unwrap();
     for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
         assert_eq!(version(0), old, "not raised before the last one");
-        let log_lengths: Vec<usize> = (0..HOSTS).map(|client| said(world, index, client).len()).collect();
+        let log_lengths: Vec<usize> =
+            (0..HOSTS).map(|client| client_log(world, index, client).len()).collect();
 
         // Until one voter is upgraded, the first release takes a slow restart for a death.
         upgrade(world, index, round > 0 || release != FIRST);
@@ -322,7 +323,7 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
         for through in 0..HOSTS {
             assert_eq!(pods(world, through), pods_before, "round {round}, by {}", world.host(through).name());
             for (client, before) in log_lengths.iter().enumerate() {
-                world.until("its client continues", || said(world, through, client).len() > *before);
+                world.until("its client continues", || client_log(world, through, client).len() > *before);
             }
         }
     }
@@ -373,7 +374,7 @@ fn assert_they_are_enforced(world: &World) {
 
 /// Starts pods on a release, runs `upgrade`, and checks that no pod or client was affected.
 fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
-    let world = released(release);
+    let world = cluster_of_release(release);
     start_pods(&world);
 
     // The first release could not store bindings.
@@ -390,7 +391,7 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     let (answered, failed) = testbed::clock::threads(|scope| {
         let (running, stop) = channel::<()>();
         let world = &world;
-        let requests = scope.spawn(move || ask(world, &stop));
+        let requests = scope.spawn(move || request_until_stopped(world, &stop));
         upgrade(world, &pods_before);
         until_version_is_raised(world);
         drop(running);
@@ -404,7 +405,7 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     assert!(answered > 0 && failed.is_empty(), "{answered} answered, but not {failed:#?}");
 
     for index in 0..HOSTS {
-        let log = said(&world, 0, index);
+        let log = client_log(&world, 0, index);
         assert!(log.iter().all(|line| line == "answered"), "{log:?}");
     }
 
@@ -420,7 +421,7 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
 
     let objects_now = objects(&world, 0);
     for object in objects_before {
-        assert!(objects_now.iter().any(|now| holds(now, &object)), "{object} is lost or changed");
+        assert!(objects_now.iter().any(|now| is_superset(now, &object)), "{object} is lost or changed");
     }
 
     for index in 0..HOSTS {
@@ -441,13 +442,13 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
 }
 
 #[test]
-fn from_1b41fc6_nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+fn from_1b41fc6_rolling_upgrade_disturbs_no_pod() {
     keeps_workloads(FIRST, |world, pods| upgrade_all(world, FIRST, pods));
 }
 
 #[test]
 fn from_1b41fc6_doctor_reports_older_nodes_as_not_checked() {
-    let world = released(FIRST);
+    let world = cluster_of_release(FIRST);
     upgrade(&world, 0, false);
     let report = world.run(0, &["sh", "-c", "skein doctor | grep -v 'to sync a write'"]);
     let skipped = report.matches("not checked: it runs an older version").count();
@@ -455,7 +456,7 @@ fn from_1b41fc6_doctor_reports_older_nodes_as_not_checked() {
 }
 
 #[test]
-fn from_ab0409d_nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+fn from_ab0409d_rolling_upgrade_disturbs_no_pod() {
     keeps_workloads(SECOND, |world, pods| upgrade_all(world, SECOND, pods));
 }
 
@@ -470,8 +471,8 @@ fn from_ab0409d_kubeconfigs_work_until_revoked() {
 }
 
 #[test]
-fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
-    let world = &released(SECOND);
+fn from_ab0409d_logs_and_cp_work_with_older_nodes() {
+    let world = &cluster_of_release(SECOND);
     let sh = |line: &str| world.run(0, &["sh", "-ec", &format!("cd /srv; {line}")]);
     let run = "skein run -d --name old -v data:/data small:1 sh -c 'echo out; echo err >&2; sleep 1000'";
     world.run(2, &["sh", "-ec", &format!("{run}; skein run --name ended -v data:/data small:1 touch /own")]);
@@ -499,8 +500,8 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
 }
 
 #[test]
-fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
-    let world = released(SECOND);
+fn from_ab0409d_server_side_apply_works_afterwards() {
+    let world = cluster_of_release(SECOND);
     for name in ["by-kubectl", "by-skein"] {
         server_side_apply::apply_client_side(&world, name, "skein");
     }
@@ -535,22 +536,22 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
 }
 
 #[test]
-fn from_ab0409d_its_own_upgrade_command_installs_this_build() {
+fn from_ab0409d_upgrade_command_installs_this_build() {
     keeps_workloads(SECOND, |world, _| upgrade_by_own_command(world));
 }
 
 #[test]
-fn from_1b41fc6_a_stand_in_keeps_the_first_node_alive_through_an_upgrade_and_a_rollback() {
+fn from_1b41fc6_stand_in_covers_upgrade_and_rollback() {
     upgrades_one_node_and_rolls_back(FIRST);
 }
 
 #[test]
-fn from_ab0409d_a_node_is_upgraded_and_rolled_back() {
+fn from_ab0409d_node_is_upgraded_and_rolled_back() {
     upgrades_one_node_and_rolls_back(SECOND);
 }
 
 fn upgrades_one_node_and_rolls_back(release: Release) {
-    let world = released(release);
+    let world = cluster_of_release(release);
     start_pods(&world);
 
     let before = pods(&world, 0);
@@ -563,8 +564,8 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
     install(&world, index, OLD);
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     until_vouched_for(&world, index);
-    start(&world, index);
-    world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_whole));
+    start_installed_agent(&world, index);
+    world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_healthy));
     write_through_all(&world, 1);
     assert_eq!(pods(&world, index), before);
 
@@ -602,7 +603,7 @@ fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[V
     let new = pod_on(world, index, "sleep 1000");
     let name = new["metadata"]["name"].as_str().unwrap();
     let old = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
-    let has_traces = || traces(host).iter().any(|line| line.contains(old["uid"].as_str().unwrap()));
+    let has_traces = || resources_of(host).iter().any(|line| line.contains(old["uid"].as_str().unwrap()));
     assert!(has_traces() && has_cgroups(world, old));
 
     world.run((index + 1) % HOSTS, &["skein", "delete", "pod", name]);

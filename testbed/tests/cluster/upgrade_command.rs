@@ -6,21 +6,21 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::services::sh;
-use crate::upgrade::{builds, start};
+use crate::upgrade::{builds, start_installed_agent};
 use crate::world::{World, app};
 
 const MARK: &str = "skein.dev/upgrading-until";
 
 /// A cluster in which each node has its own binary, which an upgrade can replace.
 fn installed(nodes: usize, name: &str) -> World {
-    let world = World::untouched(nodes, name);
+    let world = World::without_agents(nodes, name);
     for index in 0..nodes {
         sh(&world, index, "mkdir /srv/bin && strip -o /srv/bin/skein /usr/local/bin/skein");
-        start(&world, index);
-        world.until_told_nothing(index);
+        start_installed_agent(&world, index);
+        world.wait_for_unjoined_agent(index);
     }
 
-    world.unite();
+    world.form_cluster();
     world
 }
 
@@ -29,7 +29,7 @@ fn is_marked(node: &Value) -> bool {
 }
 
 #[test]
-fn a_valid_binary_is_installed_on_every_node_and_an_invalid_one_on_none() {
+fn upgrade_installs_only_a_valid_binary() {
     let world = &installed(2, "rolling");
     world.apply(0, &app("web", 2));
     world.until("they run", || world.running(0, "web").len() == 2);
@@ -94,7 +94,7 @@ exit 1
 ";
 
 #[test]
-fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds() {
+fn only_the_upgrading_node_outlasts_a_partition() {
     let world = &installed(3, "rolling-partition");
     let name = |index: usize| world.host(index).name();
     let isolate = |index: usize| {
@@ -140,7 +140,7 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
     world.until("another node leads", || {
         world.status(2).is_some_and(|status| status["leader"].is_string() && status["leader"] != name(0))
     });
-    start(world, 0);
+    start_installed_agent(world, 0);
     heal();
 
     isolate(1);

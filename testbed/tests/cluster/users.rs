@@ -45,7 +45,7 @@ impl<'a> Account<'a> {
     }
 
     /// The same credential, for only one node.
-    fn at(&self, node: usize) -> Account<'a> {
+    fn pinned_to(&self, node: usize) -> Account<'a> {
         let mut config = self.config.clone();
         let cluster = config["clusters"][0]["cluster"].as_object_mut().unwrap();
         cluster.remove("extensions");
@@ -59,7 +59,7 @@ impl<'a> Account<'a> {
     }
 
     #[track_caller]
-    fn says(&self, line: &str, expected: &str) {
+    fn prints(&self, line: &str, expected: &str) {
         let output = self.command(line).run().unwrap();
         assert!(
             output.success() && output.stdout.contains(expected),
@@ -139,11 +139,11 @@ fn grant(world: &World, user: &str, verb: &str, group: &str, resource: &str, nam
 }
 
 #[test]
-fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
-    let world = &World::untouched(NODES + 1, "users");
+fn remote_users_and_credentials() {
+    let world = &World::without_agents(NODES + 1, "users");
     for node in 0..NODES {
         world.host(node).start_agent().unwrap();
-        world.until_told_nothing(node);
+        world.wait_for_unjoined_agent(node);
     }
 
     root(world, 0, "skein init");
@@ -160,17 +160,17 @@ fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
     root(world, 0, "skein create rolebinding ann -n shop --clusterrole admin --user ann");
 
     run_in_order(cases![
-        a_namespace_admin_uses_the_everyday_commands(&ann),
-        other_commands_and_clusters_fail_with_the_remedy(&ann),
-        a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(world),
+        namespace_admin_uses_everyday_commands(&ann),
+        unsupported_commands_name_the_remedy(&ann),
+        registry_admin_has_no_api_rights(world),
         issuing_needs_the_right_to_impersonate(&ann),
         revocation_and_expiry_end_open_streams(world),
-        the_cli_fails_over(&ann),
-        a_restored_cluster_has_the_users_but_no_credentials(world),
+        cli_fails_over(&ann),
+        restore_keeps_users_but_no_credentials(world),
     ]);
 }
 
-fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
+fn namespace_admin_uses_everyday_commands(ann: &Account<'_>) {
     ann.command("skein apply -f -").stdin(app("web", 1).to_string()).ok().unwrap();
 
     for (line, expected) in [
@@ -194,14 +194,14 @@ fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
         ("skein volume ls; skein volume rm data", "data"),
         ("SKEIN_COMPLETE=fish skein -- skein get deployments w", "web"),
     ] {
-        ann.says(line, expected);
+        ann.prints(line, expected);
     }
 
     let _forward = ann.start("skein port-forward deployment/web 8000:8080");
-    ann.says("curl -s --noproxy '*' 127.0.0.1:8000", "hello");
+    ann.prints("curl -s --noproxy '*' 127.0.0.1:8000", "hello");
 }
 
-fn other_commands_and_clusters_fail_with_the_remedy(ann: &Account<'_>) {
+fn unsupported_commands_name_the_remedy(ann: &Account<'_>) {
     let world = ann.world;
     for line in ["get nodes", "images", "cluster status", "top nodes", "get pods -n default", "credential ls"]
     {
@@ -224,8 +224,8 @@ fn other_commands_and_clusters_fail_with_the_remedy(ann: &Account<'_>) {
 
     let foreign = Account::with(world, config);
     foreign.fails("skein delete deployment web", "not a skein cluster");
-    foreign.says("skein version", "skein");
-    foreign.says(&format!("KUBECONFIG=~/missing:{}/.kube/config skein get deployments", ann.home), "web");
+    foreign.prints("skein version", "skein");
+    foreign.prints(&format!("KUBECONFIG=~/missing:{}/.kube/config skein get deployments", ann.home), "web");
 
     // Root on a node uses a kubeconfig only if a flag asks for it.
     std::fs::write(world.host(0).srv_path().join("ann"), ann.config.to_string()).unwrap();
@@ -242,14 +242,14 @@ fn other_commands_and_clusters_fail_with_the_remedy(ann: &Account<'_>) {
     }
 }
 
-fn a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(world: &World) {
+fn registry_admin_has_no_api_rights(world: &World) {
     root(world, 0, "echo secret | skein user add bob --admin --password-stdin");
     let bob = Account::issued(world, 0, "--user bob");
     assert_eq!(bob.registry_status("POST", "/v2/anyones/blobs/uploads/"), "202");
 
     bob.fails("skein get secrets -A", "forbidden");
     let url = format!("https://{}:6443/api/v1/secrets", world.host(0).address());
-    bob.says(&format!("curl -s --noproxy '*' --cacert ~/pem -u bob:secret {url}"), "Unauthorized");
+    bob.prints(&format!("curl -s --noproxy '*' --cacert ~/pem -u bob:secret {url}"), "Unauthorized");
 
     let saved = world.get(0, "user", "bob");
     root(world, 0, "skein user rm bob");
@@ -281,7 +281,7 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
         world,
         parse(&ann.command("skein kubeconfig --user bob --group a --group b").ok().unwrap()),
     );
-    bob.says("skein auth whoami", "a, b, system:authenticated");
+    bob.prints("skein auth whoami", "a, b, system:authenticated");
     let listed: Value =
         serde_json::from_str(&root(world, 2, "skein credential ls --user bob -o json")).unwrap();
     assert_eq!(
@@ -299,7 +299,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     world.run(0, &["skein", "run", "-d", "-n", "shop", "--name", "echo", "small:1", "sh", "-c", &servers]);
 
     let admin = Account::issued(world, 0, "--default-namespace shop");
-    let nodes: Vec<Account<'_>> = (0..NODES).map(|node| admin.at(node)).collect();
+    let nodes: Vec<Account<'_>> = (0..NODES).map(|node| admin.pinned_to(node)).collect();
     let _forward = nodes[0].start("skein port-forward echo 7000:7");
 
     let streams = [
@@ -322,7 +322,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     runtime.block_on(store.put(b"stream/a", b"")).unwrap();
 
     // The response arrives although the request revokes its own credential.
-    nodes[0].says(&format!("skein credential revoke {}", admin.id()), "revoked");
+    nodes[0].prints(&format!("skein credential revoke {}", admin.id()), "revoked");
 
     for stream in streams {
         let output = stream.wait(SOON).unwrap();
@@ -344,10 +344,10 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     assert!(listed.contains("ann") && !listed.contains("skein-admin"), "{listed}");
 }
 
-fn the_cli_fails_over(ann: &Account<'_>) {
+fn cli_fails_over(ann: &Account<'_>) {
     let world = ann.world;
     let names = [0, 1, 2].map(|node| world.host(node).name());
-    let write = |name: &str| ann.says(&format!("skein create configmap {name}"), "created");
+    let write = |name: &str| ann.prints(&format!("skein create configmap {name}"), "created");
     // The kubeconfig's server is the second node.
     world.bed.partition(&[&[names[1]], &[names[0], names[2]]]).unwrap();
     world.until("the others have a leader", || {
@@ -356,7 +356,7 @@ fn the_cli_fails_over(ann: &Account<'_>) {
     write("without-quorum");
     world.bed.heal().unwrap();
 
-    let only = ann.at(1);
+    let only = ann.pinned_to(1);
     world.until("the node is back", || only.command("skein get configmaps").run().unwrap().success());
     let watch = ann.start("skein get configmaps --watch");
     world.host(1).kill(Kind::Silent).unwrap();
@@ -375,7 +375,7 @@ fn the_cli_fails_over(ann: &Account<'_>) {
     write("removed");
 }
 
-fn a_restored_cluster_has_the_users_but_no_credentials(world: &World) {
+fn restore_keeps_users_but_no_credentials(world: &World) {
     root(world, 0, "skein cluster backup /srv/backup");
     for node in [0, 2] {
         world.host(node).stop_agent(Signal::SIGKILL).unwrap();
@@ -384,9 +384,9 @@ fn a_restored_cluster_has_the_users_but_no_credentials(world: &World) {
     std::fs::copy(world.host(0).srv_path().join("backup"), world.host(LAPTOP).srv_path().join("backup"))
         .unwrap();
     world.host(LAPTOP).start_agent().unwrap();
-    world.until_told_nothing(LAPTOP);
+    world.wait_for_unjoined_agent(LAPTOP);
     root(world, LAPTOP, "skein cluster restore /srv/backup");
     assert_eq!(root(world, LAPTOP, "skein credential ls").lines().count(), 1);
 
-    Account::issued(world, LAPTOP, "--user ann").says("skein get deployments -n shop", "web");
+    Account::issued(world, LAPTOP, "--user ann").prints("skein get deployments -n shop", "web");
 }

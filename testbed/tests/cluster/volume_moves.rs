@@ -35,7 +35,7 @@ struct Database(World);
 
 impl Database {
     fn start(name: &str) -> Database {
-        let world = World::of(3, name);
+        let world = World::cluster(3, name);
         world.run(0, &["skein", "label", "node", "host1", "db=yes"]);
         world.run(0, &["skein", "label", "node", "host2", "db=yes"]);
 
@@ -63,23 +63,23 @@ impl Database {
     }
 
     /// The index of a claim's node, and its directory there.
-    fn place(&self, claim: &str) -> (usize, String) {
+    fn location(&self, claim: &str) -> (usize, String) {
         let volume: Value = serde_json::from_str(&self.skein(&["volume", "inspect", claim])).unwrap();
         let index = self.0.bed.hosts().iter().position(|host| volume[0]["Node"] == host.name());
         (index.unwrap(), volume[0]["Mountpoint"].as_str().unwrap().into())
     }
 
     fn node(&self) -> usize {
-        self.place("data-db-0").0
+        self.location("data-db-0").0
     }
 
     fn directory(&self) -> PathBuf {
-        let (index, path) = self.place("data-db-0");
+        let (index, path) = self.location("data-db-0");
         self.0.host(index).data_path().join(path.strip_prefix("/var/lib/skein/").unwrap())
     }
 
     fn shell(&self, script: &str) -> String {
-        let (index, path) = self.place("data-db-0");
+        let (index, path) = self.location("data-db-0");
         self.0.run(index, &["sh", "-ec", &format!("cd {path}; {script}")])
     }
 
@@ -92,7 +92,7 @@ impl Database {
     fn check(&self, case: &str) -> usize {
         let world = &self.0;
         let node = self.node();
-        assert_eq!(self.place("wal-db-0").0, node, "{case}");
+        assert_eq!(self.location("wal-db-0").0, node, "{case}");
 
         let before = self.acknowledged(node).len();
         world.until(&format!("{case}: the database writes"), || {
@@ -132,7 +132,7 @@ impl Database {
     }
 
     /// Starts a move to the other node, and returns the path of its status.
-    fn begin(&self, respects_budgets: bool) -> String {
+    fn start_move(&self, respects_budgets: bool) -> String {
         let world = &self.0;
         let node = self.0.host(1 - self.node()).name();
         let request = json!({"namespace": "default", "claims": ["data-db-0"], "node": node, "respectsBudgets": respects_budgets});
@@ -172,17 +172,17 @@ impl Database {
     }
 
     /// Starts a move, and keeps it in a phase: by a budget, by the pod's shutdown, or by stopping the target's agent.
-    fn begin_until(&self, phase: &str) -> String {
+    fn start_move_until(&self, phase: &str) -> String {
         let source = self.node();
         if phase == "Copying" {
             self.protect(1);
-            let path = self.begin(true);
+            let path = self.start_move(true);
             self.until_blocked(&path);
             return path;
         }
 
         self.hold(source, true);
-        let path = self.begin(false);
+        let path = self.start_move(false);
         self.until(&path, "the move stops the pod", |status| status["phase"] == "Stopping");
         self.0.until("the pod terminates", || {
             self.0.get(WITNESS, "pod", "db-0")["metadata"]["deletionTimestamp"].is_string()
@@ -210,7 +210,7 @@ impl Database {
 }
 
 #[test]
-fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
+fn move_keeps_metadata_and_drain_moves_back() {
     let db = Database::start("move");
     let world = &db.0;
     let source = db.node();
@@ -273,7 +273,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
 }
 
 #[test]
-fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
+fn move_loses_no_write_when_a_node_is_killed() {
     let db = Database::start("move-kills");
     db.shell("head -c 4M /dev/urandom > ballast");
 
@@ -282,7 +282,7 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
             let source = db.node();
             let case = format!("{phase}, source killed: {kills_source}");
             let victim = if kills_source { source } else { 1 - source };
-            let path = db.begin_until(phase);
+            let path = db.start_move_until(phase);
             db.0.host(victim).kill(Kind::Silent).unwrap();
 
             match (phase, kills_source) {
@@ -309,26 +309,26 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
 }
 
 #[test]
-fn a_partition_a_cancellation_and_a_full_disk_leave_the_volume_on_its_node() {
+fn failed_move_leaves_the_volume_in_place() {
     let db = Database::start("move-faults");
     let world = &db.0;
     let source = db.node();
     let from = world.host(source).name();
     let to = world.host(1 - source).name();
-    let path = db.begin_until("Stopping");
+    let path = db.start_move_until("Stopping");
     world.bed.partition(&[&[from], &[to, "host3"]]).unwrap();
     assert_eq!(db.until_ended(&path)["reason"], format!("node {from} is unreachable"));
     db.hold(source, false);
     world.bed.heal().unwrap();
     assert_eq!(db.check("partition"), source);
 
-    db.begin_until("Stopping");
+    db.start_move_until("Stopping");
     db.skein(&["volume", "move", "--cancel", "wal-db-0"]);
     db.hold(source, false);
     assert_eq!(db.check("cancelled"), source);
 
     world.run(1 - source, &["mount", "-t", "tmpfs", "-o", "size=16m", "small", VOLUMES]);
-    let path = db.begin_until("Copying");
+    let path = db.start_move_until("Copying");
     db.shell("head -c 20M /dev/urandom > grown");
     let reason = db.until_ended(&path)["reason"].to_string();
     assert!(reason.contains("not enough disk space") || reason.contains("No space left"), "{reason}");
@@ -342,7 +342,7 @@ fn a_partition_a_cancellation_and_a_full_disk_leave_the_volume_on_its_node() {
 }
 
 #[test]
-fn a_write_through_a_mapping_that_is_dirty_already_is_not_missed() {
+fn move_copies_writes_to_a_dirty_mapping() {
     let db = Database::start("move-mapped");
     let path = db.directory().join("mapped");
     fs::write(&path, [0; 4096]).unwrap();
@@ -355,7 +355,7 @@ fn a_write_through_a_mapping_that_is_dirty_already_is_not_missed() {
     db.0.until("the file has settled", || changed.elapsed().is_ok_and(|age| age.as_millis() > 2_100));
 
     let source = db.node();
-    let status = db.begin_until("Stopping");
+    let status = db.start_move_until("Stopping");
     page.write(2);
     drop(page);
     db.hold(source, false);

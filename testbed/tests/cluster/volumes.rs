@@ -16,14 +16,14 @@ fn claim(name: &str) -> Value {
 }
 
 /// A pod that has the claim at `/data`.
-fn using(claim: &str, name: &str, line: &str) -> Value {
+fn pod_using(claim: &str, name: &str, line: &str) -> Value {
     let mut pod = pod(name, line, "Always");
     pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     pod
 }
 
-fn says(world: &World, name: &str, expected: &str) {
+fn until_logged(world: &World, name: &str, expected: &str) {
     world.until("the pod has logged the text", || {
         world.host(0).run(["skein", "logs", name]).unwrap().stdout.contains(expected)
     });
@@ -41,7 +41,7 @@ fn directory(world: &World, claim: &str) -> PathBuf {
     host.data_path().join(path.strip_prefix("/var/lib/skein/").unwrap())
 }
 
-pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
+pub fn volume_outlives_its_pod_and_ends_with_its_claim(world: &World) {
     let kubectl = |words: &[&str]| {
         let client = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
         world.run(0, &[client.as_slice(), words].concat())
@@ -50,10 +50,10 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
     assert!(kubectl(&["get", "pvc", "notes"]).contains("Pending"));
 
     let mut writer =
-        using("notes", "writes", "mkdir /data/sub; echo kept > /data/sub/file; echo done; sleep 999");
+        pod_using("notes", "writes", "mkdir /data/sub; echo kept > /data/sub/file; echo done; sleep 999");
     writer["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
     world.apply(0, &writer);
-    says(world, "writes", "done");
+    until_logged(world, "writes", "done");
     let directory = directory(world, "notes");
     assert_eq!(std::fs::metadata(directory.join("sub/file")).unwrap().gid(), 2000);
 
@@ -70,12 +70,13 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
 
     kubectl(&["delete", "pod", "writes"]);
 
-    let mut reader = using("notes", "reads", "cat /data/file; touch /data/new || echo refused; sleep 999");
+    let mut reader =
+        pod_using("notes", "reads", "cat /data/file; touch /data/new || echo refused; sleep 999");
     reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
     reader["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("sub");
     world.apply(0, &reader);
-    says(world, "reads", "kept\n");
-    says(world, "reads", "refused");
+    until_logged(world, "reads", "kept\n");
+    until_logged(world, "reads", "refused");
     kubectl(&["delete", "pvc", "notes", "--wait=false"]);
     assert!(kubectl(&["get", "pvc", "notes"]).contains("Terminating") && directory.exists());
 
@@ -88,17 +89,17 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
 }
 
 #[test]
-fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
-    let world = World::of(3, "volumes");
+fn pod_waits_for_the_node_that_has_its_volume() {
+    let world = World::cluster(3, "volumes");
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
 
     for (data, user) in [("data", "writes"), ("unwanted", "also")] {
         world.apply(0, &claim(data));
-        let mut writer = using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
+        let mut writer = pod_using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
         writer["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
         world.apply(0, &writer);
-        says(&world, user, "done");
+        until_logged(&world, user, "done");
     }
 
     let unwanted = directory(&world, "unwanted");
@@ -110,7 +111,7 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
 
     world.run(0, &["skein", "delete", "pod", "writes", "also", "--force"]);
     world.run(0, &["skein", "delete", "pvc", "unwanted"]);
-    world.apply(0, &using("data", "reads", "cat /data/file; sleep 999"));
+    world.apply(0, &pod_using("data", "reads", "cat /data/file; sleep 999"));
 
     let expected =
         format!("The data of persistentvolumeclaim \"data\" is on node {name}, which is unreachable");
@@ -125,6 +126,6 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
 
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
-    says(&world, "reads", "kept");
+    until_logged(&world, "reads", "kept");
     world.until("what was deleted meanwhile is gone", || !unwanted.exists());
 }

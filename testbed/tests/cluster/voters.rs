@@ -18,7 +18,7 @@ fn voters(world: &World, index: usize) -> Vec<String> {
 
 /// The longest API outage that a leader's death may cause. It is usually about a second, but a request that reaches no
 /// leader takes three seconds to fail.
-const WITHOUT: Duration = Duration::from_secs(4);
+const MAX_OUTAGE: Duration = Duration::from_secs(4);
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -35,59 +35,59 @@ fn write(world: &World, index: usize, name: &str) {
 struct Load<'a> {
     world: &'a World,
     /// For each node, whether its clients must stop.
-    over: Vec<AtomicBool>,
+    stopped: Vec<AtomicBool>,
     /// The start of each pending request, by node and by whether the client writes.
-    asking: Mutex<BTreeMap<(usize, bool), Instant>>,
+    in_flight: Mutex<BTreeMap<(usize, bool), Instant>>,
     /// The time and the latency of each response.
-    answers: Mutex<Vec<(Instant, Duration)>>,
+    responses: Mutex<Vec<(Instant, Duration)>>,
     written: Mutex<Vec<String>>,
 }
 
 impl Load<'_> {
-    fn of(world: &World) -> Load<'_> {
+    fn new(world: &World) -> Load<'_> {
         let stopped = world.bed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
         Load {
             world,
-            over: stopped,
-            asking: Mutex::default(),
-            answers: Mutex::default(),
+            stopped,
+            in_flight: Mutex::default(),
+            responses: Mutex::default(),
             written: Mutex::default(),
         }
     }
 
-    fn end(&self, index: usize) {
-        self.over[index].store(true, Ordering::SeqCst);
+    fn stop(&self, index: usize) {
+        self.stopped[index].store(true, Ordering::SeqCst);
     }
 
     fn has_ended(&self, index: usize) -> bool {
-        self.asking.lock().keys().all(|(node, _)| *node != index)
+        self.in_flight.lock().keys().all(|(node, _)| *node != index)
     }
 
     /// Sends requests until the node's clients are stopped. A request's latency includes its retries.
-    fn ask(&self, index: usize, writes: bool, mut request: impl FnMut() -> bool) {
+    fn run_client(&self, index: usize, writes: bool, mut request: impl FnMut() -> bool) {
         let client = (index, writes);
         let mut started = testbed::clock::now();
-        while !self.over[index].load(Ordering::SeqCst) {
-            self.asking.lock().insert(client, started);
+        while !self.stopped[index].load(Ordering::SeqCst) {
+            self.in_flight.lock().insert(client, started);
             if request() {
-                self.asking.lock().remove(&client);
-                self.answers.lock().push((testbed::clock::now(), started.elapsed()));
+                self.in_flight.lock().remove(&client);
+                self.responses.lock().push((testbed::clock::now(), started.elapsed()));
                 started = testbed::clock::now();
             }
 
             std::thread::sleep(Duration::from_millis(50));
         }
 
-        self.asking.lock().remove(&client);
+        self.in_flight.lock().remove(&client);
     }
 
     fn read(&self, index: usize) {
-        self.ask(index, false, || self.world.api(index).get(&format!("{MAPS}?limit=1")).is_ok());
+        self.run_client(index, false, || self.world.api(index).get(&format!("{MAPS}?limit=1")).is_ok());
     }
 
     fn write(&self, index: usize) {
         let mut number = 0;
-        self.ask(index, true, || {
+        self.run_client(index, true, || {
             let name = format!("by-{index}-{number}");
             let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
             let response = self.world.api(index).post(MAPS, &document);
@@ -105,35 +105,36 @@ impl Load<'_> {
 
     /// The highest latency of the requests that completed after `since` or are still pending.
     fn longest_since(&self, since: Instant) -> Duration {
-        let pending = self.asking.lock().values().map(Instant::elapsed).max();
-        let responses = self.answers.lock();
+        let pending = self.in_flight.lock().values().map(Instant::elapsed).max();
+        let responses = self.responses.lock();
         let completed = responses.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
         completed.max(pending).unwrap_or_default()
     }
 }
 
 /// Stops the clients even if the test fails, because their threads would never end.
-struct End<'a, 'b>(&'a Load<'b>);
+struct StopOnDrop<'a, 'b>(&'a Load<'b>);
 
-impl Drop for End<'_, '_> {
+impl Drop for StopOnDrop<'_, '_> {
     fn drop(&mut self) {
-        for index in 0..self.0.over.len() {
-            self.0.end(index);
+        for index in 0..self.0.stopped.len() {
+            self.0.stop(index);
         }
     }
 }
 
-const APART: Duration = Duration::from_secs(10);
+/// The time between two deaths.
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
 
 #[test]
-fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_election_each() {
-    let world = World::of(7, "dwindle");
+fn seven_nodes_die_with_one_election_each() {
+    let world = World::cluster(7, "dwindle");
     assert_eq!(voters(&world, 0).len(), 5);
 
-    let load = Load::of(&world);
+    let load = Load::new(&world);
     let mut survivors: Vec<usize> = (0..7).collect();
     testbed::clock::threads(|scope| {
-        let end = End(&load);
+        let end = StopOnDrop(&load);
         let load = &load;
 
         for index in survivors.iter().copied() {
@@ -168,7 +169,7 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
             let victim = found.unwrap();
             let before = term(survivors[0]);
             survivors.retain(|index| *index != victim);
-            load.end(victim);
+            load.stop(victim);
             world.until("its clients have ended", || load.has_ended(victim));
             world.host(victim).kill(Kind::Silent).unwrap();
 
@@ -177,14 +178,14 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
                 let leader = status(survivors[0])["leader"].clone();
                 leader.is_string() && leader != world.host(victim).name()
             });
-            std::thread::sleep(APART.saturating_sub(killed.elapsed()));
+            std::thread::sleep(KILL_INTERVAL.saturating_sub(killed.elapsed()));
 
             let took = load.longest_since(since);
             since = testbed::clock::now();
 
             let terms = term(survivors[0]) - before;
             eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", survivors.len());
-            assert!(took < WITHOUT, "too long without the API");
+            assert!(took < MAX_OUTAGE, "too long without the API");
 
             // One election, which a split vote may repeat, and a transfer to a node that remains a voter.
             assert!(terms <= 3, "{terms} elections for one death");
@@ -237,8 +238,8 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
 }
 
 #[test]
-fn a_drain_moves_the_vote() {
-    let world = World::of(4, "drain");
+fn drain_moves_the_vote() {
+    let world = World::cluster(4, "drain");
     let first = voters(&world, 0);
     assert_eq!(first.len(), 3);
 
@@ -246,7 +247,7 @@ fn a_drain_moves_the_vote() {
     let spare_name = world.host(spare).name().to_string();
 
     let drained = first.iter().find(|name| **name != "host1").unwrap().clone();
-    crate::workloads::kubectl_empties_a_machine(&world, &drained);
+    crate::workloads::kubectl_drains_a_node(&world, &drained);
     world.run(0, &["skein", "node", "drain", &drained]);
     world.until("the spare votes instead", || {
         let now = voters(&world, 0);
@@ -264,8 +265,8 @@ fn a_drain_moves_the_vote() {
 }
 
 #[test]
-fn a_reboot_within_three_machines_changes_nothing() {
-    let world = World::of(3, "reboot");
+fn reboot_of_one_of_three_changes_no_voter() {
+    let world = World::cluster(3, "reboot");
     let before = voters(&world, 0);
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
@@ -284,8 +285,8 @@ fn a_reboot_within_three_machines_changes_nothing() {
 }
 
 #[test]
-fn voters_move_to_the_zones_that_nodes_are_labelled_with() {
-    let world = World::of(4, "zones");
+fn voters_spread_over_zones() {
+    let world = World::cluster(4, "zones");
     let first = voters(&world, 0);
     let spare = (1..=4).map(|n| format!("host{n}")).find(|name| !first.contains(name)).unwrap();
 

@@ -19,9 +19,9 @@ const CHANGES: u64 = 700;
 /// Transactions of other keys between two watchers; with 500 keys of 1 KB each they take up two thirds of the history.
 const FILLERS: u64 = 40;
 /// The resident memory that all watchers together may add.
-const COST: u64 = 96 << 10;
+const MAX_GROWTH_KB: u64 = 96 << 10;
 
-fn resident(world: &World) -> u64 {
+fn resident_kb(world: &World) -> u64 {
     let path = format!("/proc/{}/status", world.host(0).agent_pid().unwrap().unwrap());
     let text = world.run(0, &["cat", &path]);
     let line = text.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -94,8 +94,8 @@ fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
 }
 
 #[test]
-fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that_they_cannot() {
-    let world = World::bare(1, "slow-watch");
+fn slow_watchers_use_bounded_memory_and_miss_nothing() {
+    let world = World::unjoined(1, "slow-watch");
     world.run(0, &["skein", "init"]);
 
     let api = world.api(0);
@@ -105,7 +105,7 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
     fill_history(&world);
     fill_history(&world);
 
-    let before = resident(&world);
+    let before = resident_kb(&world);
     let mut watchers = Vec::new();
 
     // The revision of each change, by its number.
@@ -124,9 +124,9 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
         revisions.extend(change(&api, first, first + CHANGES));
     }
 
-    let after = resident(&world);
+    let after = resident_kb(&world);
     eprintln!("resident {before} KB before, {after} KB after");
-    assert!(after < before + COST, "{before} KB before, {after} KB after");
+    assert!(after < before + MAX_GROWTH_KB, "{before} KB before, {after} KB after");
 
     let last = WATCHERS * CHANGES;
     let mut complete = 0;
@@ -168,9 +168,9 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
     assert!(complete >= 1 && cut >= 1, "{complete} whole, {cut} cut");
 }
 
-pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_between(world: &World) {
+pub fn initial_events_are_paged_without_losing_changes(world: &World) {
     let api = world.api(0);
-    let maps = world.own_maps("watched");
+    let maps = world.create_namespace("watched");
 
     // Including kube-root-ca.crt.
     let count = 151;

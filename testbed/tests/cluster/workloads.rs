@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::api::kubectl;
-use crate::stateful_and_daemon_sets::set;
+use crate::stateful_and_daemon_sets::workload_of_kind;
 use crate::world::{World, app, pod};
 
-pub fn each_pod_of_an_indexed_job_finds_its_index(world: &World) {
+pub fn indexed_job_pods_know_their_index(world: &World) {
     let command = json!(["sh", "-c", "echo index=$JOB_COMPLETION_INDEX on $(hostname)"]);
     world.apply(0, &json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "indexed"},
@@ -34,7 +34,7 @@ pub fn each_pod_of_an_indexed_job_finds_its_index(world: &World) {
     world.run(0, &["skein", "delete", "job/indexed"]);
 }
 
-pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
+pub fn cron_job_runs_on_schedule_and_on_request(world: &World) {
     let schedule =
         ["create", "cronjob", "tick", "--image=small:1", "--schedule=* * * * *", "--", "echo", "ticked"];
     let (code, text) = kubectl(world, &schedule, "");
@@ -72,7 +72,7 @@ pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
     world.until("its jobs went with it", || jobs().is_empty());
 }
 
-pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
+pub fn budget_admits_one_of_two_concurrent_evictions(world: &World) {
     let names = ["pair-a", "pair-b"];
     for name in names {
         let mut member = pod(name, "sleep 1000", "Always");
@@ -104,7 +104,7 @@ pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
     world.run(0, &["skein", "delete", "poddisruptionbudget/pair"]);
 }
 
-pub fn pods_that_want_to_be_apart_have_hosts_of_their_own(world: &World) {
+pub fn anti_affinity_places_one_pod_per_node(world: &World) {
     let mut apart = app("apart", 4);
     let term =
         json!({"labelSelector": {"matchLabels": {"app": "apart"}}, "topologyKey": "kubernetes.io/hostname"});
@@ -126,7 +126,7 @@ pub fn pods_that_want_to_be_apart_have_hosts_of_their_own(world: &World) {
     world.run(0, &["skein", "delete", "deployment/apart"]);
 }
 
-pub fn pods_reach_the_clusters_api_by_its_name(world: &World) {
+pub fn pods_reach_the_api_by_its_service_name(world: &World) {
     let script = "until echo | nc -w 5 kubernetes.default $KUBERNETES_SERVICE_PORT; do sleep 1; done; echo at $KUBERNETES_SERVICE_HOST";
     world.apply(0, &pod("asks", script, "Never"));
     world.until("it was reached", || world.phase(0, "asks") == "Succeeded");
@@ -146,7 +146,7 @@ pub fn pods_reach_the_clusters_api_by_its_name(world: &World) {
     });
 }
 
-pub fn a_service_without_selector_leads_where_somebody_says(world: &World) {
+pub fn service_without_selector_uses_manual_endpoints(world: &World) {
     let addresses = world.get(0, "node", "host2")["status"]["addresses"].clone();
     let host = addresses.as_array().unwrap().iter().find(|found| found["type"] == "InternalIP").unwrap();
     let port = json!({"port": 443, "targetPort": 6443});
@@ -171,7 +171,7 @@ pub fn a_service_without_selector_leads_where_somebody_says(world: &World) {
     world.run(0, &["skein", "delete", "service/said", "endpoints/said"]);
 }
 
-pub fn what_is_applied_again_unchanged_is_not_written(world: &World) {
+pub fn unchanged_apply_writes_nothing(world: &World) {
     let mut lazy = app("lazy", 0);
     lazy["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1}});
 
@@ -203,10 +203,10 @@ pub fn what_is_applied_again_unchanged_is_not_written(world: &World) {
 }
 
 /// Evicts the node's pods, so it cannot run on the shared cluster.
-pub fn kubectl_empties_a_machine(world: &World, name: &str) {
+pub fn kubectl_drains_a_node(world: &World, name: &str) {
     world.write_kubeconfig();
     world.apply(0, &app("moved", 4));
-    world.apply(0, &set("DaemonSet", "stays", &json!({})));
+    world.apply(0, &workload_of_kind("DaemonSet", "stays", &json!({})));
 
     let mut alone = pod("alone", "sleep 1000", "Never");
     alone["spec"]["nodeName"] = json!(name);

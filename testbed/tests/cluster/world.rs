@@ -9,7 +9,7 @@ use testbed::http::Api;
 use testbed::{Bed, BedConfig, Host};
 
 /// The timeout of [`World::until`].
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct World {
     pub bed: Bed,
@@ -17,7 +17,7 @@ pub struct World {
 
 impl World {
     /// Booted hosts on which no agent runs.
-    pub fn untouched(hosts: usize, name: &str) -> World {
+    pub fn without_agents(hosts: usize, name: &str) -> World {
         World::with_config(World::config(hosts, name))
     }
 
@@ -33,21 +33,21 @@ impl World {
     }
 
     /// Hosts whose agents belong to no cluster yet.
-    pub fn bare(hosts: usize, name: &str) -> World {
-        let world = World::untouched(hosts, name);
+    pub fn unjoined(hosts: usize, name: &str) -> World {
+        let world = World::without_agents(hosts, name);
         for host in world.bed.hosts() {
             host.start_agent().unwrap();
         }
 
         for index in 0..hosts {
-            world.until_told_nothing(index);
+            world.wait_for_unjoined_agent(index);
         }
 
         world
     }
 
     /// Waits for an agent that belongs to no cluster.
-    pub fn until_told_nothing(&self, index: usize) {
+    pub fn wait_for_unjoined_agent(&self, index: usize) {
         self.until("the agent answers", || {
             let answer = self.api(index).get("/skein/v1/cluster");
             answer.is_err_and(|error| error.to_string().contains("not a member of a cluster"))
@@ -66,20 +66,20 @@ impl World {
 
     /// Joins host `index` to the cluster of host `member`.
     pub fn join(&self, member: usize, index: usize) {
-        let command = self.join_words(member);
+        let command = self.join_command(member);
         let args: Vec<&str> = command.iter().map(String::as_str).collect();
         self.run(index, &args);
     }
 
     /// A cluster, with the small image loaded.
-    pub fn of(hosts: usize, name: &str) -> World {
-        let world = World::bare(hosts, name);
-        world.unite();
+    pub fn cluster(hosts: usize, name: &str) -> World {
+        let world = World::unjoined(hosts, name);
+        world.form_cluster();
         world
     }
 
     /// Forms one cluster of all unjoined agents, and loads the small image.
-    pub fn unite(&self) {
+    pub fn form_cluster(&self) {
         let hosts = self.bed.hosts().len();
         self.run(0, &testbed::cluster::init_command());
         for index in 1..hosts {
@@ -117,7 +117,7 @@ impl World {
     pub fn run(&self, index: usize, args: &[&str]) -> String {
         match self.host(index).run(args.iter().copied()).unwrap().ok() {
             Ok(text) => text,
-            Err(error) => panic!("{error}\n{}", self.log(index)),
+            Err(error) => panic!("{error}\n{}", self.log_tail(index)),
         }
     }
 
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// The end of an agent's log.
-    fn log(&self, index: usize) -> String {
+    fn log_tail(&self, index: usize) -> String {
         let text = std::fs::read_to_string(self.host(index).log_path()).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(30)..].join("\n")
@@ -137,17 +137,17 @@ impl World {
 
     /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
     pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let found = testbed::clock::poll(LIMIT, Duration::from_millis(30), || condition().then_some(()));
+        let found = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
         if found.is_none() {
             let logs: Vec<String> = (0..self.bed.hosts().len())
-                .map(|index| format!("--- {}\n{}", self.host(index).name(), self.log(index)))
+                .map(|index| format!("--- {}\n{}", self.host(index).name(), self.log_tail(index)))
                 .collect();
-            panic!("{what}: not within {LIMIT:?}\n{}", logs.join("\n"));
+            panic!("{what}: not within {TIMEOUT:?}\n{}", logs.join("\n"));
         }
     }
 
     /// `skein join ADDRESS --token TOKEN`, from a fresh token.
-    pub fn join_words(&self, index: usize) -> Vec<String> {
+    pub fn join_command(&self, index: usize) -> Vec<String> {
         let text = self.run(index, &["skein", "token", "create"]);
         let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
         line.split_whitespace().map(String::from).collect()
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Creates a namespace, and returns the API path of its ConfigMaps.
-    pub fn own_maps(&self, namespace: &str) -> String {
+    pub fn create_namespace(&self, namespace: &str) -> String {
         self.api(0).post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).unwrap();
         let maps = format!("/api/v1/namespaces/{namespace}/configmaps");
         self.until("the namespace has its root CA", || {
@@ -204,7 +204,7 @@ impl World {
         self.get(index, "pod", name)["status"]["phase"].as_str().unwrap_or("").into()
     }
 
-    fn of_app(&self, index: usize, app: &str) -> Vec<Value> {
+    fn pods_of_app(&self, index: usize, app: &str) -> Vec<Value> {
         let path = format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}");
         let list = self.api(index).get(&path).unwrap_or(Value::Null);
         list["items"].as_array().cloned().unwrap_or_default()
@@ -215,13 +215,13 @@ impl World {
         let is_running = |pod: &Value| {
             pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null()
         };
-        let pods = self.of_app(index, app).into_iter().filter(is_running);
+        let pods = self.pods_of_app(index, app).into_iter().filter(is_running);
         pods.map(|pod| pod["spec"]["nodeName"].as_str().unwrap_or("").into()).collect()
     }
 
     /// Names of the application's pods.
     pub fn pods(&self, index: usize, app: &str) -> Vec<String> {
-        self.of_app(index, app)
+        self.pods_of_app(index, app)
             .iter()
             .map(|pod| pod["metadata"]["name"].as_str().unwrap_or("").into())
             .collect()

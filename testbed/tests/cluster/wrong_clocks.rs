@@ -13,14 +13,14 @@ const AHEAD_S: i64 = 400 * 86_400 + 60;
 
 /// A cluster whose agents follow [`set_clock`]. They do so only if the link exists when they start.
 fn with_adjustable_clocks(hosts: usize, name: &str) -> World {
-    let world = World::untouched(hosts, name);
+    let world = World::without_agents(hosts, name);
     for index in 0..hosts {
         set_clock(&world, index, 0);
         world.host(index).start_agent().unwrap();
-        world.until_told_nothing(index);
+        world.wait_for_unjoined_agent(index);
     }
 
-    world.unite();
+    world.form_cluster();
     world
 }
 
@@ -59,7 +59,7 @@ fn is_current(time: &Value) -> bool {
 }
 
 #[test]
-fn a_leader_whose_clock_jumps_ahead_expires_nothing_and_steps_down() {
+fn leader_with_a_clock_jump_expires_nothing() {
     let world = with_adjustable_clocks(3, "clock-jump");
     let wrong = world.leader(0).unwrap();
     let name = world.host(wrong).name();
@@ -104,7 +104,7 @@ fn a_leader_whose_clock_jumps_ahead_expires_nothing_and_steps_down() {
 }
 
 #[test]
-fn a_cluster_recovers_from_clocks_that_no_other_voter_contradicts() {
+fn recovery_from_undetectable_clock_errors() {
     let world = &with_adjustable_clocks(2, "clock-recovery");
     save_kubeconfig(world, 0, "before");
 

@@ -31,7 +31,7 @@ const EDGES: &[u64] = &[
 ];
 
 /// Applies one random mutation.
-pub fn changed(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
+pub fn mutate(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut new = bytes.to_vec();
     if new.is_empty() {
         return other.to_vec();
@@ -57,9 +57,9 @@ pub fn changed(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
             let end = (offset + rng.random_range(0..=piece.len())).min(new.len());
             new.splice(offset..end, piece);
         }
-        8 => fixed(&mut new, offset, rng),
-        9 => varint(&mut new, offset, rng),
-        10 => decimal(&mut new, offset, rng),
+        8 => write_fixed_width(&mut new, offset, rng),
+        9 => write_varint(&mut new, offset, rng),
+        10 => write_text_token(&mut new, offset, rng),
         _ => {
             let from = rng.random_range(0..=other.len());
             new.truncate(offset);
@@ -79,7 +79,7 @@ fn edge(rng: &mut SmallRng, length: usize) -> u64 {
 }
 
 /// Writes an integer of fixed width, in either byte order.
-fn fixed(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
+fn write_fixed_width(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
     let number = edge(rng, bytes.len());
     let width = [2, 4, 8][rng.random_range(0..3)];
     let raw =
@@ -89,7 +89,7 @@ fn fixed(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
 }
 
 /// Writes a bincode or protobuf varint.
-fn varint(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
+fn write_varint(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
     let mut number = edge(rng, bytes.len());
     let mut raw = Vec::new();
     if rng.random_bool(0.5) {
@@ -111,7 +111,7 @@ fn varint(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
 }
 
 /// Writes a decimal number or a JSON token.
-fn decimal(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
+fn write_text_token(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
     let text = match rng.random_range(0..4) {
         0 => ["null", "[", "]", "{", "}", "\"", "-", "1e999", "\\u0000", "[[[[[[[["][rng.random_range(0..10)]
             .to_string(),

@@ -4,8 +4,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    static HELD: Cell<usize> = const { Cell::new(0) };
-    static MOST: Cell<usize> = const { Cell::new(0) };
+    static CURRENT: Cell<usize> = const { Cell::new(0) };
+    static PEAK: Cell<usize> = const { Cell::new(0) };
 }
 
 struct Counting;
@@ -14,27 +14,27 @@ struct Counting;
 static COUNTING: Counting = Counting;
 
 /// Resets this thread's peak to its current usage, and returns that.
-pub fn mark() -> usize {
-    let current = HELD.with(Cell::get);
-    MOST.with(|peak| peak.set(current));
+pub fn reset_peak() -> usize {
+    let current = CURRENT.with(Cell::get);
+    PEAK.with(|peak| peak.set(current));
     current
 }
 
-/// How far this thread's peak has risen above `mark`.
-pub fn most_since(mark: usize) -> usize {
-    MOST.with(Cell::get).saturating_sub(mark)
+/// How far this thread's peak has risen above `reset_peak`.
+pub fn peak_since(mark: usize) -> usize {
+    PEAK.with(Cell::get).saturating_sub(mark)
 }
 
 fn grew(bytes: usize) {
     // Allocations during a thread's destruction are not counted, because its cells are gone.
-    let _ = HELD.try_with(|current| {
+    let _ = CURRENT.try_with(|current| {
         current.set(current.get().wrapping_add(bytes));
-        let _ = MOST.try_with(|peak| peak.set(peak.get().max(current.get())));
+        let _ = PEAK.try_with(|peak| peak.set(peak.get().max(current.get())));
     });
 }
 
 fn shrank(bytes: usize) {
-    let _ = HELD.try_with(|current| current.set(current.get().saturating_sub(bytes)));
+    let _ = CURRENT.try_with(|current| current.set(current.get().saturating_sub(bytes)));
 }
 
 // SAFETY: every call goes to `System` with the same arguments, so its promises are ours; counting allocates nothing.

@@ -4,7 +4,7 @@ use serde_json::json;
 use testbed::bed::OUTSIDE;
 
 use super::server::Server;
-use super::{MAPS, configure, map, webhook};
+use super::{MAPS, config_map, configure, webhook};
 use crate::world::World;
 
 /// A second address of the server, which exists only in the first node's rules.
@@ -27,7 +27,7 @@ pub fn another_endpoint_answers_in_time(world: &World, server: &Server) {
     // Each request starts at a random endpoint.
     let create_maps = || {
         for _ in 0..8 {
-            world.api(0).post(MAPS, &map("paths")).unwrap();
+            world.api(0).post(MAPS, &config_map("paths")).unwrap();
         }
     };
     create_maps();
@@ -44,5 +44,5 @@ pub fn another_endpoint_answers_in_time(world: &World, server: &Server) {
     configure(world, 0, "validating", &[]);
     world.run(0, &["skein", "delete", "endpointslice", "hook-second"]);
     world.run(0, &["nft", "delete table ip paths"]);
-    server.forget();
+    server.clear_reviews();
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::assert_fails;
 use crate::world::{World, app, pod};
 
-fn limit(world: &World, host: usize, namespace: &str, hard: Value) -> String {
+fn create_limited_namespace(world: &World, host: usize, namespace: &str, hard: Value) -> String {
     let path = format!("/api/v1/namespaces/{namespace}");
     world.api(host).post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).unwrap();
 
@@ -28,7 +28,8 @@ fn pods(world: &World, host: usize, path: &str) -> Vec<Value> {
 }
 
 pub fn are_exact_under_concurrent_writes(world: &World) {
-    let path = &limit(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
+    let path =
+        &create_limited_namespace(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
     let mut gated = pod("", "true", "Never");
     let mut workload = app("web", 15);
     gated["metadata"] = json!({"generateName": "p-"});
@@ -78,7 +79,7 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
 
 /// A Deployment that wants one more pod than its quota allows.
 pub fn fill(world: &World, host: usize) {
-    let path = limit(world, host, "full", json!({"pods": "3"}));
+    let path = create_limited_namespace(world, host, "full", json!({"pods": "3"}));
     world.api(host).post("/apis/apps/v1/namespaces/full/deployments", &app("web", 4)).unwrap();
     world.until("three pods run", || {
         pods(world, host, &path).iter().filter(|pod| pod["status"]["phase"] == "Running").count() == 3

@@ -97,7 +97,7 @@ impl Server {
         all.iter().filter(|(seen, _)| seen == path).map(|(_, request)| request.clone()).collect()
     }
 
-    pub fn forget(&self) {
+    pub fn clear_reviews(&self) {
         self.reviews.lock().clear();
     }
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 use testbed::images;
 
-use crate::backups::{attempt, destroy, expect, sh, until};
+use crate::backups::{attempt, destroy, expect, expect_success, until_with_restic};
 use crate::postgres::database;
 use crate::world::World;
 
@@ -21,14 +21,14 @@ fn copy(world: &World, program: &str, index: usize) {
 /// Makes a node use the current restic instead of Debian's.
 fn use_current_restic(world: &World, index: usize) {
     copy(world, "restic", index);
-    sh(world, index, "ln -s /srv/restic /usr/local/bin/restic");
+    expect_success(world, index, "ln -s /srv/restic /usr/local/bin/restic");
 }
 
 #[test]
-fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed() {
+fn postgres_is_restored_from_s3_after_total_loss() {
     let archive = images::postgres(&images::cache()).unwrap();
     // The fourth host is the S3 server.
-    let world = World::bare(4, "s3");
+    let world = World::unjoined(4, "s3");
     copy(&world, "weed", 3);
 
     let credentials = json!([{"accessKey": "key", "secretKey": "secret"}]);
@@ -45,12 +45,12 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     use_current_restic(&world, 1);
 
     std::fs::copy(archive, world.host(0).srv_path().join("postgres.tar")).unwrap();
-    sh(&world, 0, "echo secret | skein user add jane --password-stdin && skein registry trust");
+    expect_success(&world, 0, "echo secret | skein user add jane --password-stdin && skein registry trust");
 
     let push = format!(
         "skopeo --insecure-policy copy --dest-creds jane:secret oci-archive:/srv/postgres.tar docker://{IMAGE}"
     );
-    sh(&world, 0, &format!("{push} && rm /srv/postgres.tar"));
+    expect_success(&world, 0, &format!("{push} && rm /srv/postgres.tar"));
 
     let mut set = database("host2");
     set["spec"]["template"]["spec"]["containers"][0]["image"] = json!(IMAGE);
@@ -61,10 +61,10 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     let query = |sql: &str| {
         attempt(&world, 0, &format!("skein exec db-0 -- psql -h 127.0.0.1 -U postgres -Atc '{sql}'"))
     };
-    until(&world, 0, "PostgreSQL answers", || query("select 1").0 == 0);
+    until_with_restic(&world, 0, "PostgreSQL answers", || query("select 1").0 == 0);
     assert_eq!(query("create table rows as select generate_series(1, 100000) n").0, 0);
 
-    until(&world, 0, "the S3 server answers", || {
+    until_with_restic(&world, 0, "the S3 server answers", || {
         attempt(&world, 0, "curl -sm2 http://10.77.0.14:8333/").0 == 0
     });
 
@@ -76,15 +76,15 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     let refusal = expect(&world, 0, &wrong_keys, 1, "restic on host1");
     println!("{refusal}");
 
-    sh(&world, 0, &format!("{}; {configure}", keys("secret")));
+    expect_success(&world, 0, &format!("{}; {configure}", keys("secret")));
 
     // The new recovery key is thrown away: the repository's password is enough.
-    sh(&world, 0, "skein cluster recovery-key");
+    expect_success(&world, 0, "skein cluster recovery-key");
     expect(&world, 0, "skein backup create", 0, "is complete");
 
     println!(
         "{}",
-        sh(
+        expect_success(
             &world,
             0,
             "skein backup status; skein backup ls; skein backup inspect $(skein backup ls | awk 'END {print $1}')"
@@ -100,27 +100,31 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     );
     world.join(0, 2);
 
-    println!("{}", sh(&world, 0, "skein volume restore data-db-0 --node host3 --yes"));
-    until(&world, 0, "PostgreSQL answers again", || query("select 1").0 == 0);
+    println!("{}", expect_success(&world, 0, "skein volume restore data-db-0 --node host3 --yes"));
+    until_with_restic(&world, 0, "PostgreSQL answers again", || query("select 1").0 == 0);
     assert_eq!(query("select count(*), sum(n) from rows").1, "100000|5000050000\n");
     assert_eq!(world.running(0, "db"), ["host3"]);
 
     expect(&world, 0, "skein backup create", 0, "is complete");
-    assert_eq!(sh(&world, 0, "skein backup ls").lines().count(), 3, "the old cluster's backup is kept");
+    assert_eq!(
+        expect_success(&world, 0, "skein backup ls").lines().count(),
+        3,
+        "the old cluster's backup is kept"
+    );
 }
 
 #[test]
-fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attributes() {
-    let world = World::of(2, "current-restic");
+fn current_restic_keeps_holes_and_attributes() {
+    let world = World::cluster(2, "current-restic");
     for index in 0..2 {
         use_current_restic(&world, index);
     }
 
     // The leader prunes through the mesh, too.
-    sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 touch /data/sparse");
+    expect_success(&world, 0, "skein run --rm --node host1 -v data:/data small:1 touch /data/sparse");
 
     let python = |name: &str, code: &str| {
-        sh(
+        expect_success(
             &world,
             0,
             &format!("cd /var/lib/skein/volumes/*_default_{name}* && python3 -c 'import os; {code}'"),
@@ -131,7 +135,7 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
         "data",
         r#"os.truncate("sparse", 1 << 26); [os.setxattr(path, "user.a", b"b") for path in (".", "sparse")]"#,
     );
-    sh(
+    expect_success(
         &world,
         1,
         "echo p | skein backup configure --repository /srv/r --password-file - --every off --keep 1",
@@ -141,16 +145,16 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
         assert!(!expect(&world, 0, "skein backup create", 0, "is complete").contains("arning"));
     }
 
-    assert_eq!(sh(&world, 0, "skein backup ls").lines().count(), 2);
-    sh(&world, 0, "skein volume restore copy --from data");
+    assert_eq!(expect_success(&world, 0, "skein backup ls").lines().count(), 2);
+    expect_success(&world, 0, "skein volume restore copy --from data");
     let found = r#"s = os.stat("sparse"); print(s.st_size, s.st_blocks < 100, *[os.getxattr(path, "user.a") for path in (".", "sparse")])"#;
     assert_eq!(python("copy", found), "67108864 True b'b' b'b'\n");
 
-    sh(&world, 1, "restic -r /srv/r --password-command 'echo p' --no-cache check --read-data");
+    expect_success(&world, 1, "restic -r /srv/r --password-command 'echo p' --no-cache check --read-data");
 }
 
 /// The peak memory of a process in MiB.
-fn peak(world: &World, index: usize, process: &str) -> u64 {
+fn peak_memory_mib(world: &World, index: usize, process: &str) -> u64 {
     let script =
         format!("for f in $(grep -lx {process} /proc/[0-9]*/comm); do grep -h VmHWM ${{f%comm}}status; done");
     let sizes = attempt(world, index, &script).1;
@@ -160,25 +164,25 @@ fn peak(world: &World, index: usize, process: &str) -> u64 {
 
 /// `SKEIN_TEST_VOLUME_MIB` sets the size of the large file. The test needs three times that on the disk.
 #[test]
-fn the_agents_memory_does_not_grow_with_a_volume() {
+fn agent_memory_does_not_grow_with_a_volume() {
     let mebibytes = std::env::var("SKEIN_TEST_VOLUME_MIB").unwrap_or("512".into());
-    let world = World::of(2, "backup-memory");
-    sh(&world, 1, "skein run --rm --node host2 -v data:/data small:1 true");
-    sh(
+    let world = World::cluster(2, "backup-memory");
+    expect_success(&world, 1, "skein run --rm --node host2 -v data:/data small:1 true");
+    expect_success(
         &world,
         0,
         "echo p | skein backup configure --repository /srv/repository --password-file - --every off",
     );
 
     expect(&world, 0, "skein backup create", 0, "is complete");
-    let agents = || [0, 1].map(|index| peak(&world, index, "skein"));
+    let agents = || [0, 1].map(|index| peak_memory_mib(&world, index, "skein"));
     let before = agents();
 
     let random =
         format!("openssl enc -aes-128-ctr -K 0 -iv 0 </dev/zero 2>/dev/null | head -c {mebibytes}M >large");
     let small = "for d in $(seq 100); do mkdir $d; for f in $(seq 1000); do echo $d $f >$d/$f; done; done";
     let volume = |name: &str, line: &str| {
-        sh(&world, 1, &format!("cd /var/lib/skein/volumes/*_default_{name}* && {line}"))
+        expect_success(&world, 1, &format!("cd /var/lib/skein/volumes/*_default_{name}* && {line}"))
     };
     volume("data", &format!("{random}; {small}"));
 
@@ -189,7 +193,7 @@ fn the_agents_memory_does_not_grow_with_a_volume() {
             std::time::Duration::from_secs(1_500),
             std::time::Duration::from_secs(1),
             || {
-                restic = restic.max(peak(&world, 1, "restic"));
+                restic = restic.max(peak_memory_mib(&world, 1, "restic"));
                 process.stdout().contains("ended").then_some(())
             },
         );

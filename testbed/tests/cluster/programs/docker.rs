@@ -5,7 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testbed::Kind;
 
-use super::{copy, curl};
+use super::{copy_program, curl};
 use crate::world::World;
 
 const SET_UP: &str =
@@ -13,9 +13,9 @@ const SET_UP: &str =
 mkdir -p /srv/shop; cd /srv/shop; exec 2>&1";
 
 fn cluster(name: &str, programs: &[&str]) -> World {
-    let world = World::of(2, name);
+    let world = World::cluster(2, name);
     for program in ["../compose/bin/docker"].iter().chain(programs) {
-        copy(&world, program, 0);
+        copy_program(&world, program, 0);
     }
     world
 }
@@ -49,7 +49,7 @@ fn write(world: &World, name: &str, text: &str) {
 }
 
 #[test]
-fn dockers_cli_runs_its_everyday_commands() {
+fn docker_cli_runs_everyday_commands() {
     let world = &cluster("docker-cli", &[]);
     let mut failures = Vec::new();
     for line in include_str!("docker_cli.txt").lines().filter(|line| !line.is_empty()) {
@@ -65,9 +65,9 @@ fn dockers_cli_runs_its_everyday_commands() {
 }
 
 #[test]
-fn dockers_cli_logs_in_pushes_and_pulls() {
+fn docker_cli_logs_in_pushes_and_pulls() {
     let world = &cluster("docker-registry", &[]);
-    let (_server, registry) = crate::images::registry(world, 5003, true);
+    let (_server, registry) = crate::images::start_registry(world, 5003, true);
     let image = format!("{registry}/team/app:1");
     let login =
         |password: &str| format!("echo {password} | docker login -u user --password-stdin {registry}");
@@ -112,7 +112,7 @@ fn dockers_cli_logs_in_pushes_and_pulls() {
 }
 
 #[test]
-fn compose_runs_a_project_through_a_change_and_a_reboot() {
+fn compose_project_survives_change_and_reboot() {
     let world = &cluster("compose", &["../compose/bin/docker-compose"]);
     write(world, "compose.yaml", include_str!("compose.yaml"));
     write(world, "web/Dockerfile", "FROM small:1\nRUN echo built > /www/index.html\n");
@@ -156,7 +156,7 @@ fn compose_runs_a_project_through_a_change_and_a_reboot() {
 }
 
 #[test]
-fn pythons_sdk_and_testcontainers_work() {
+fn python_sdk_and_testcontainers_work() {
     let world = &cluster("docker-python", &["docker-python"]);
     write(world, "clients.py", include_str!("../../../programs/docker_clients.py"));
     write(world, "reaper/reap", include_str!("reaper.sh"));
@@ -176,7 +176,7 @@ fn pythons_sdk_and_testcontainers_work() {
 }
 
 #[test]
-fn traefik_follows_containers_through_a_mounted_socket_across_an_agent_restart() {
+fn traefik_follows_containers_across_agent_restart() {
     let world = &cluster("docker-traefik", &["bin/traefik"]);
     build_base(world);
 

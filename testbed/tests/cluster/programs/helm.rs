@@ -21,8 +21,8 @@ fn command(arguments: &str) -> String {
 }
 
 #[test]
-fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
-    let world = World::of(3, "helm");
+fn helm_manages_a_release_across_failover() {
+    let world = World::cluster(3, "helm");
     let leader = world.leader(0).unwrap();
     let other = world.follower();
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use super::{copy, curl, load_python};
+use super::{copy_program, curl, load_python};
 use crate::custom_resources::definition;
 use crate::services::sh;
 use crate::world::{World, app, pod};
@@ -39,13 +39,13 @@ fn k9s_shows(world: &World, node: usize, view: &str, words: &[&str]) {
 }
 
 #[test]
-fn operators_follow_custom_resources_through_a_killed_leader() {
-    let world = &World::of(3, "operators");
+fn operators_follow_resources_across_failover() {
+    let world = &World::cluster(3, "operators");
     let node = world.follower();
     let srv = world.host(node).srv_path();
 
     for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
-        copy(world, name, node);
+        copy_program(world, name, node);
     }
 
     std::fs::write(srv.join("greetings.py"), include_str!("../../../programs/greetings.py")).unwrap();

@@ -2,16 +2,16 @@
 
 use testbed::Kind;
 
-use super::{copy, curl};
+use super::{copy_program, curl};
 use crate::services::sh;
 use crate::world::World;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/stack");
 
 #[test]
-fn the_example_stack_runs_and_its_manifests_are_current() {
-    let world = &World::of(2, "stack-example");
-    copy(world, "../compose/bin/docker-compose", 0);
+fn example_stack_runs_and_matches_its_manifests() {
+    let world = &World::cluster(2, "stack-example");
+    copy_program(world, "../compose/bin/docker-compose", 0);
 
     for name in ["compose.yaml", "token.txt"] {
         std::fs::copy(format!("{EXAMPLE}/{name}"), world.host(0).srv_path().join(name)).unwrap();
@@ -35,9 +35,9 @@ fn the_example_stack_runs_and_its_manifests_are_current() {
 }
 
 #[test]
-fn global_services_host_ports_fixed_addresses_and_secrets_survive_a_node() {
-    let world = &World::of(3, "stack-keys");
-    copy(world, "../compose/bin/docker-compose", 0);
+fn stack_features_survive_a_node_failure() {
+    let world = &World::cluster(3, "stack-keys");
+    copy_program(world, "../compose/bin/docker-compose", 0);
     sh(world, 0, "mkdir /srv/keys");
     std::fs::write(world.host(0).srv_path().join("keys/compose.yaml"), include_str!("stack.yaml")).unwrap();
 

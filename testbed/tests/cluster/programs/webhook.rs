@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{copy, load_python};
+use super::{copy_program, load_python};
 use crate::world::{World, app, pod};
 
 const OPERATOR: &str = r#"
@@ -30,8 +30,8 @@ def forbid(spec, **_):
 
 #[test]
 fn kopf_admits_the_pods_of_clients_and_controllers() {
-    let world = World::of(2, "kopf");
-    copy(&world, "kopf", 1);
+    let world = World::cluster(2, "kopf");
+    copy_program(&world, "kopf", 1);
 
     let srv = world.host(1).srv_path();
     std::fs::write(srv.join("handlers.py"), OPERATOR).unwrap();

@@ -10,7 +10,7 @@ use testbed::images::{self, Flavor};
 
 use super::TestPod;
 use crate::ingress::ingress;
-use crate::services::{service, sh};
+use crate::services::{apply_service, sh};
 use crate::world::{World, app};
 
 const NODE_PORT: u16 = 30080;
@@ -27,16 +27,16 @@ http { access_log off; server {
 } }";
 
 #[test]
-fn rollouts_liveness_kills_and_drains_drop_no_request() {
+fn rollouts_kills_and_drains_drop_no_request() {
     let archive = images::ensure(&images::cache()).unwrap().web;
-    let world = &World::of(3, "nginx");
+    let world = &World::cluster(3, "nginx");
     std::fs::copy(archive, world.host(0).srv_path().join("nginx.tar")).unwrap();
     let load = world.host(0).command(["skein", "load", "/srv/nginx.tar"]);
     load.limit(Duration::from_secs(180)).ok().unwrap();
 
     world.apply(0, &deployment(3, Value::Null));
     let port = json!({"port": 80, "targetPort": 8080, "nodePort": NODE_PORT});
-    service(world, "web", json!({"type": "NodePort", "ports": [port]}));
+    apply_service(world, "web", json!({"type": "NodePort", "ports": [port]}));
     world.apply(0, &ingress("web", json!({}), json!([])));
     until_settled(world, 3);
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::release::Release;
-use super::{HOSTS, released, until_version_is_raised, upgrade};
+use super::{HOSTS, cluster_of_release, until_version_is_raised, upgrade};
 
 pub fn kubeconfigs_work_until_revoked(release: Release) {
-    let world = released(release);
+    let world = cluster_of_release(release);
     let run = |line: &str| world.run(0, &["sh", "-ec", line]);
     let fails = |line: &str| world.fails(0, &["sh", "-ec", line]);
     run("skein kubeconfig >/srv/old");

@@ -4,31 +4,31 @@ use serde_json::json;
 
 use super::release::THIRD;
 use super::{
-    HOSTS, keeps_workloads, released, until_version_is_raised, upgrade, upgrade_all, upgrade_by_own_command,
-    upgrades_one_node_and_rolls_back,
+    HOSTS, cluster_of_release, keeps_workloads, until_version_is_raised, upgrade, upgrade_all,
+    upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
-use crate::durability::{class, pod_with_claim, start, until_prints, volume_path};
+use crate::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
 use crate::services::sh;
 use crate::world::World;
 
 #[test]
-fn nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+fn rolling_upgrade_disturbs_no_pod() {
     keeps_workloads(THIRD, |world, pods| upgrade_all(world, THIRD, pods));
 }
 
 #[test]
-fn its_own_upgrade_command_installs_this_build() {
+fn upgrade_command_installs_this_build() {
     keeps_workloads(THIRD, |world, _| upgrade_by_own_command(world));
 }
 
 #[test]
-fn a_node_is_upgraded_and_rolled_back() {
+fn node_is_upgraded_and_rolled_back() {
     upgrades_one_node_and_rolls_back(THIRD);
 }
 
 #[test]
-fn credentials_and_custom_resources_work_on_every_node_throughout() {
-    let world = &released(THIRD);
+fn credentials_and_custom_resources_keep_working() {
+    let world = &cluster_of_release(THIRD);
     sh(world, 0, "skein kubeconfig >/srv/old");
     define_widgets(world);
 
@@ -49,13 +49,13 @@ fn credentials_and_custom_resources_work_on_every_node_throughout() {
 }
 
 #[test]
-fn a_volume_moves_between_versions_and_becomes_private_after_the_upgrade() {
-    let world = &released(THIRD);
-    world.apply(0, &class("disk", "/srv/disk"));
+fn volume_moves_between_versions_and_turns_private() {
+    let world = &cluster_of_release(THIRD);
+    world.apply(0, &storage_class("disk", "/srv/disk"));
     for name in ["stays", "moves"] {
         let mut pod = pod_with_claim(world, name, "disk");
         pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host1"});
-        start(world, &pod);
+        start_pod(world, &pod);
         sh(world, 0, &format!("skein exec {name} -- sh -c 'echo one >/v/orders'"));
     }
     let path = volume_path(world, "stays");

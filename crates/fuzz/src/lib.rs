@@ -1,4 +1,4 @@
-//! The fuzz targets of all crates. `testbed/tests/fuzz.rs` mutates their inputs at random, and `guided.rs` with
+//! The fuzz targets of all crates. `testbed/tests/fuzz/main.rs` mutates their inputs at random, and `guided.rs` with
 //! coverage guidance.
 
 pub use api::manifest::fuzzing::Target;

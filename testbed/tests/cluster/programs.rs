@@ -1,18 +1,12 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
-#[path = "programs/backups.rs"]
 mod backups;
-#[path = "programs/docker.rs"]
 mod docker;
-#[path = "programs/helm.rs"]
 mod helm;
-#[path = "programs/operators.rs"]
 mod operators;
-#[path = "programs/stack.rs"]
 mod stack;
 
-#[path = "programs/webhook.rs"]
 mod webhook;
 
 use std::collections::BTreeSet;
@@ -20,9 +14,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use testbed::{Kind, images};
 
-use crate::partitions::srv_file;
-use crate::postgres::INSERT_LOOP;
-use crate::world::{World, app, pod};
+use crate::failover::partitions::srv_file;
+use crate::support::world::{World, app, pod};
+use crate::workloads::postgres::INSERT_LOOP;
 
 /// Copies an installed program to a node's /srv.
 fn copy_program(world: &World, name: &str, index: usize) {

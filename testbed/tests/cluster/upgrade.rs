@@ -2,13 +2,9 @@
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 
-#[path = "upgrade/credentials.rs"]
 mod credentials;
-#[path = "upgrade/from_469c8bf.rs"]
 mod from_469c8bf;
-#[path = "upgrade/release.rs"]
 mod release;
-#[path = "upgrade/stateful.rs"]
 mod stateful;
 
 use std::process::Command;
@@ -21,10 +17,10 @@ use testbed::bed::cgroups;
 use testbed::images;
 use testbed::wire::Bind;
 
-use crate::leaks::resources_of;
-use crate::released::is_superset;
-use crate::server_side_apply;
-use crate::world::{World, app, pod};
+use crate::api::server_side_apply;
+use crate::operations::released::is_superset;
+use crate::support::leaks::resources_of;
+use crate::support::world::{World, app, pod};
 use release::{FIRST, Release, SECOND, THIRD};
 
 /// Each host's own file, which an upgrade replaces.

@@ -3,9 +3,9 @@
 use serde_json::json;
 use testbed::images;
 
-use crate::backups::{attempt, destroy, expect, expect_success, until_with_restic};
-use crate::postgres::database;
-use crate::world::World;
+use crate::storage::backups::{attempt, destroy, expect, expect_success, until_with_restic};
+use crate::support::world::World;
+use crate::workloads::postgres::database;
 
 const IMAGE: &str = "registry.skein:5000/jane/postgres:15";
 const REPOSITORY: &str = "--repository s3:http://10.77.0.14:8333/backups/cluster --password-file /srv/password --s3-credentials /srv/s3";

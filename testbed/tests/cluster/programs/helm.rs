@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testbed::{Kind, images};
 
-use crate::world::World;
+use crate::support::world::World;
 
 /// Gives a node Helm, the chart, and a kubeconfig for its own API server.
 fn install_helm(world: &World, index: usize) {

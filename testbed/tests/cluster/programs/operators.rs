@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use testbed::Kind;
 
 use super::{copy_program, curl, load_python};
-use crate::custom_resources::definition;
-use crate::services::sh;
-use crate::world::{World, app, pod};
+use crate::api::custom_resources::definition;
+use crate::network::services::sh;
+use crate::support::world::{World, app, pod};
 
 /// Traefik waits until it can list each of these.
 const TRAEFIK_KINDS: &str = "IngressRoute IngressRouteTCP IngressRouteUDP Middleware MiddlewareTCP ServersTransport \

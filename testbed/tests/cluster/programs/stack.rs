@@ -3,8 +3,8 @@
 use testbed::Kind;
 
 use super::{copy_program, curl};
-use crate::services::sh;
-use crate::world::World;
+use crate::network::services::sh;
+use crate::support::world::World;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/stack");
 

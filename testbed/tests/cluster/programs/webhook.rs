@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{copy_program, load_python};
-use crate::world::{World, app, pod};
+use crate::support::world::{World, app, pod};
 
 const OPERATOR: &str = r#"
 import kopf

@@ -7,9 +7,9 @@ use super::{
     HOSTS, cluster_of_release, keeps_workloads, until_version_is_raised, upgrade, upgrade_all,
     upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
-use crate::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
-use crate::services::sh;
-use crate::world::World;
+use crate::network::services::sh;
+use crate::storage::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
+use crate::support::world::World;
 
 #[test]
 fn rolling_upgrade_disturbs_no_pod() {

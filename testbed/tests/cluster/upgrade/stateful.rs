@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::services::sh;
-use crate::world::{World, pod};
+use crate::network::services::sh;
+use crate::support::world::{World, pod};
 
 /// The Job's first pod fails, the second succeeds, and the third waits for `/srv/finish`.
 const WORK: &str = "echo run >>/srv/runs

@@ -1,0 +1,306 @@
+//! Admission webhooks, quotas and aggregated APIs on one cluster, whose leader is killed while all three are in use.
+
+mod aggregation;
+mod broken_paths;
+mod conversion;
+mod quotas;
+pub mod server;
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::cases::{cases, run_in_order};
+use crate::support::world::{World, app, pod};
+use server::Server;
+
+const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// A webhook for all operations on a resource, and the objects with the label `app: LABEL`.
+pub fn webhook(server: &Server, path: &str, resource: &str, label: &str) -> Value {
+    json!({
+        "name": format!("{path}.hook.test"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"caBundle": server.ca_bundle, "service": {"namespace": "default", "name": "hook", "path": format!("/{path}")}},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]}],
+        "objectSelector": if label.is_empty() { json!({}) } else { json!({"matchLabels": {"app": label}}) },
+    })
+}
+
+fn with(mut webhook: Value, field: &str, value: Value) -> Value {
+    webhook[field] = value;
+    webhook
+}
+
+/// Replaces the `mutating` or `validating` configuration. Other nodes must obey it at once.
+pub fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
+    let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
+    let _ = world.api(host).delete(&format!("{path}/test"));
+    world.api(host).post(&path, &json!({"metadata": {"name": "test"}, "webhooks": webhooks})).unwrap();
+}
+
+fn config_map(label: &str) -> Value {
+    json!({"metadata": {"generateName": "m-", "labels": {"app": label}}, "data": {"a": "b"}})
+}
+
+#[track_caller]
+fn assert_fails(result: Result<Value, testbed::http::HttpError>, expected: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn admission_and_aggregation() {
+    let world = &World::cluster(3, "admission");
+    let server = &Server::start(world);
+    let leader = world.leader(0).unwrap();
+    let host = (leader + 1) % 3;
+
+    run_in_order(cases![
+        webhooks_mutate_and_deny_writes(world, server),
+        conversion::versions_are_converted_by_the_webhook(world, server),
+        broken_webhooks_follow_their_failure_policy(world, server),
+        webhooks_see_subresources_and_other_versions(world, server),
+        pod_security_checks_mutated_pods(world, server),
+        broken_paths::another_endpoint_answers_in_time(world, server),
+        quotas::are_exact_under_concurrent_writes(world),
+        aggregation::forwards_authorized_requests(world, server),
+        aggregation::leaves_the_metrics_api_alone(world),
+        webhooks_and_quotas_hold_through_failover(world, server, leader, host),
+        aggregation::reports_a_lost_server(world, host),
+    ]);
+}
+
+/// Kills `leader`, and observes the cluster through `host`.
+fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, leader: usize, host: usize) {
+    let replicas =
+        |app: &str| world.running(host, app).iter().filter(|node| *node != world.host(leader).name()).count();
+    world.apply(host, &app("other", 3));
+    world.until("pods run on every node", || world.running(host, "other").len() == 3);
+    quotas::fill(world, host);
+
+    // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
+    let hanging = [("nodes", ""), ("nodes/*", ""), ("leases", ""), ("pods/status", ""), ("pods", "stuck")];
+    let mut webhooks = Vec::new();
+    for (index, (resource, label)) in hanging.into_iter().enumerate() {
+        let name = json!(format!("n{index}.hook.test"));
+        webhooks.push(with(webhook(server, "hang", resource, label), "name", name));
+    }
+    configure(world, host, "validating", &webhooks);
+
+    configure(
+        world,
+        host,
+        "mutating",
+        &[with(webhook(server, "inject", "pods", "meshed"), "timeoutSeconds", json!(30))],
+    );
+
+    server.is_holding.store(true, SeqCst);
+    let events = world
+        .api(host)
+        .watch("/api/v1/namespaces/default/pods?watch=true&labelSelector=app%3Dmeshed")
+        .unwrap();
+
+    for name in ["stuck", "meshed"] {
+        world.apply(host, &app(name, 3));
+    }
+
+    world.until("the leader waits for the webhook", || server.reviews("/inject").len() == 3);
+    assert_eq!(
+        server.reviews("/inject")[0]["userInfo"]["username"],
+        "system:serviceaccount:kube-system:replicaset-controller"
+    );
+    assert!(world.pods(host, "meshed").is_empty());
+
+    server.is_holding.store(false, SeqCst);
+    world.host(leader).kill(Kind::Silent).unwrap();
+
+    world.until("other pods fail over, and the admitted ones run", || {
+        (replicas("other"), replicas("meshed")) == (3, 3)
+    });
+    quotas::let_pods_fail_over(world, host, world.host(leader).name());
+
+    // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
+    let mut created = 0;
+    let mut running = std::collections::BTreeSet::new();
+    for event in events {
+        let pod = &event["object"];
+        assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
+
+        if event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name() {
+            created += 1;
+        }
+        if pod["status"]["phase"] == "Running" {
+            running.insert(pod["metadata"]["name"].to_string());
+        }
+
+        if running.len() == 3 {
+            break;
+        }
+    }
+
+    assert_eq!((created, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
+    world.until("the dead webhook is reported", || {
+        let events = world.get_list(host, "events");
+        events.iter().any(|event| {
+            event["reason"] == "FailedCreate" && event["message"].to_string().contains("no response from")
+        })
+    });
+
+    assert!(
+        server.reviews("/hang").iter().all(|review| review["object"]["metadata"]["labels"]["app"] == "stuck")
+    );
+
+    world.api(host).delete(&format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test")).unwrap();
+    world.until("the pods are created without it", || replicas("stuck") == 3);
+}
+
+fn webhooks_mutate_and_deny_writes(world: &World, server: &Server) {
+    let count =
+        with(webhook(server, "count", "configmaps", "changed"), "reinvocationPolicy", json!("IfNeeded"));
+    configure(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
+
+    let conditions =
+        json!([{"name": "a", "expression": "request.operation == 'DELETE' || has(object.data.bad)"}]);
+    let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
+    configure(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
+
+    let created = world.api(1).post(&format!("{MAPS}?dryRun=All"), &config_map("changed")).unwrap();
+    assert_eq!(
+        created["data"],
+        json!({"a": "b", "added": "yes", "count": "3"}),
+        "the first webhook is called again"
+    );
+
+    let seen = server.reviews("/allow");
+    assert_eq!(
+        (seen.len(), &seen[0]["dryRun"], &seen[0]["object"]["data"]),
+        (1, &json!(true), &created["data"])
+    );
+
+    let before = server.connections.load(SeqCst);
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "labels": {"app": "changed"}}, "stringData": {"a": "b"}});
+    let output =
+        world.host(1).command(["skein", "create", "-f", "-"]).stdin(secret.to_string()).run().unwrap();
+    assert!(output.stderr.contains("Warning: seen"), "{}", output.stderr);
+
+    world.api(1).delete("/api/v1/namespaces/default/secrets/s").unwrap();
+    assert_eq!(server.reviews("/allow")[2]["oldObject"]["data"]["a"], "Yg==");
+    assert_eq!(server.connections.load(SeqCst), before, "connections are reused");
+
+    let kept = world.api(2).post(MAPS, &config_map("kept")).unwrap();
+    let path = format!("{MAPS}/{}", kept["metadata"]["name"].as_str().unwrap());
+
+    let denial = "403: admission webhook \"deny.hook.test\" denied the request: not here";
+    assert_fails(
+        world.api(2).merge(&path, &json!({"metadata": {"labels": null}, "data": {"bad": "1"}})),
+        denial,
+    );
+    assert_fails(world.api(2).delete(&path), denial);
+    assert_eq!(server.reviews("/deny").len(), 2, "a denial is not repeated");
+}
+
+fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
+    let hook = |path: &str| webhook(server, path, "configmaps", "");
+    let hook_at = |url: &str, bundle: &str| {
+        with(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
+    };
+    configure(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
+    assert_eq!(world.api(1).post(MAPS, &config_map("a")).unwrap()["data"]["added"], "yes");
+
+    for (broken, error) in [
+        (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
+        (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
+        (hook("other-uid"), "response.uid"),
+        (hook_at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
+    ] {
+        configure(world, 0, "mutating", std::slice::from_ref(&broken));
+        assert_fails(world.api(1).post(MAPS, &config_map("a")), error);
+        configure(world, 0, "mutating", &[with(broken, "failurePolicy", json!("Ignore"))]);
+        world.api(2).post(MAPS, &config_map("a")).unwrap();
+    }
+
+    configure(world, 0, "mutating", &[hook("broken")]);
+    assert_fails(world.api(1).post(MAPS, &config_map("a")), "its patch leads to an invalid object");
+
+    // Even a webhook that denies everything can be replaced.
+    configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
+
+    for kind in ["mutating", "validating"] {
+        configure(world, 0, kind, &[]);
+    }
+
+    server.clear_reviews();
+}
+
+fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) {
+    world.apply(0, &app("scaled", 0));
+    world.apply(0, &pod("p", "sleep 1000", "Always"));
+
+    let mut older = webhook(server, "allow", "horizontalpodautoscalers", "");
+    older["rules"][0]["apiVersions"] = json!(["v1"]);
+
+    configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
+    configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), older]);
+    world
+        .api(1)
+        .merge("/apis/apps/v1/namespaces/default/deployments/scaled/scale", &json!({"spec": {"replicas": 5}}))
+        .unwrap();
+    assert_eq!(world.get(1, "deployment", "scaled")["spec"]["replicas"], 2);
+
+    let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "none"}});
+    let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers?dryRun=All";
+    world.api(1).post(path, &json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
+    let review = &server.reviews("/allow")[0];
+    assert_eq!(
+        [&review["requestKind"]["version"], &review["object"]["apiVersion"]],
+        ["v2", "autoscaling/v1"]
+    );
+
+    assert_fails(
+        world.api(1).get("/api/v1/namespaces/default/pods/p/exec?command=id&stdout=true"),
+        "not here",
+    );
+    assert_fails(world.api(1).post("/api/v1/namespaces/default/pods/p/eviction", &json!({})), "not here");
+
+    let summary =
+        |review: &Value| json!([review["operation"], review["kind"]["kind"], review["object"]["command"]]);
+    let reviews = server.reviews("/deny");
+    let seen: Vec<Value> = reviews.iter().filter(|review| review["name"] == "p").map(summary).collect();
+    assert_eq!(seen, [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]);
+
+    configure(world, 0, "validating", &[]);
+    world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);
+}
+
+fn pod_security_checks_mutated_pods(world: &World, server: &Server) {
+    let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    world
+        .api(0)
+        .post("/api/v1/namespaces", &json!({"metadata": {"name": "safe", "labels": labels}}))
+        .unwrap();
+
+    let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "safe"}});
+    configure(
+        world,
+        0,
+        "mutating",
+        &[with(webhook(server, "host-pid", "pods", ""), "namespaceSelector", selector)],
+    );
+
+    assert_fails(
+        world.api(1).post("/api/v1/namespaces/safe/pods", &pod("p", "true", "Never")),
+        "violates PodSecurity",
+    );
+
+    let deployments = "/apis/apps/v1/namespaces/safe/deployments";
+    world.api(1).post(deployments, &app("web", 1)).unwrap();
+    world.until("the controller's pod is rejected too", || {
+        world.api(1).get(&format!("{deployments}/web")).unwrap()["status"]
+            .to_string()
+            .contains("violates PodSecurity")
+    });
+
+    world.api(1).delete("/api/v1/namespaces/safe").unwrap();
+}

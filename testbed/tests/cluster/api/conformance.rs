@@ -1,0 +1,174 @@
+//! Details in which Kubernetes' clients rely on its behavior, and which need a running pod.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::world::{World, app, pod};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+fn kubectl(world: &World, line: &str) -> String {
+    let client = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
+    world.run(0, &["sh", "-c", &line.replace("kubectl", client)])
+}
+
+/// Sends a GET request to the agent's socket, and reads the response until it contains `end`.
+fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
+    let mut socket =
+        UnixStream::connect(format!("/proc/{}/root/run/skein/agent.sock", world.host(0).init_pid().unwrap()))
+            .unwrap();
+    socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    write!(socket, "GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n").unwrap();
+
+    let mut bytes = Vec::new();
+    let mut chunk = [0; 4096];
+    while !bytes.windows(end.len()).any(|window| window == end) {
+        let count = socket.read(&mut chunk).unwrap_or(0);
+        assert!(count > 0, "{path}: {}", String::from_utf8_lossy(&bytes));
+        bytes.extend(&chunk[..count]);
+    }
+
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn run_to_end(world: &World, pod: &Value) -> String {
+    let name = pod["metadata"]["name"].as_str().unwrap();
+    world.apply(0, pod);
+    world.until("it has ended", || matches!(world.phase(0, name).as_str(), "Succeeded" | "Failed"));
+    kubectl(world, &format!("kubectl logs {name}"))
+}
+
+pub fn logs_and_hosts_file_match_kubernetes(world: &World) {
+    let mut writer = pod("exact-log", "cat /etc/hosts; echo -n abc; exit 1", "Never");
+    writer["spec"]["nodeName"] = json!(world.host(1).name());
+    writer["spec"]["hostAliases"] = json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}]);
+    writer["spec"]["containers"][0]["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
+
+    let log = run_to_end(world, &writer);
+    assert!(
+        log.starts_with("# Kubernetes-managed hosts file.\n") && log.ends_with("192.0.2.1\ta\tb\nabc"),
+        "{log:?}"
+    );
+
+    let status = &world.get(0, "pod", "exact-log")["status"]["containerStatuses"][0];
+    assert_eq!(status["state"]["terminated"]["message"], log);
+    assert_eq!(kubectl(world, "kubectl logs exact-log --limit-bytes=3"), "# K");
+    assert_eq!(kubectl(world, "kubectl logs exact-log --limit-bytes=2 --timestamps"), "20");
+
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: binary.k8s.io\r\n";
+
+    // A final binary frame of three bytes.
+    let framed = response(world, &format!("{PODS}/exact-log/log?tailLines=1"), upgrade, b"\x82\x03abc");
+    assert!(framed.starts_with("HTTP/1.1 101") && framed.contains("binary.k8s.io"), "{framed}");
+
+    kubectl(world, "kubectl delete pod exact-log --wait=false");
+}
+
+pub fn config_error_is_reported_in_pod_status(world: &World) {
+    let mut waiting = pod("bad-sub-path", "true", "Never");
+    waiting["spec"]["volumes"] = json!([{"name": "v"}]);
+    waiting["spec"]["initContainers"] = json!([{
+        "name": "i", "image": "small:1", "env": [{"name": "X", "value": ".."}],
+        "volumeMounts": [{"name": "v", "mountPath": "/v", "subPathExpr": "$(X)"}],
+    }]);
+    world.apply(0, &waiting);
+
+    let status = || world.get(0, "pod", "bad-sub-path")["status"].take();
+    world.until("it names the reason", || {
+        status()["initContainerStatuses"][0]["state"]["waiting"]["reason"] == "CreateContainerConfigError"
+    });
+    assert!(
+        status()["conditions"].to_string().contains("containers with incomplete status: [i]"),
+        "{}",
+        status()
+    );
+
+    kubectl(world, "kubectl delete pod bad-sub-path --wait=false");
+}
+
+pub fn proxy_rewrites_links(world: &World) {
+    world.apply(
+        0,
+        &pod("page", r#"echo '<a href="/x">x</a>' > /www/index.html; httpd -f -p 8080 -h /www"#, "Never"),
+    );
+
+    let proxy = format!("{PODS}/page:8080/proxy");
+    let client =
+        ["kubectl", "--kubeconfig", "/srv/kubeconfig", "get", "--raw", &format!("{proxy}/index.html")];
+    let link = format!(r#"<a href="{proxy}/x">x</a>"#);
+    world.until("the link leads through the proxy", || {
+        world.host(0).run(client).unwrap().stdout.contains(&link)
+    });
+
+    let moved = response(world, &format!("{proxy}?a=b"), "", b"\r\n\r\n");
+    assert!(
+        moved.starts_with("HTTP/1.1 301") && moved.contains(&format!("location: {proxy}/?a=b\r\n")),
+        "{moved}"
+    );
+
+    kubectl(world, "kubectl delete pod page --wait=false");
+}
+
+pub fn fs_group_owns_the_volume(world: &World) {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    world.apply(0, &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "grouped"}, "spec": spec}));
+
+    let run = |name: &str, security: Value, line: &str| {
+        let mut user = pod(name, line, "Never");
+        user["spec"]["securityContext"] = security;
+        user["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "grouped"}}]);
+        user["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "v"}]);
+        run_to_end(world, &user)
+    };
+
+    let member = |policy: Value| json!({"runAsUser": 1000, "fsGroup": 2000, "fsGroupChangePolicy": policy});
+    let write =
+        "umask 077; busybox rm -rf /v/a; busybox mkdir /v/a; echo x > /v/a/f; busybox chgrp -R 5 /v/a";
+    let read = "cat /v/a/f 2>/dev/null || echo denied";
+    run("group-1", json!({}), write);
+    assert_eq!(run("group-2", member(json!("OnRootMismatch")), read), "x\n");
+
+    run("group-3", json!({}), write);
+    assert_eq!(run("group-4", member(json!("OnRootMismatch")), read), "denied\n");
+    assert_eq!(run("group-5", member(Value::Null), read), "x\n");
+
+    kubectl(
+        world,
+        "kubectl delete pod/group-1 pod/group-2 pod/group-3 pod/group-4 pod/group-5 pvc/grouped --wait=false",
+    );
+}
+
+pub fn kubectl_apply_prunes(world: &World) {
+    world.create_namespace("pruned");
+    let apply = |name: &str| {
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"set": "pruned"}}});
+        kubectl(world, &format!("echo '{map}' | kubectl apply -n pruned --prune -l set=pruned -f -"))
+    };
+    apply("old");
+    assert_eq!(apply("new"), "configmap/new created\nconfigmap/old pruned\n");
+}
+
+#[test]
+fn replication_controller_survives_failover() {
+    let world = World::cluster(3, "replication");
+    let template = app("web", 1)["spec"]["template"].take();
+    world.apply(0, &json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "web"}, "spec": {"template": template}}));
+    world.run(0, &["skein", "scale", "rc/web", "--replicas=3"]);
+    world.until("three pods are ready", || world.get(0, "rc", "web")["status"]["readyReplicas"] == 3);
+
+    let leader = world.status(0).unwrap()["leader"].clone();
+    let victim = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
+    let other = (victim + 1) % 3;
+    assert!(world.running(other, "web").iter().any(|node| leader == *node));
+
+    world.host(victim).kill(Kind::Silent).unwrap();
+    world.until("its pod is replaced", || {
+        world.running(other, "web").iter().filter(|node| leader != **node).count() == 3
+    });
+    world.run(other, &["skein", "delete", "rc", "web"]);
+    world.until("the pods are deleted", || world.running(other, "web").is_empty());
+}

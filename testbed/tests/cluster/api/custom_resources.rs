@@ -1,0 +1,195 @@
+//! Custom resources across nodes: new definitions, deletion through a leader change, and cert-manager's definitions.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::network::ingress::{deploy_web, ingress, tls, until_event};
+use crate::network::services::sh;
+use crate::support::world::World;
+
+pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
+/// A namespaced kind that accepts any fields, and has the `status` subresource.
+pub fn definition(group: &str, version: &str, kind: &str, plural: &str) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let version = json!({"name": version, "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": format!("{plural}.{group}")},
+        "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]},
+    })
+}
+
+fn owned_by(name: &str, owner: &Value) -> Value {
+    let reference = json!({
+        "apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
+    });
+    json!({"metadata": {"name": name, "ownerReferences": [reference]}, "spec": {"kept": name}})
+}
+
+#[test]
+fn custom_objects_are_collected_after_failover() {
+    let world = &World::cluster(3, "custom");
+    let collection =
+        |namespace: &str, plural: &str| format!("/apis/a.test/v1/namespaces/{namespace}/{plural}");
+    let named = |name: &str| json!({"metadata": {"name": name}, "spec": {"replicas": 3, "type": "NodePort"}});
+    let follower = world.follower();
+    let maps = "/api/v1/namespaces/default/configmaps";
+
+    // A node that has missed a definition does not deny that the kind exists.
+    let names: Vec<&str> = world.bed.hosts().iter().map(|host| host.name()).collect();
+    let others: Vec<&str> = names.iter().copied().filter(|name| *name != names[follower]).collect();
+    world.bed.partition(&[&others, &[names[follower]]]).unwrap();
+    world.api(0).post(DEFINITIONS, &definition("a.test", "v1", "Service", "services")).unwrap();
+    let cut_off = world.api(follower).get(&collection("default", "services")).unwrap_err().to_string();
+    assert!(cut_off.contains("no leader"), "{cut_off}");
+
+    world.bed.heal().unwrap();
+    world.until("the node is back", || world.api(follower).get(maps).is_ok());
+
+    // Kinds that are named like built-in ones get none of their behavior.
+    world.create_namespace("team");
+
+    for (host, (kind, plural)) in
+        [("Deployment", "deployments"), ("Secret", "secrets"), ("Pod", "pods")].into_iter().enumerate()
+    {
+        world.api(host).post(DEFINITIONS, &definition("a.test", "v1", kind, plural)).unwrap();
+        let created = world.api((host + 1) % 3).post(&collection("team", plural), &named("a")).unwrap();
+        assert_eq!((&created["spec"], &created["status"]), (&named("a")["spec"], &Value::Null));
+        assert_eq!(
+            world.api((host + 2) % 3).get(&format!("{}/a", collection("team", plural))).unwrap(),
+            created
+        );
+    }
+
+    let follower = world.follower();
+    let api = world.api(follower);
+    let services = collection("default", "services");
+    let [owner, parent] = ["owner", "parent"].map(|name| api.post(&services, &named(name)).unwrap());
+    assert_eq!(owner["spec"], named("")["spec"]);
+
+    let child = api.post(&services, &owned_by("child", &owner)).unwrap();
+    api.post(maps, &owned_by("grandchild", &child)).unwrap();
+    api.post(&services, &owned_by("orphan", &parent)).unwrap();
+
+    let held =
+        api.post(&services, &json!({"metadata": {"name": "held", "finalizers": ["a.test/hold"]}})).unwrap();
+    api.post(maps, &owned_by("of-held", &held)).unwrap();
+
+    // The next leader loads the custom objects from the store.
+    let leader = world.status(follower).unwrap()["leader"].clone();
+    world.bed.host(leader.as_str().unwrap()).unwrap().stop_agent(Signal::SIGKILL).unwrap();
+    world.until("another node leads", || {
+        world.status(follower).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
+    });
+
+    let is_gone = |path: &str| api.get(path).is_err_and(|error| error.to_string().contains("not found"));
+    sh(
+        world,
+        follower,
+        "skein delete services.a.test owner && skein delete services.a.test parent --cascade=orphan",
+    );
+
+    world.until("dependents follow their owner", || is_gone(&format!("{maps}/grandchild")));
+    let orphan = api.get(&format!("{services}/orphan")).unwrap();
+    assert_eq!(
+        (&orphan["metadata"]["ownerReferences"], &orphan["spec"]["kept"]),
+        (&Value::Null, &json!("orphan"))
+    );
+    assert!(orphan["metadata"]["managedFields"].is_array(), "{orphan}");
+
+    sh(world, follower, "skein delete namespace team");
+    world.until("the namespace is gone", || is_gone("/api/v1/namespaces/team"));
+    assert_eq!(api.get("/apis/a.test/v1/pods").unwrap()["items"], json!([]));
+
+    // A definition waits for finalizers, until its own is removed. Its objects do not return with a new one.
+    let path = format!("{DEFINITIONS}/services.a.test");
+    sh(world, follower, "skein delete crd services.a.test --wait=false");
+    world.until("objects without finalizers are deleted", || is_gone(&format!("{services}/orphan")));
+    assert!(api.post(&services, &named("late")).unwrap_err().to_string().contains("terminating"));
+    assert!(api.get(&path).unwrap()["spec"]["versions"][0]["schema"].is_object());
+
+    sh(
+        world,
+        follower,
+        r#"skein patch crd services.a.test --type=merge -p '{"metadata":{"finalizers":null}}'"#,
+    );
+
+    world.until("the definition and the dependents are gone", || {
+        is_gone(&path) && is_gone(&format!("{maps}/of-held"))
+    });
+    api.post(DEFINITIONS, &definition("a.test", "v1", "Service", "services")).unwrap();
+    assert_eq!(api.get(&services).unwrap()["items"], json!([]));
+}
+
+#[test]
+fn cert_manager_crd_takes_over_stored_issuers() {
+    let world = &World::cluster(1, "takeover");
+    deploy_web(world, 1);
+
+    let api = world.api(0);
+    let issuers = "/apis/cert-manager.io/v1/clusterissuers";
+    let acme = json!({"server": "https://127.0.0.1:1/dir", "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {}}]});
+    let before = api.post(issuers, &json!({"metadata": {"name": "old"}, "spec": {"acme": acme}})).unwrap();
+    let vault = json!({"metadata": {"name": "new"}, "spec": {"vault": {}}});
+    assert!(api.post(issuers, &vault).is_err());
+
+    let mut upstream = definition("cert-manager.io", "v1", "ClusterIssuer", "clusterissuers");
+    let wrong_scope = api.post(DEFINITIONS, &upstream).unwrap_err().to_string();
+    assert!(wrong_scope.contains("built-in kind"), "{wrong_scope}");
+
+    upstream["spec"]["scope"] = json!("Cluster");
+    let applied = world
+        .host(0)
+        .command(["sh", "-c", "skein apply -f - 2>&1"])
+        .stdin(upstream.to_string())
+        .ok()
+        .unwrap();
+    assert!(applied.contains("cert-manager must now renew"), "{applied}");
+    assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), before);
+    assert_eq!(api.post(issuers, &vault).unwrap()["spec"], vault["spec"]);
+
+    let resources = api.get("/apis/cert-manager.io/v1").unwrap();
+    let names: Vec<&Value> =
+        resources["resources"].as_array().unwrap().iter().map(|resource| &resource["name"]).collect();
+    assert_eq!(
+        json!(names),
+        json!([
+            "issuers",
+            "issuers/status",
+            "certificates",
+            "certificates/status",
+            "clusterissuers",
+            "clusterissuers/status"
+        ])
+    );
+
+    // The built-in client still serves Issuers, so its report on the later Ingress shows that it has seen both.
+    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "absent"}), tls()));
+
+    world.apply(
+        0,
+        &ingress(
+            "later",
+            json!({"cert-manager.io/issuer": "missing"}),
+            json!([{"hosts": ["later.test"], "secretName": "b"}]),
+        ),
+    );
+
+    until_event(world, "Issuer missing not found");
+
+    // Certificates go the same way, and the built-in Issuers then sign only for Ingresses.
+    api.post(DEFINITIONS, &definition("cert-manager.io", "v1", "Certificate", "certificates")).unwrap();
+
+    let base = "/apis/cert-manager.io/v1/namespaces/default";
+    let spec = json!({"secretName": "c", "commonName": "c", "issuerRef": {"name": "missing"}});
+    api.post(&format!("{base}/certificates"), &json!({"metadata": {"name": "c"}, "spec": spec})).unwrap();
+    api.post(
+        &format!("{base}/issuers"),
+        &json!({"metadata": {"name": "missing"}, "spec": {"selfSigned": {}}}),
+    )
+    .unwrap();
+
+    until_event(world, "Secret b has a new certificate");
+    assert!(api.get("/api/v1/namespaces/default/secrets/c").is_err());
+    assert!(!sh(world, 0, "skein events").contains("ClusterIssuer absent"));
+}

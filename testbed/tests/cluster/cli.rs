@@ -1,0 +1,8 @@
+//! The `skein` command: its output, its compatibility with Docker and kubectl, and the guide that introduces it.
+
+pub mod compatibility;
+pub mod custom_commands;
+pub mod getting_started;
+pub mod interactive_commands;
+pub mod manifest_files;
+pub mod output;

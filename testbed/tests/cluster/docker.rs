@@ -1,0 +1,11 @@
+//! Docker-style containers, through the CLI and the Engine API, and stacks.
+
+pub mod containers;
+pub mod data;
+pub mod engine_api;
+pub mod files;
+pub mod lifecycle;
+pub mod networks;
+pub mod operations;
+pub mod requests;
+pub mod stacks;

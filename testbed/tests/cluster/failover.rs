@@ -1,0 +1,13 @@
+//! What happens to workloads when nodes, agents, links and clocks fail.
+
+pub mod cautious;
+pub mod fencing;
+pub mod fitness;
+pub mod healing;
+pub mod leader;
+pub mod node_failures;
+pub mod node_reconnection;
+pub mod partial_failures;
+pub mod partitions;
+pub mod prediction;
+pub mod wrong_clocks;

@@ -1,0 +1,158 @@
+//! Pods that must run at most once, during partitions, quorum loss and agent restarts.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::failover::partitions::{isolate, srv_file, until_state, workload};
+use crate::support::world::World;
+
+/// Longer than a lease and the leader's margin together, in seconds.
+const BEYOND_LEASE: f64 = 14.0;
+
+/// A workload that keeps appending the kernel's uptime, which all hosts share, to `/srv/NAME`.
+pub fn heartbeat_workload(kind: &str, name: &str, node: &str) -> Value {
+    let beat = format!("read now _ </proc/uptime; echo $now >>/srv/{name}");
+    workload(
+        kind,
+        name,
+        node,
+        &format!("trap 'echo TERM >/srv/{name}.term; exit' TERM; while :; do {beat}; sleep 0.1; done"),
+    )
+}
+
+fn beats(world: &World, index: usize, name: &str) -> Vec<f64> {
+    srv_file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+fn uptime() -> f64 {
+    std::fs::read_to_string("/proc/uptime").unwrap().split(' ').next().unwrap().parse().unwrap()
+}
+
+pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
+    beats(world, index, name).last().copied().unwrap_or(0.0)
+}
+
+/// Three hosts, with these workloads running on a follower. Returns that host's index.
+fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
+    let world = World::cluster(3, name);
+    let victim = world.follower();
+    let node = world.host(victim).name().to_string();
+
+    for workload in workloads(&node) {
+        let name = workload["metadata"]["name"].as_str().unwrap();
+        world.apply(0, &workload);
+        world.until("the pod runs", || {
+            world.running(0, name) == [node.clone()] && last_beat(&world, victim, name) > 0.0
+        });
+    }
+
+    (world, victim)
+}
+
+/// When the replacement first ran.
+pub fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
+    let first = || {
+        (0..3).filter(|index| *index != victim).find_map(|index| beats(world, index, name).first().copied())
+    };
+    world.until("the replacement runs", || first().is_some());
+    first().unwrap()
+}
+
+fn uid(world: &World, pod: &str) -> Value {
+    world.get(0, "pod", pod)["metadata"]["uid"].clone()
+}
+
+#[test]
+fn partitioned_pod_is_frozen_before_its_replacement() {
+    let (world, victim) = cluster("fenced", |node| {
+        vec![heartbeat_workload("StatefulSet", "db", node), heartbeat_workload("Job", "work", node)]
+    });
+    let old = uid(&world, "db-0");
+
+    // The guard alone has to act: the agent is frozen too.
+    let agent = world.host(victim).agent_pid().unwrap().unwrap().to_string();
+    isolate(&world, victim);
+    world.run(victim, &["kill", "-STOP", &agent]);
+
+    let starts = ["db", "work"].map(|name| first_beat_elsewhere(&world, victim, name));
+    world.run(victim, &["kill", "-CONT", &agent]);
+    world.bed.heal().unwrap();
+    world.until("the old pods and the guard are gone", || {
+        let remaining = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
+        world.run(victim, &["sh", "-c", remaining]).is_empty()
+    });
+
+    for (name, start) in ["db", "work"].into_iter().zip(starts) {
+        let end = last_beat(&world, victim, name);
+        assert!(end < start, "{name} ran until {end}, and its replacement from {start}");
+        assert_eq!(srv_file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
+    }
+
+    assert_ne!(uid(&world, "db-0"), old);
+    assert_eq!(world.get(0, "job", "work")["status"]["failed"], 1);
+}
+
+#[test]
+fn fenced_pod_pauses_only_during_quorum_loss() {
+    let (world, victim) = cluster("thawed", |node| {
+        let mut set = heartbeat_workload("StatefulSet", "db", node);
+        let probe = json!({"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 1});
+        set["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = probe;
+        vec![set]
+    });
+
+    let before = uid(&world, "db-0");
+    let node = world.host(victim).name();
+    let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
+    world.bed.partition(&[&[node], &[&leader]]).unwrap();
+
+    let cut = uptime();
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut + BEYOND_LEASE);
+
+    world.bed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
+    world.until("it is frozen for longer than its probe's timeout", || {
+        uptime() - last_beat(&world, victim, "db") > 6.0
+    });
+    world.bed.heal().unwrap();
+
+    let healed = uptime();
+    world.until("it runs again", || last_beat(&world, victim, "db") > healed + 3.0);
+    world.until("an event says so", || {
+        world.host(0).run(["skein", "events"]).unwrap().stdout.contains("Thawed")
+    });
+    let pod = world.get(0, "pod", "db-0");
+    assert_eq!(
+        (&pod["metadata"]["uid"], &pod["status"]["containerStatuses"][0]["restartCount"]),
+        (&before, &json!(0))
+    );
+}
+
+#[test]
+fn clean_stop_disarms_fencing_until_confirm_dead() {
+    let (world, victim) = cluster("disarmed", |node| vec![heartbeat_workload("StatefulSet", "db", node)]);
+    let before = uid(&world, "db-0");
+    let node = world.host(victim).name();
+    let record =
+        || world.get(0, "node", node)["metadata"]["annotations"]["skein.dev/fenced-pods"].to_string();
+    assert!(record().contains(":10}"), "{}", record());
+    world.host(victim).stop_agent(Signal::SIGTERM).unwrap();
+    assert!(record().contains(":null}"), "{}", record());
+    until_state(&world, victim, "agent-away");
+    let stopped = uptime();
+    world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped + BEYOND_LEASE);
+
+    world.host(victim).kill(Kind::Silent).unwrap();
+    let advice = format!("skein node confirm-dead {node}");
+    world.until("an event names the remedy", || world.run(0, &["skein", "events"]).contains(&advice));
+    assert_eq!(uid(&world, "db-0"), before);
+    world.run(0, &["skein", "node", "confirm-dead", node]);
+    first_beat_elsewhere(&world, victim, "db");
+
+    world.host(victim).boot().unwrap();
+    world.host(victim).start_agent().unwrap();
+    world.until("the node is back without taints", || {
+        let node = world.get(0, "node", node);
+        node["spec"].is_object() && node["spec"]["taints"].is_null()
+    });
+}

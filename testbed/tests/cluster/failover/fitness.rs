@@ -1,0 +1,96 @@
+//! A node that is alive but unfit: the cluster stops relying on it, and takes it back once it has recovered.
+
+use serde_json::{Value, json};
+
+use crate::failover::partial_failures::{condition, expose};
+use crate::store::disk::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
+use crate::support::world::{World, app};
+
+const BALANCER: &str = "10.77.0.230";
+
+fn holder(world: &World, seen_by: usize) -> Option<usize> {
+    let service = world.get(seen_by, "service", "web");
+    let name = &service["metadata"]["annotations"]["skein.dev/holder"];
+
+    world.bed.hosts().iter().position(|host| *name == host.name())
+}
+
+/// The nodes with a ready endpoint of the Service.
+fn serving_nodes(world: &World, seen_by: usize, service: &str) -> Vec<Value> {
+    let slices = world.get_list(seen_by, "endpointslices");
+    let own =
+        slices.iter().filter(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == service);
+    let endpoints = own.flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
+    let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
+
+    ready.map(|endpoint| endpoint["nodeName"].clone()).collect()
+}
+
+fn responds(world: &World) -> bool {
+    (0..10).all(|_| world.http(&format!("{BALANCER}:80")).is_some_and(|text| text.contains("hello")))
+}
+
+#[test]
+fn full_store_makes_a_node_unfit_until_freed() {
+    let world = &with_small_disks(3, "unfit");
+    world.load_image(0);
+    world.run(0, &["skein", "address-pool", "add", BALANCER]);
+
+    // Without a grace period, a deleted pod does not wait for its node.
+    let mut web = app("web", 3);
+    web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
+    world.apply(0, &web);
+    expose(world, "web", "LoadBalancer");
+    world.until("the address answers", || serving_nodes(world, 0, "web").len() == 3 && responds(world));
+
+    let full = holder(world, 0).unwrap();
+    let name = world.host(full).name();
+    let observer = (full + 1) % 3;
+    let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
+
+    fill_store_disk(world, full);
+    let mut count = 0;
+    world.until("the store is full", || {
+        count += 1;
+        // A write can fail while a full leader hands over.
+        let _ = write_large_map(world, observer, &format!("m{count}"));
+        prints(&["skein", "node", "ls"], "disk full")
+    });
+
+    world.until("the node is unfit", || {
+        condition(&world.get(observer, "node", name), "Ready")["reason"] == "StoreFull"
+    });
+    assert!(prints(&["skein", "get", "nodes"], "NotReady,StoreFull"));
+    assert!(prints(&["skein", "node", "ls"], "alive, disk full, unfit (StoreFull)"));
+    assert!(prints(&["skein", "cluster", "status"], &format!("{name} is unfit: its store's disk is full")));
+    world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
+    world.until("the node has no endpoints and no address", || {
+        let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
+        !serves("web") && !serves("kubernetes") && holder(world, observer) != Some(full)
+    });
+
+    // The node never learns that it has lost the address, or that the pods in its rules are gone.
+    world.run(observer, &["skein", "rollout", "restart", "deployment/web"]);
+    world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
+    world.until("the address leads to the new pods", || responds(world));
+    world.until("the node has released the address", || {
+        !world.run(full, &["ip", "address"]).contains(BALANCER)
+    });
+    world.until("the old pod says what it waits for", || {
+        prints(&["skein", "events"], "confirms that it has stopped")
+    });
+
+    let other = world.host((full + 2) % 3).name();
+    let check = world
+        .host(observer)
+        .run(["skein", "cluster", "check-failover", other, "--fail-on", "quorum"])
+        .unwrap();
+    assert_eq!(check.code(), Some(3), "{}", check.stdout);
+    assert!(world.fails(observer, &["skein", "node", "rm", name]).contains("--force"));
+
+    free_store_disk(world, full);
+    world.until("the node is ready, and has stopped the old pod", || {
+        condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
+            && world.pods(observer, "web").len() == 3
+    });
+}

@@ -1,0 +1,277 @@
+//! Failures that leave every node alive: broken paths, stopped or frozen agents, and a node removed in its absence.
+
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+
+use crate::failover::partitions::{isolate, until_state};
+use crate::support::world::{World, pod};
+
+const BALANCER: &str = "10.77.0.230";
+
+/// Starts a web server on a node, as an endpoint of the Service `app`.
+pub fn start_server(world: &World, name: &str, app: &str, node: usize) {
+    let mut server = pod(name, "exec httpd -f -p 8080 -h /www", "Always");
+    server["metadata"]["labels"] = json!({"app": app});
+    server["spec"]["nodeName"] = json!(world.host(node).name());
+    server["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    world.apply(0, &server);
+    world.until("the server is ready", || condition(&world.get(0, "pod", name), "Ready")["status"] == "True");
+}
+
+/// Returns the ClusterIP.
+pub fn expose(world: &World, app: &str, kind: &str) -> String {
+    let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": 80, "targetPort": 8080}]});
+    world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec}));
+    world.get(0, "service", app)["spec"]["clusterIP"].as_str().unwrap().into()
+}
+
+fn route(world: &World, app: &str) {
+    let backend = json!({"service": {"name": app, "port": {"number": 80}}});
+    let spec = json!({"defaultBackend": backend});
+    let api = "networking.k8s.io/v1";
+    world.apply(0, &json!({"apiVersion": api, "kind": "Ingress", "metadata": {"name": app}, "spec": spec}));
+}
+
+pub fn condition(object: &Value, name: &str) -> Value {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
+}
+
+/// Whether so many new connections in a row succeed from a node.
+pub fn connects(world: &World, from: usize, address: &str, count: usize) -> bool {
+    let address = address.parse().unwrap();
+    (0..count).all(|_| world.host(from).connect(address, Duration::from_millis(900)).unwrap().is_ok())
+}
+
+fn responds(world: &World, address: &str, count: usize) -> bool {
+    (0..count).all(|_| world.http(&format!("{address}:80")).is_some_and(|text| text.contains("hello")))
+}
+
+fn status_code(world: &World, index: usize, url: &str) -> String {
+    let curl = ["curl", "-sk", "-m", "8", "-o", "/dev/null", "-w", "%{http_code}", url];
+    world.host(index).run(curl).unwrap().stdout
+}
+
+fn index_of(world: &World, name: &Value) -> Option<usize> {
+    world.bed.hosts().iter().position(|host| *name == host.name())
+}
+
+fn holder(world: &World, seen_by: usize, path: &str) -> Option<usize> {
+    index_of(world, &world.api(seen_by).get(path).ok()?["metadata"]["annotations"]["skein.dev/holder"])
+}
+
+/// How many machines reply to one ARP request.
+fn arp_replies(world: &World, address: &str) -> usize {
+    let address: std::net::Ipv4Addr = address.parse().unwrap();
+    let replies = |index: &usize| {
+        let others: Vec<&str> = (0..3).filter(|other| other != index).map(|i| world.host(i).name()).collect();
+        world.bed.partition(&[&["outside"], &others]).unwrap();
+        let claimed = world.bed.outside().within(|| netfabric::arp::claimed(&[address].into())).unwrap();
+        !claimed.unwrap().is_empty()
+    };
+
+    let count = (0..3).filter(replies).count();
+    world.bed.heal().unwrap();
+    count
+}
+
+#[test]
+fn broken_paths_are_avoided_and_reported() {
+    let world = World::cluster(3, "paths");
+    for node in 0..3 {
+        start_server(&world, &format!("web{node}"), "web", node);
+    }
+
+    let service = format!("{}:80", expose(&world, "web", "ClusterIP"));
+    route(&world, "web");
+
+    let name = |index: usize| world.host(index).name();
+    let report = |seen_by: usize, index: usize| {
+        condition(&world.get(seen_by, "node", name(index)), "PeersUnreachable")
+    };
+
+    let all_serve = |what: &str| {
+        for index in 0..3 {
+            world.until(what, || connects(&world, index, &service, 30));
+            world.until(what, || responds(&world, &world.host(index).address().to_string(), 15));
+        }
+    };
+
+    all_serve("healthy nodes lose no request");
+
+    let first = world.leader(0).unwrap();
+    let cut = (first + 1) % 3;
+    let hub = (first + 2) % 3;
+    world.bed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
+    world.until("the node that reaches both leads", || {
+        (0..3).all(|seen_by| world.leader(seen_by) == Some(hub))
+    });
+
+    all_serve("no request crosses the cut");
+    world.until("both ends report it", || {
+        [first, cut].iter().all(|index| report(hub, *index)["status"] == "True")
+    });
+    assert_eq!(report(hub, cut)["reason"], "NoConnectivity");
+    assert!(report(hub, cut)["message"].as_str().unwrap().contains(name(first)));
+    assert_ne!(report(hub, hub)["status"], "True");
+    assert!(world.run(hub, &["skein", "cluster", "status"]).contains("PeersUnreachable"));
+
+    world.bed.heal().unwrap();
+    world.until("the reports end", || {
+        [first, cut].iter().all(|index| report(hub, *index)["status"] == "False")
+    });
+
+    // The only pod is on the hub, and the address is on a node whose overlay then breaks.
+    world.run(0, &["skein", "address-pool", "add", "10.77.0.230-10.77.0.231"]);
+    expose(&world, "single", "LoadBalancer");
+
+    let path = "/api/v1/namespaces/default/services/single";
+    world.until("the address has a holder", || holder(&world, 0, path).is_some());
+
+    let broken = holder(&world, 0, path).unwrap();
+    start_server(&world, "single", "single", (broken + 1) % 3);
+
+    let address = world.get(0, "service", "single")["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
+    let rules = "add table inet theirs; add chain inet theirs input { type filter hook input priority -5; }; \
+                 add rule inet theirs input udp dport 4789 drop";
+    world.run(broken, &["nft", rules]);
+
+    all_serve("no request uses the broken overlay");
+    world.until("the address moves to a node that reaches the pod", || {
+        responds(&world, address.as_str().unwrap(), 3)
+    });
+    assert_eq!(report(0, broken)["reason"], "OverlayBlocked");
+    assert!(report(0, broken)["message"].as_str().unwrap().contains("4789/udp"));
+
+    let ready = |index: usize| condition(&world.get(0, "node", name(index)), "Ready");
+    world.until("the node that no other reaches is unfit", || ready(broken)["reason"] == "PeersUnreachable");
+    assert!((0..3).all(|index| index == broken || ready(index)["status"] == "True"));
+
+    all_serve("its own clients still reach its pod");
+}
+
+#[test]
+fn addresses_and_dns_outlive_a_frozen_agent() {
+    let world = World::cluster(3, "holders");
+    world.run(0, &["skein", "address-pool", "add", BALANCER]);
+    expose(&world, "web", "LoadBalancer");
+
+    let path = "/api/v1/namespaces/default/services/web";
+    world.until("the address has a holder", || holder(&world, 0, path).is_some());
+
+    let stopped = holder(&world, 0, path).unwrap();
+    let other = (stopped + 1) % 3;
+    start_server(&world, "old", "web", other);
+    world.until("the address answers", || responds(&world, BALANCER, 1));
+
+    let mut client = pod("client", "exec sleep 3600", "Always");
+    client["spec"]["nodeName"] = json!(world.host(stopped).name());
+
+    let line = "until [ -e /srv/go ]; do sleep 0.1; done; \
+                until nslookup -type=a web.default.svc.cluster.local 10.43.0.10 >/srv/lookup; do :; done; sleep 3600";
+    client["spec"]["containers"][0]["command"] = json!(["sh", "-c", line]);
+    client["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+    client["spec"]["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    world.apply(0, &client);
+    world.until("the client runs", || world.phase(0, "client") == "Running");
+
+    let mut replacement = world.get(0, "pod", "old");
+    replacement["metadata"] = json!({"name": "new", "labels": {"app": "web"}});
+
+    let host = world.host(stopped);
+    let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
+    kill(agent, Signal::SIGSTOP).unwrap();
+    world.until("the agent is away", || {
+        condition(&world.get(other, "node", host.name()), "Ready")["reason"] == "AgentAway"
+    });
+
+    std::fs::write(host.srv_path().join("go"), "").unwrap();
+    world.until("another node answers the lookup", || {
+        crate::failover::partitions::srv_file(&world, stopped, "lookup")
+            .contains("web.default.svc.cluster.local")
+    });
+    assert!(responds(&world, BALANCER, 3), "the holder's kernel still forwards");
+
+    world.apply(other, &replacement);
+    world.run(other, &["skein", "delete", "pod", "old"]);
+    world.until("the address moves", || holder(&world, other, path).is_some_and(|now| now != stopped));
+    world.until("the address leads to the new pod", || responds(&world, BALANCER, 3));
+    world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER) == 1);
+    assert!(world.run(stopped, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
+
+    kill(agent, Signal::SIGCONT).unwrap();
+    world.until("the agent removes the address", || {
+        !world.run(stopped, &["ip", "address"]).contains(BALANCER)
+    });
+
+    // Without a quorum, the last agent answers for the Ingress address.
+    world.run(0, &["skein", "address-pool", "add", "10.77.0.231"]);
+    route(&world, "web");
+    world.until("the Ingress address answers", || responds(&world, "10.77.0.231", 1));
+
+    let (namespace, name) = api::ingress::SERVICE;
+    let first = holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
+    let last = (first + 1) % 3;
+    world.until("the last node listens", || responds(&world, &world.host(last).address().to_string(), 1));
+
+    for index in [(first + 2) % 3, first] {
+        world.host(index).stop_agent(Signal::SIGKILL).unwrap();
+    }
+
+    let log = || world.bed.logs(world.host(last).name()).unwrap();
+    world.until("the last agent takes the address", || log().contains("answering for the Ingress address"));
+    world.until("it serves there", || responds(&world, "10.77.0.231", 5));
+
+    for index in [first, (first + 2) % 3] {
+        world.host(index).start_agent().unwrap();
+    }
+
+    world.until("one node answers ARP again", || {
+        world.leader(last).is_some() && arp_replies(&world, "10.77.0.231") == 1
+    });
+}
+
+#[test]
+fn removed_node_stops_serving() {
+    let world = World::cluster(3, "removed");
+    let victim = world.follower();
+    start_server(&world, "web", "web", victim);
+    expose(&world, "web", "NodePort");
+    route(&world, "web");
+    let address = world.host(victim).address().to_string();
+    world.until("its Ingress answers", || responds(&world, &address, 1));
+    let code = |path: &str| status_code(&world, victim, &format!("https://127.0.0.1:{path}"));
+    let is_running =
+        || world.host(victim).run(["sh", "-c", "grep -qs '^httpd' /proc/[0-9]*/cmdline"]).unwrap().success();
+    assert_eq!([code("6443/readyz"), code("5000/v2/")], ["200", "401"]);
+
+    isolate(&world, victim);
+    until_state(&world, victim, "dead");
+    assert_eq!([code("6443/readyz"), code("6443/livez")], ["503", "200"]);
+    world.run(0, &["skein", "node", "rm", world.host(victim).name()]);
+    assert!(is_running(), "a partition alone stops nothing");
+
+    world.bed.heal().unwrap();
+    world.until("its pods stop", || !is_running());
+    world.until("its Ingress closes", || world.http(&format!("{address}:80")).is_none());
+    assert_eq!([code("6443/readyz"), code("6443/version"), code("5000/v2/")], ["503"; 3]);
+    assert_eq!(status_code(&world, 0, "https://127.0.0.1:6443/readyz"), "200");
+
+    for command in [&["doctor"][..], &["ps"], &["cluster", "status"]] {
+        let output = world.host(victim).run(["skein"].iter().chain(command)).unwrap();
+        assert!((output.stdout + &output.stderr).contains("has been removed"), "{command:?}");
+    }
+
+    world.until("its pod gives up its address", || {
+        let pod = world.get(0, "pod", "web");
+        pod["spec"]["nodeName"] == world.host(victim).name() && pod["status"]["podIP"].is_null()
+    });
+
+    world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
+    world.until("a new agent finds out too", || code("6443/version") == "503");
+    assert!(!is_running());
+}

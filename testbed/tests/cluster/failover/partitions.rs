@@ -1,0 +1,189 @@
+//! A short network partition does not harm workloads.
+
+use api::annotations::FAILOVER_DELAY;
+use serde_json::{Value, json};
+
+use crate::support::world::{World, app};
+
+/// A workload of one pod that runs a shell line. It prefers `node`, and has the host's `/srv` at `/srv`.
+/// That is only for the test to read, so the pod does not wait for a dead node.
+pub fn workload(kind: &str, name: &str, node: &str, line: &str) -> Value {
+    let mut workload = app(name, 1);
+    workload["kind"] = json!(kind);
+    workload["metadata"]["annotations"] = json!({FAILOVER_DELAY: "false"});
+
+    let spec = &mut workload["spec"]["template"]["spec"];
+    let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+    let preference = json!([{"weight": 100, "preference": {"matchExpressions": [rule]}}]);
+    spec["affinity"] =
+        json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preference}});
+
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    spec["terminationGracePeriodSeconds"] = json!(30);
+    spec["containers"][0]["command"] = json!(["sh", "-c", line]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+
+    if kind == "Job" {
+        spec["restartPolicy"] = json!("Never");
+        workload["apiVersion"] = json!("batch/v1");
+        workload["spec"] =
+            json!({"podReplacementPolicy": "Failed", "template": workload["spec"]["template"]});
+    }
+
+    workload
+}
+
+/// Cuts one host off from all others.
+pub fn isolate(world: &World, index: usize) {
+    let name = world.host(index).name();
+    let others: Vec<&str> =
+        world.bed.hosts().iter().map(|host| host.name()).filter(|other| *other != name).collect();
+    world.bed.partition(&[&[name], &others]).unwrap();
+}
+
+pub fn until_state(world: &World, index: usize, state: &str) {
+    let name = world.host(index).name();
+    world.until(&format!("{name} is {state}"), || {
+        let status = world.status(0).unwrap_or_default();
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.any(|member| member["name"] == name && member["state"] == state)
+    });
+}
+
+/// A file in a host's `/srv`.
+pub fn srv_file(world: &World, index: usize, name: &str) -> String {
+    std::fs::read_to_string(world.host(index).srv_path().join(name)).unwrap_or_default()
+}
+
+/// A workload that writes each stage of its life into `/srv/NAME`.
+fn recording(kind: &str, name: &str, node: &str) -> Value {
+    let line = format!(
+        "trap 'echo TERM >>/srv/{name}; sleep 3; echo flushed >>/srv/{name}; exit' TERM; \
+         echo start >>/srv/{name}; while :; do sleep 0.2; done"
+    );
+    let mut workload = workload(kind, name, node, &line);
+    let hook = json!({"preStop": {"exec": {"command": ["sh", "-c", format!("echo preStop >>/srv/{name}")]}}});
+    workload["spec"]["template"]["spec"]["containers"][0]["lifecycle"] = hook;
+
+    workload
+}
+
+#[test]
+fn short_partition_spares_or_stops_pods_gracefully() {
+    let world = World::cluster(3, "partition");
+    let victim = world.follower();
+    let node = world.host(victim).name().to_string();
+    let life = |name: &str| srv_file(&world, victim, name).split_whitespace().collect::<Vec<_>>().join(" ");
+
+    let mut database = recording("StatefulSet", "database", &node);
+    let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    database["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
+
+    let mut pinned = recording("Deployment", "pinned", &node);
+    pinned["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
+
+    let mut tolerant = recording("Deployment", "tolerant", &node);
+    tolerant["spec"]["template"]["spec"]["tolerations"] =
+        json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 3600}]);
+
+    let mut migration = recording("Job", "migration", &node);
+    migration["spec"]["backoffLimit"] = json!(0);
+
+    let staying = ["database", "pinned", "tolerant", "migration"];
+    for workload in [database, pinned, tolerant, migration] {
+        world.apply(0, &workload);
+    }
+
+    // The second time, the agent that has to stop the replaced pod has never seen its object.
+    for (web, restarts_agent) in [("web", false), ("api", true)] {
+        world.apply(0, &recording("Deployment", web, &node));
+        for name in staying.iter().chain([&web]) {
+            world.until("the pod runs", || life(name) == "start" && world.running(0, name) == [node.clone()]);
+        }
+
+        isolate(&world, victim);
+        world.until("the stateless pod is replaced", || {
+            world.running(0, web).first().is_some_and(|other| *other != node)
+        });
+
+        if restarts_agent {
+            world.host(victim).stop_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
+        }
+
+        world.bed.heal().unwrap();
+        if restarts_agent {
+            world.host(victim).start_agent().unwrap();
+        }
+
+        world.until("the replaced pod has stopped", || life(web).ends_with("flushed"));
+        assert_eq!(life(web), "start preStop TERM flushed");
+
+        world.until("the database is ready again", || {
+            world.get(0, "statefulset", "database")["status"]["readyReplicas"] == 1
+        });
+
+        for name in staying {
+            assert_eq!((life(name), world.running(0, name)), ("start".into(), vec![node.clone()]), "{name}");
+        }
+    }
+
+    assert!(world.run(0, &["skein", "events"]).contains("The pod cannot run on another node"));
+    assert!(world.get(0, "job", "migration")["status"]["failed"].is_null());
+
+    // The grace period of a deletion starts when the node learns of it.
+    isolate(&world, victim);
+    until_state(&world, victim, "dead");
+
+    let path = "/api/v1/namespaces/default/pods/database-0";
+    let deleted = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
+    let end: jiff::Timestamp = deleted["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
+    world.until("the grace period has passed for the cluster", || agent::clock::wall() > end);
+    assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted["metadata"]["uid"]);
+
+    world.bed.heal().unwrap();
+    world.until("the database has been recreated", || life("database").ends_with(" start"));
+    assert_eq!(life("database"), "start preStop TERM flushed start");
+}
+
+#[test]
+fn pod_with_a_taken_host_port_is_rejected() {
+    let world = World::cluster(1, "rejected");
+    let pod = |name: &str| {
+        let mut pod = crate::support::world::pod(name, "sleep 1000", "Always");
+        pod["spec"]["nodeName"] = json!("host1");
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 21017}]);
+        pod
+    };
+
+    let mut first = pod("first");
+    first["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    world.apply(0, &first);
+    world.until("the first pod runs", || world.phase(0, "first") == "Running");
+
+    let mut set = app("set", 1);
+    set["kind"] = json!("StatefulSet");
+    set["spec"]["template"]["spec"] = pod("")["spec"].clone();
+    world.apply(0, &pod("second"));
+    world.until("the second pod is rejected", || world.phase(0, "second") == "Failed");
+    let status = &world.get(0, "pod", "second")["status"];
+    assert!(status["message"].as_str().unwrap().contains("used by pod default/first"), "{status}");
+
+    world.apply(0, &set);
+    let mut uids = std::collections::BTreeSet::new();
+    world.until("the StatefulSet replaces its rejected pod", || {
+        uids.extend(world.get(0, "pod", "set-0")["metadata"]["uid"].as_str().map(String::from));
+        uids.len() > 1
+    });
+    world.api(0).delete("/api/v1/namespaces/default/pods/first").unwrap();
+    world.until("its pod runs once the port is free", || world.phase(0, "set-0") == "Running");
+
+    let logged = || world.bed.logs("host1").unwrap().matches("waiting for finalizers").count();
+    world.until("the wait is logged", || logged() > 0);
+
+    // Each of these writes makes the pod's task try again.
+    for number in 0..5 {
+        world.run(0, &["skein", "create", "configmap", &format!("map-{number}")]);
+    }
+
+    assert_eq!(logged(), 1);
+}

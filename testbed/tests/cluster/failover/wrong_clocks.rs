@@ -1,0 +1,179 @@
+//! Wrong clocks are named, and leave no damage once they are corrected.
+
+use std::fs;
+
+use scenario::fault::OFFSET_LINK;
+use serde_json::{Value, json};
+
+use crate::support::cases::{cases, run_in_order};
+use crate::support::world::{World, app, pod};
+
+/// A little over 400 days, so that the message does not depend on rounding.
+const AHEAD_S: i64 = 400 * 86_400 + 60;
+
+/// A cluster whose agents follow [`set_clock`]. They do so only if the link exists when they start.
+fn with_adjustable_clocks(hosts: usize, name: &str) -> World {
+    let world = World::without_agents(hosts, name);
+    for index in 0..hosts {
+        set_clock(&world, index, 0);
+        world.host(index).start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.form_cluster();
+    world
+}
+
+fn set_clock(world: &World, index: usize, offset_s: i64) {
+    world.run(index, &["ln", "-sfn", "--", &offset_s.to_string(), &OFFSET_LINK.to_string_lossy()]);
+}
+
+fn readiness(world: &World, index: usize, query: &str) -> String {
+    let url = format!("https://127.0.0.1:6443/readyz{query}");
+    world.host(index).run(["curl", "-sk", "-m", "8", "-w", " %{http_code}", &url]).unwrap().stdout
+}
+
+fn save_kubeconfig(world: &World, index: usize, name: &str) {
+    let kubeconfig = world.run(index, &["skein", "kubeconfig"]);
+    fs::write(world.host(index).srv_path().join(name), kubeconfig).unwrap();
+}
+
+/// kubectl's own clock is always correct.
+fn is_accepted(world: &World, index: usize, kubeconfig: &str) -> bool {
+    let path = format!("/srv/{kubeconfig}");
+    world.host(index).run(["kubectl", "--kubeconfig", &path, "get", "nodes"]).unwrap().success()
+}
+
+fn job(name: &str, line: &str, mut spec: Value) -> Value {
+    spec["template"] = json!({"spec": pod(name, line, "Never")["spec"]});
+    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec})
+}
+
+fn job_status(world: &World, name: &str) -> Value {
+    world.get(0, "job", name)["status"].clone()
+}
+
+fn is_current(time: &Value) -> bool {
+    let time = time.as_str().and_then(|time| time.parse::<jiff::Timestamp>().ok());
+    time.is_some_and(|time| agent::clock::wall().duration_since(time).abs().as_secs() < 3_600)
+}
+
+#[test]
+fn leader_with_a_clock_jump_expires_nothing() {
+    let world = with_adjustable_clocks(3, "clock-jump");
+    let wrong = world.leader(0).unwrap();
+    let name = world.host(wrong).name();
+
+    let mut limited = pod("limited", "sleep 1000", "Never");
+    limited["spec"]["nodeName"] = json!(name);
+    limited["spec"]["activeDeadlineSeconds"] = json!(3_600);
+    world.apply(0, &limited);
+    world.apply(0, &job("running", "sleep 1000", json!({"activeDeadlineSeconds": 3_600})));
+    world.apply(0, &job("finished", "true", json!({"ttlSecondsAfterFinished": 3_600})));
+    save_kubeconfig(&world, wrong, "before");
+    world.until("the workloads run", || {
+        world.phase(0, "limited") == "Running"
+            && job_status(&world, "running")["ready"] == 1
+            && job_status(&world, "finished")["completionTime"].is_string()
+    });
+
+    // The writes make the controllers and the pod's task run before the clock is reported as suspect.
+    set_clock(&world, wrong, AHEAD_S);
+    world.run(wrong, &["skein", "label", "pod", "limited", "touched=yes"]);
+    world.apply(wrong, &pod("created", "sleep 1000", "Never"));
+    save_kubeconfig(&world, wrong, "meanwhile");
+
+    world.until("another voter leads", || world.leader(0).is_some_and(|leader| leader != wrong));
+    let refusal = readiness(&world, wrong, "");
+    assert!(refusal.contains("400d ahead of the voters' median") && refusal.ends_with("503"), "{refusal}");
+    assert_eq!(readiness(&world, (wrong + 1) % 3, ""), "ok 200");
+    world.until("the check can be excluded", || readiness(&world, wrong, "?exclude=clock") == "ok 200");
+    world.until("the status names the node", || {
+        world.run(0, &["skein", "cluster", "status"]).contains(&format!("{name}: its clock is 400d ahead"))
+    });
+
+    assert!(is_accepted(&world, wrong, "before") && is_accepted(&world, wrong, "meanwhile"));
+    assert!(is_current(&world.get(0, "pod", "created")["metadata"]["creationTimestamp"]));
+    assert_eq!(world.phase(0, "limited"), "Running");
+    assert_eq!(job_status(&world, "running")["active"], 1);
+    assert_eq!(job_status(&world, "finished")["succeeded"], 1);
+
+    set_clock(&world, wrong, 0);
+    world.until("the node is ready", || readiness(&world, wrong, "") == "ok 200");
+    world.until("the note is gone", || !world.run(0, &["skein", "cluster", "status"]).contains("its clock"));
+}
+
+#[test]
+fn recovery_from_undetectable_clock_errors() {
+    let world = &with_adjustable_clocks(2, "clock-recovery");
+    save_kubeconfig(world, 0, "before");
+
+    run_in_order(cases![recovers_from_a_voter_in_1970(world), recovers_from_all_clocks_being_ahead(world)]);
+}
+
+fn recovers_from_a_voter_in_1970(world: &World) {
+    set_clock(world, 0, -agent::clock::wall().as_second());
+    world.until("the voter is not ready", || readiness(world, 0, "").ends_with("503"));
+    assert!(readiness(world, 0, "").contains("a date before this release was built"));
+    assert_eq!(readiness(world, 1, ""), "ok 200", "the observer's clock is correct");
+
+    let mut client = pod("client", "sleep 1000", "Never");
+    client["spec"]["nodeName"] = json!("host2");
+    world.apply(1, &client);
+    world.apply(1, &job("limited", "sleep 1000", json!({"activeDeadlineSeconds": 3_600})));
+    world.until("pods still start", || {
+        world.phase(0, "client") == "Running" && job_status(world, "limited")["ready"] == 1
+    });
+    assert!(!is_current(&job_status(world, "limited")["startTime"]));
+
+    set_clock(world, 0, 0);
+    world.until("the Job's start is corrected", || is_current(&job_status(world, "limited")["startTime"]));
+    world.until("the pod's token is accepted", || {
+        let path = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+        let token = world.run(1, &["skein", "exec", "client", "--", "cat", path]);
+        let header = format!("Authorization: Bearer {}", token.trim());
+        let curl = ["curl", "-skf", "-H", &header, "https://127.0.0.1:6443/api"];
+        world.host(0).run(curl).unwrap().success()
+    });
+    assert_eq!(job_status(world, "limited")["active"], 1);
+    assert!(is_accepted(world, 0, "before"));
+}
+
+fn recovers_from_all_clocks_being_ahead(world: &World) {
+    let last_run = || world.get(0, "cronjob", "often")["status"]["lastScheduleTime"].clone();
+    let scale = |replicas: usize| {
+        world.run(0, &["skein", "scale", "deployment/web", &format!("--replicas={replicas}")]);
+        world.until("the Endpoints follow", || {
+            let endpoints = world.get(0, "endpoints", "web");
+            endpoints["subsets"][0]["addresses"].as_array().is_some_and(|found| found.len() == replicas)
+        });
+    };
+
+    let template = json!({"spec": job("often", "true", json!({}))["spec"]});
+    world.apply(
+        0,
+        &json!({
+            "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "often"},
+            "spec": {"schedule": "* * * * *", "jobTemplate": template},
+        }),
+    );
+    world.apply(0, &app("web", 1));
+    world.run(0, &["skein", "expose", "deployment", "web", "--port", "8080"]);
+
+    for index in 0..2 {
+        set_clock(world, index, AHEAD_S);
+    }
+    scale(2);
+    save_kubeconfig(world, 0, "ahead");
+    world.until("the CronJob runs in the future", || last_run().is_string() && !is_current(&last_run()));
+
+    for index in 0..2 {
+        set_clock(world, index, 0);
+    }
+    scale(4);
+    world.until("the schedule continues from now", || {
+        world.get_list(0, "events").iter().any(|event| event["reason"] == "ClockSkew")
+    });
+    assert!(last_run().is_null() || is_current(&last_run()));
+    world.until("the older kubeconfig works again", || is_accepted(world, 0, "before"));
+}

@@ -1,0 +1,411 @@
+//! Loading and removing images: invalid archives, and copies on other nodes.
+
+use std::io::Read;
+
+use serde_json::json;
+use testbed::small_image;
+
+use crate::support::world::{World, pod};
+
+/// An archive of the small image with one more file, so that no node has its blobs yet.
+pub fn image_with(path: &str, bytes: &[u8], name: &str) -> Vec<u8> {
+    let mut layer = small_image::layer().unwrap();
+    layer.truncate(layer.len() - 1024);
+    let mut tar = tar::Builder::new(layer);
+    append_file(&mut tar, path, bytes);
+    small_image::archive_of(&tar.into_inner().unwrap(), name).unwrap()
+}
+
+/// Names and contents of a tar's files.
+pub fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
+    let mut tar = tar::Archive::new(archive);
+    let entries = tar.entries().unwrap().map(|entry| {
+        let mut entry = entry.unwrap();
+        let mut bytes = Vec::new();
+        entry.read_to_end(&mut bytes).unwrap();
+        (entry.path().unwrap().to_str().unwrap().to_string(), bytes)
+    });
+
+    entries.collect()
+}
+
+pub fn pack(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for (path, bytes) in files {
+        append_file(&mut tar, path, bytes);
+    }
+    tar.into_inner().unwrap()
+}
+
+/// Writes the path into the header directly, because the `tar` crate refuses paths with `..`.
+fn append_file(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
+    let mut header = tar::Header::new_gnu();
+    header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+    header.set_size(bytes.len() as u64);
+    header.set_mode(0o644);
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_cksum();
+    tar.append(&header, bytes).unwrap();
+}
+
+/// The archive with one file changed, or left out.
+fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8>>) -> Vec<u8> {
+    let files = unpack(archive).into_iter().filter_map(|(name, bytes)| {
+        if name == path { Some((name, change(bytes)?)) } else { Some((name, bytes)) }
+    });
+    pack(&files.collect::<Vec<_>>())
+}
+
+fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
+    let all = unpack(good);
+    let largest = all.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
+    let layer = largest.0.clone();
+    let size = largest.1.len();
+    let in_layer = good.windows(64).position(|window| window == &largest.1[512 * 20..512 * 20 + 64]).unwrap();
+    let mut flipped = good.to_vec();
+    flipped[in_layer] ^= 1;
+
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let other = format!("sha256:{}", "0".repeat(64));
+    let wrong_digest = changed(good, "index.json", |bytes| {
+        let mut index: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
+        index["manifests"][0]["digest"] = json!(other);
+        Some(index.to_string().into_bytes())
+    });
+
+    let mut escape = tar::Builder::new(Vec::new());
+    append_file(&mut escape, "../../etc/evil", b"x");
+
+    let docker = pack(&[
+        (
+            "manifest.json".into(),
+            br#"[{"Config":"c.json","RepoTags":["x:1"],"Layers":["l/layer.tar"]}]"#.to_vec(),
+        ),
+        ("c.json".into(), b"{}".to_vec()),
+        ("l/layer.tar".into(), largest.1.clone()),
+    ]);
+
+    vec![
+        ("empty", Vec::new(), "the archive is empty"),
+        ("cut in the first header", good[..100].to_vec(), "corrupted or truncated"),
+        ("cut in the layer", good[..size / 2].to_vec(), "corrupted or truncated"),
+        ("cut near the end", good[..good.len() - 2048].to_vec(), "; recreate"),
+        ("a flipped byte in the layer", flipped, "has the digest"),
+        ("a wrong digest in the index", wrong_digest, "is incomplete: the blob sha256:0000"),
+        ("no layer", changed(good, &layer, |_| None), "is incomplete: the blob"),
+        ("no index", changed(good, "index.json", |_| None), "neither index.json nor manifest.json"),
+        (
+            "half an index",
+            changed(good, "index.json", |b| Some(text(&b)[..20].into())),
+            "index.json is not valid",
+        ),
+        ("of old docker, its configuration empty", docker, "is not a valid document"),
+        ("no tar at all", "this is a text\n".repeat(200).into_bytes(), "corrupted or truncated"),
+        ("a gzip that ends", vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 1, 2], "corrupted or truncated"),
+        ("a path that leads out", escape.into_inner().unwrap(), "points outside the archive"),
+    ]
+}
+
+#[test]
+fn bad_archives_are_refused_and_change_nothing() {
+    let world = World::cluster(1, "archive");
+    let store_state = || {
+        let line = "cd /var/lib/skein && find blobs staging | sort";
+        (world.get_list(0, "images"), world.run(0, &["sh", "-c", line]))
+    };
+    let before = store_state();
+
+    // The blobs must be new, because the store skips those that it has.
+    let fresh = image_with("www/other", b"other\n", "other:1");
+    let file = world.host(0).srv_path().join("bad.tar");
+
+    for (what, bytes, words) in bad_archives(&fresh) {
+        std::fs::write(&file, bytes).unwrap();
+        let output = world.fails(0, &["skein", "image", "load", "/srv/bad.tar"]);
+        assert!(output.starts_with("error: ") && output.contains(words), "{what}: {output}");
+        assert_eq!(output.trim().lines().count(), 1, "{what}: {output}");
+        assert_eq!(store_state(), before, "{what}");
+    }
+
+    std::fs::write(&file, &fresh).unwrap();
+    world.run(0, &["skein", "image", "load", "/srv/bad.tar"]);
+
+    let mut other = pod("o", "cat /www/other", "Never");
+    other["spec"]["containers"][0]["image"] = json!("other:1");
+    world.apply(0, &other);
+    world.until("the intact archive runs", || world.phase(0, "o") == "Succeeded");
+    assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
+
+    prune_spares_images_in_use(&world);
+}
+
+fn prune_spares_images_in_use(world: &World) {
+    let prune = |line: &str| world.run(0, &["sh", "-c", line]);
+    world.run(0, &["skein", "tag", "other:1", "unused:1"]);
+
+    let digest = world.run(0, &["skein", "image", "inspect", "-f", "{{.Id}}", "other:1"]);
+    world.run(0, &["skein", "tag", "other:1", &format!("dangling@{}", digest.trim())]);
+    let declined = prune("echo n | skein image prune -a");
+    assert!(declined.contains("[y/N]") && !declined.contains("Untagged"), "{declined}");
+
+    let output = prune("echo y | skein image prune");
+    assert!(output.contains("Untagged: dangling@sha256:") && !output.contains("unused:1"), "{output}");
+
+    let output = prune("skein image prune -a -f");
+    assert!(output.contains("Untagged: unused:1") && output.contains("Total reclaimed space: "), "{output}");
+
+    let remaining = prune("skein images --format '{{.Repository}}'");
+    assert!(remaining.contains("other") && !remaining.contains("unused"), "{remaining}");
+}
+
+pub fn layer_that_escapes_its_root_writes_nothing(world: &World) {
+    let archive = image_with("../../../../../../srv/evil", b"x", "evil:1");
+    std::fs::write(world.host(0).srv_path().join("evil.tar"), archive).unwrap();
+    world.run(0, &["skein", "image", "load", "/srv/evil.tar"]);
+
+    let mut evil = pod("e", "true", "Never");
+    evil["spec"]["containers"][0]["image"] = json!("evil:1");
+    world.apply(0, &evil);
+    world.until("the entry is named", || {
+        world.run(0, &["skein", "describe", "pod", "e"]).contains("srv/evil")
+    });
+    assert!(!world.host(0).srv_path().join("evil").exists(), "nothing was written");
+
+    world.apply(0, &pod("g", "true", "Never"));
+    world.until("other images run", || world.phase(0, "g") == "Succeeded");
+}
+
+pub fn missing_image_backs_off_until_loaded(world: &World) {
+    let mut missing = pod("late", "true", "Never");
+    missing["spec"]["containers"][0]["image"] = json!("late:1");
+    world.apply(0, &missing);
+    world.until("the pod waits for its image", || {
+        world.run(0, &["skein", "get", "pod", "late"]).contains("ImagePullBackOff")
+    });
+
+    let text = world.run(0, &["skein", "describe", "pod", "late"]);
+    for words in [
+        "ImagePullBackOff",
+        "Back-off pulling image \"late:1\"",
+        "image late:1 is not in this cluster: to run it without a registry, load it with",
+    ] {
+        assert!(text.contains(words), "{words}: {text}");
+    }
+
+    assert!(world.run(0, &["skein", "events"]).contains("image late:1 is not in this cluster"));
+    world.run(0, &["skein", "image", "load", "--name", "late:1", "/srv/small.tar"]);
+    world.until("the pod has run", || world.phase(0, "late") == "Succeeded");
+}
+
+/// Starts Debian's registry on the second host, and configures all hosts for it. Returns its process and its address.
+/// A private registry accepts `user` with the password `secret`.
+pub fn start_registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
+    let name = format!("{}:{port}", world.host(1).address());
+    let mut scheme = "http";
+    let mut tls = String::new();
+    let mut auth = String::new();
+    let mut ca = String::new();
+
+    if is_private {
+        create_certificate(world, port);
+        let users = "user:$2b$04$fHLtWcBJ99GVKrB3z3BCiuNQFG5Xbxmqv8QIdFdWEinU5hB4LKup2\n";
+        std::fs::write(world.host(1).srv_path().join(format!("users-{port}")), users).unwrap();
+        scheme = "https";
+        tls = format!(", tls: {{certificate: /srv/{port}.crt, key: /srv/{port}.key}}");
+        auth = format!("auth: {{htpasswd: {{realm: 'ours, of course', path: /srv/users-{port}}}}}\n");
+        ca = format!("ca = '/srv/{port}.crt'\n");
+    }
+
+    let config = format!(
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: '{name}'{tls}}}\n{auth}"
+    );
+    let file = format!("registry-{port}.yml");
+    std::fs::write(world.host(1).srv_path().join(&file), config).unwrap();
+
+    let served = world.host(1).spawn(["docker-registry", "serve", &format!("/srv/{file}")]).unwrap();
+    for host in 0..world.bed.hosts().len() {
+        let text = format!("server = '{scheme}://{name}'\n{ca}");
+        std::fs::write(world.host(host).srv_path().join(format!("{port}.toml")), text).unwrap();
+        let directory = format!("/etc/skein/certs.d/{name}");
+        let line = format!("mkdir -p {directory} && mv /srv/{port}.toml {directory}/hosts.toml");
+        world.run(host, &["sh", "-c", &line]);
+    }
+
+    world.until("the registry answers", || {
+        world.host(1).run(["curl", "-sk", &format!("{scheme}://{name}/v2/")]).unwrap().success()
+    });
+
+    (served, name)
+}
+
+/// Creates a self-signed certificate, as Docker's documentation describes, and copies it to all hosts.
+fn create_certificate(world: &World, port: u16) {
+    let name = format!("subjectAltName=IP:{}", world.host(1).address());
+    let line = format!(
+        "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/{port}.key -out /srv/{port}.crt -days 9 -subj /CN=ours -addext {name}"
+    );
+    world.run(1, &line.split(' ').collect::<Vec<_>>());
+
+    let file = format!("{port}.crt");
+    let certificate = std::fs::read(world.host(1).srv_path().join(&file)).unwrap();
+    for host in (0..world.bed.hosts().len()).filter(|host| *host != 1) {
+        std::fs::write(world.host(host).srv_path().join(&file), &certificate).unwrap();
+    }
+}
+
+fn pull_tag_list_and_remove(world: &World, app: &str) {
+    let skein = |words: &[&str]| world.run(0, &[&["skein"], words].concat());
+    assert!(skein(&["pull", app]).contains(&format!("Status: Image is up to date for {app}")));
+    assert!(world.fails(0, &["skein", "pull", &format!("{app}9")]).contains("has no team/app:19"));
+
+    skein(&["tag", app, "mine:2"]);
+    let is_listed =
+        || skein(&["images"]).lines().any(|line| line.starts_with("mine ") && line.contains(" 2 "));
+    assert!(is_listed());
+    assert_eq!(skein(&["rmi", "mine:2"]), "Untagged: mine:2\n");
+    assert!(!is_listed());
+}
+
+/// Flips a bit in the image's top layer, which the registry then serves without noticing.
+fn corrupt_top_layer(world: &World, image: &str) {
+    let manifest =
+        world.run(1, &["skopeo", "inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")]);
+    let manifest: serde_json::Value = serde_json::from_str(&manifest).unwrap();
+    let digest = manifest["layers"].as_array().unwrap().last().unwrap()["digest"].as_str().unwrap();
+    let path =
+        world.run(1, &["find", "/srv/registry", "-path", &format!("*/{}/data", &digest["sha256:".len()..])]);
+
+    let file = world.host(1).srv_path().join(path.trim().trim_start_matches("/srv/"));
+    let mut bytes = std::fs::read(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(file, bytes).unwrap();
+}
+
+pub fn pods_pull_from_the_registry_they_name(world: &World) {
+    let (public_server, public) = start_registry(world, 5004, false);
+    let (_private_server, private) = start_registry(world, 5003, true);
+
+    let push = |text: &str, to: &str| {
+        let archive = image_with("www/pulled", text.as_bytes(), "pulled:1");
+        std::fs::write(world.host(1).srv_path().join("pulled.tar"), archive).unwrap();
+        let from =
+            ["--dest-tls-verify=false", "oci-archive:/srv/pulled.tar", &format!("docker://{public}/{to}")];
+        world.run(1, &[&["skopeo", "--insecure-policy", "copy"], &from[..]].concat());
+    };
+
+    push("pulled\n", "team/app:1");
+    let run = |name: &str, image: &str, policy: &str, secret: &str| {
+        let mut pod = pod(name, "cat /www/pulled", "Never");
+        pod["spec"]["containers"][0]["image"] = json!(image);
+        pod["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+        pod["spec"]["imagePullSecrets"] = json!([{"name": secret}]);
+        world.apply(0, &pod);
+    };
+
+    let until_described = |pod: &str, words: &str| {
+        world.until(words, || world.run(0, &["skein", "describe", "pod", pod]).contains(words));
+    };
+    let prints = |pod: &str, text: &str| {
+        world.until("the pod has run", || world.phase(0, pod) == "Succeeded");
+        assert_eq!(world.run(0, &["skein", "logs", pod]), text);
+    };
+
+    let app = format!("{public}/team/app:1");
+    run("of-never", &app, "Never", "none");
+    until_described("of-never", "ErrImageNeverPull");
+
+    run("of-nobody", &format!("{private}/team/app:1"), "IfNotPresent", "none");
+    until_described("of-nobody", "add a pull secret to its imagePullSecrets");
+    until_described("of-nobody", "Cannot use the image pull secret none: it does not exist");
+    run("of-no-tag", &format!("{public}/team/app:2"), "IfNotPresent", "none");
+    until_described("of-no-tag", "has no team/app:2");
+
+    let directory = "/etc/skein/certs.d/registry.invalid";
+    let line = format!(
+        "mkdir -p {directory} && echo 'server = \"http://registry.invalid\"' > {directory}/hosts.toml"
+    );
+    for host in 0..world.bed.hosts().len() {
+        world.run(host, &["sh", "-c", &line]);
+    }
+
+    run("of-nowhere", "registry.invalid/app:1", "IfNotPresent", "none");
+    until_described("of-nowhere", "cannot resolve registry host registry.invalid");
+
+    run("of-all", &app, "IfNotPresent", "none");
+    prints("of-all", "pulled\n");
+    until_described("of-all", "Successfully pulled image");
+
+    push("moved\n", "team/app:1");
+    run("of-old", &app, "IfNotPresent", "none");
+    prints("of-old", "pulled\n");
+    run("of-new", &app, "Always", "none");
+    prints("of-new", "moved\n");
+    pull_tag_list_and_remove(world, &app);
+
+    let auths = json!({"auths": {private.clone(): {"username": "user", "password": "secret"}}}).to_string();
+    world.apply(
+        0,
+        &json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"},
+            "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": auths},
+        }),
+    );
+
+    run("of-a-user", &format!("{private}/team/app:1"), "IfNotPresent", "mine");
+    prints("of-a-user", "moved\n");
+
+    push("account\n", "team/app:3");
+
+    let account = json!({
+        "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "puller"},
+        "imagePullSecrets": [{"name": "mine"}],
+    });
+    world.apply(0, &account);
+
+    let mut of_account = pod("of-account", "cat /www/pulled", "Never");
+    of_account["spec"]["containers"][0]["image"] = json!(format!("{private}/team/app:3"));
+    of_account["spec"]["serviceAccountName"] = json!("puller");
+    world.apply(0, &of_account);
+    prints("of-account", "account\n");
+
+    push("spoilt\n", "team/app:4");
+    corrupt_top_layer(world, &format!("{public}/team/app:4"));
+    run("of-a-liar", &format!("{public}/team/app:4"), "IfNotPresent", "none");
+    until_described("of-a-liar", &format!("cannot store the image from registry {public}: blob sha256:"));
+
+    drop(public_server);
+    run("of-silence", &app, "Always", "none");
+    prints("of-silence", "moved\n");
+    until_described("of-silence", "which may be outdated: registry");
+
+    for pod in [
+        "never", "nobody", "no-tag", "nowhere", "all", "old", "new", "a-user", "account", "a-liar", "silence",
+    ] {
+        world.run(0, &["skein", "delete", "pod", &format!("of-{pod}")]);
+    }
+}
+
+/// A careful administrator's shell has a strict umask.
+#[test]
+fn agent_umask_does_not_affect_containers() {
+    let world = World::without_agents(1, "umask");
+    let host = world.host(0);
+    let line = format!("umask 077; exec skein agent --cgroup-parent {}", host.cgroup_parent());
+    host.start_program_as_agent(["sh", "-c", &line].map(String::from).to_vec(), true).unwrap();
+    world.wait_for_unjoined_agent(0);
+    world.form_cluster();
+
+    // The layer has no entries for the file's directories.
+    std::fs::write(host.srv_path().join("deep.tar"), image_with("opt/deep/file", b"text\n", "deep:1"))
+        .unwrap();
+    world.run(0, &["skein", "load", "/srv/deep.tar"]);
+
+    let mut reader = pod("reader", "cat /opt/deep/file && pwd", "Never");
+    reader["spec"]["securityContext"] = json!({"runAsUser": 101});
+    reader["spec"]["containers"][0]["image"] = json!("deep:1");
+    reader["spec"]["containers"][0]["workingDir"] = json!("/made/for/it");
+    world.apply(0, &reader);
+    world.until("the pod has ended", || ["Succeeded", "Failed"].contains(&&*world.phase(0, "reader")));
+    assert_eq!(world.run(0, &["skein", "logs", "reader"]), "text\n/made/for/it\n");
+}

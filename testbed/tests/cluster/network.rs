@@ -1,0 +1,18 @@
+//! Pod networks, Services, Ingresses, policies, DNS and the addresses of nodes.
+
+pub mod acme;
+pub mod addresses;
+pub mod connections;
+pub mod default_isolation;
+pub mod distant_nodes;
+pub mod encryption;
+pub mod fabric;
+pub mod ingress;
+pub mod k3s;
+pub mod networks;
+pub mod policies;
+pub mod ports;
+pub mod published_addresses;
+pub mod ranges;
+pub mod readdressing;
+pub mod services;

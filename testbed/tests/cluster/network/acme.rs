@@ -1,0 +1,188 @@
+//! ACME certificates on a running cluster, from the test CA pebble.
+
+use base64::Engine;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::host::Process;
+
+use crate::network::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
+use crate::network::services::sh;
+use crate::support::world::World;
+
+/// Starts the CA and its name server on the first host. For the CA, every name resolves to `address`.
+pub fn start_pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
+    write_certificate(world, "pebble", "IP:10.77.0.11");
+    let settings = json!({"pebble": {
+        "listenAddress": "10.77.0.11:14000", "managementListenAddress": "10.77.0.11:15000", "httpPort": 80, "tlsPort": 443,
+        "certificate": "/srv/pebble.crt", "privateKey": "/srv/pebble.key", "certificateValidityPeriod": lifetime_s,
+    }});
+    std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
+
+    let dns_server =
+        format!("pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6= -http01= -https01= -tlsalpn01=");
+    let authority = "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver 127.0.0.1:8053";
+    let servers = [authority, &dns_server].map(|line| world.host(0).spawn(line.split(' ')).unwrap());
+    world.until("the CA responds", || {
+        let root = world.host(0).run(["curl", "-ko", "/srv/root.crt", "https://10.77.0.11:15000/roots/0"]);
+        root.unwrap().success()
+    });
+
+    servers
+}
+
+pub fn issuer(world: &World, server: &str) -> Value {
+    let acme = json!({
+        "server": server, "email": "admin@web.test", "caBundle": sh(world, 0, "base64 -w0 /srv/pebble.crt"),
+        "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {"ingress": {"class": "nginx"}}}],
+    });
+    json!({"apiVersion": "cert-manager.io/v1", "kind": "ClusterIssuer", "metadata": {"name": "test"}, "spec": {"acme": acme}})
+}
+
+fn resolve_on_nodes(world: &World, name: &str, address: &str) {
+    for host in 0..world.bed.hosts().len() {
+        sh(world, host, &format!("echo {address} {name} >> /etc/hosts"));
+    }
+}
+
+fn order_count(pebble: &Process) -> usize {
+    (pebble.stdout() + &pebble.stderr()).matches("Added order").count()
+}
+
+#[test]
+fn certificates_are_ordered_and_renewed() {
+    let world = &World::cluster(2, "acme");
+    deploy_web(world, 1);
+
+    // Every name resolves to the node that does not place the order.
+    let [ca, _names] = start_pebble(world, 18, "10.77.0.12");
+    let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
+    world.apply(0, &ingress("web", annotations.clone(), tls()));
+    until_event(world, "ClusterIssuer test not found");
+    world.apply(0, &issuer(world, "https://10.77.0.11:14000/dir"));
+    until_event(world, "web.test does not resolve");
+    assert!(
+        !(ca.stdout() + &ca.stderr()).contains("GET /dir"),
+        "an unresolvable name causes no request to the CA"
+    );
+
+    resolve_on_nodes(world, "web.test", "10.77.0.12");
+    let flags = format!("-v --cacert {}/root.crt https://web.test", world.host(0).srv_path().display());
+    let mut expiry_dates = std::collections::BTreeSet::new();
+    world.until("two certificates were trusted", || {
+        let output = curl_outside(world, "10.77.0.12", &flags);
+        if output.contains("\nhello\n") {
+            expiry_dates.extend(output.lines().find(|line| line.contains("expire date")).map(String::from));
+        }
+
+        expiry_dates.len() == 2
+    });
+
+    assert!((ca.stdout() + &ca.stderr()).contains("GET /dir"));
+    assert_eq!(world.get(0, "secret", "web-tls")["type"], "kubernetes.io/tls");
+
+    // Only the CA reaches this name, as without hairpin NAT.
+    resolve_on_nodes(world, "nat.test", "10.77.0.100");
+    world.apply(0, &ingress("nat", annotations, json!([{"hosts": ["nat.test"], "secretName": "nat"}])));
+    until_event(world, "cannot reach nat.test: Connection refused");
+
+    sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check=off");
+    until_event(world, "acme-self-check] of nat: Invalid value");
+
+    sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check-");
+    sh(world, 0, "skein annotate clusterissuer test skein.dev/acme-self-check=false");
+    until_event(world, "Secret nat has a new certificate");
+}
+
+/// Stores a response for `openssl s_server -HTTP`, which adds what Debian's pebble lacks.
+fn mock(world: &World, path: &str, head: &str, body: &Value) {
+    let body = body.to_string();
+    let file = world.host(0).srv_path().join(path);
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    let length = body.len();
+    std::fs::write(file, format!("HTTP/1.0 {head}\r\nContent-Length: {length}\r\n\r\n{body}")).unwrap();
+}
+
+/// The ARI identifier of the certificate in `web-tls`.
+fn certificate_id(world: &World, host: usize) -> String {
+    let chain = world.get(host, "secret", "web-tls")["data"]["tls.crt"].to_string();
+    let text = sh(
+        world,
+        host,
+        &format!("echo {chain} | base64 -d | openssl x509 -noout -serial -ext authorityKeyIdentifier"),
+    );
+
+    let bytes = |line: Option<&str>| -> Vec<u8> {
+        let digits = line.unwrap().trim().replace("serial=", "").replace("keyid", "").replace(':', "");
+        hex::decode(digits).unwrap()
+    };
+    let mut serial = bytes(text.lines().next());
+    let key = bytes(text.lines().nth(2));
+
+    if serial[0] >= 0x80 {
+        serial.insert(0, 0);
+    }
+
+    [key, serial].map(|part| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(part)).join(".")
+}
+
+#[test]
+fn back_off_survives_failover_and_revocation_renews() {
+    let world = &World::cluster(3, "acme-back-off");
+    let survivor = world.follower();
+    let address = world.host(survivor).address().to_string();
+    let [ca, _names] = start_pebble(world, 90 * 86_400, "10.77.0.100");
+    let server =
+        "cd /srv && exec openssl s_server -HTTP -accept 10.77.0.11:14001 -cert pebble.crt -key pebble.key";
+    let _mock = world.host(0).spawn(["sh", "-c", server]).unwrap();
+    world.until("the mock listens", || sh(world, 0, "ss -ltn").contains(":14001 "));
+
+    let mut directory: Value =
+        serde_json::from_str(&sh(world, 0, "curl -sk https://10.77.0.11:14000/dir")).unwrap();
+    directory["renewalInfo"] = json!("https://10.77.0.11:14001/ari");
+    mock(world, "dir", "200 OK", &directory);
+    mock(world, "busy", "503 Service Unavailable\r\nRetry-After: 3600", &json!({"detail": "maintenance"}));
+
+    let count = |text: &str| -> u64 {
+        let events = world.api(survivor).get("/api/v1/namespaces/default/events").unwrap_or_default();
+        let events = events["items"].as_array().into_iter().flatten();
+        let events = events.filter(|event| event["message"].as_str().unwrap().contains(text));
+        events.filter_map(|event| event["count"].as_u64()).max().unwrap_or(0)
+    };
+
+    let retry = |value| {
+        sh(world, survivor, &format!("skein annotate --overwrite ingress web skein.dev/acme-retry={value}"))
+    };
+
+    resolve_on_nodes(world, "web.test", &address);
+    world.apply(0, &issuer(world, "https://10.77.0.11:14001/busy"));
+    world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "test"}), tls()));
+    world.until("Retry-After is honored", || count("maintenance") > 0 && count("as the CA requested") > 0);
+
+    world.apply(0, &issuer(world, "https://10.77.0.11:14001/dir"));
+    let failure = "web.test must resolve to the Ingress's address";
+    world.until("the order fails", || count(failure) == 1);
+
+    let leader = world.leader(survivor).unwrap();
+    world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
+    world.until("the next leader reports the same time for the retry", || count(failure) == 2);
+    assert_eq!(order_count(&ca), 1);
+
+    sh(
+        world,
+        0,
+        &format!(r#"curl -sd '{{"host": "web.test", "addresses": ["{address}"]}}' localhost:8055/add-a"#),
+    );
+
+    retry(1);
+    world.until("it is issued", || count("has a new certificate") > 0);
+
+    let revoked = certificate_id(world, survivor);
+    let window = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
+    mock(world, &format!("ari/{revoked}"), "200 OK", &window);
+
+    // The CA is asked again after any change, and otherwise only after hours.
+    retry(2);
+    world.until("it is replaced", || {
+        count("may be revoked") > 0 && certificate_id(world, survivor) != revoked
+    });
+}

@@ -1,0 +1,96 @@
+//! Nodes connect to each other only on demand.
+
+use std::time::Duration;
+
+use serde_json::json;
+use testbed::Kind;
+
+use crate::failover::partial_failures::condition;
+use crate::support::world::{World, pod};
+
+fn metric(world: &World, index: usize, name: &str) -> usize {
+    let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
+    let metrics = world.run(index, &curl).replace("{}", "");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap().parse::<f64>().unwrap() as usize
+}
+
+#[test]
+fn idle_connections_close_and_streams_continue() {
+    let world = World::cluster(5, "connections");
+    world.run(0, &["skein", "cluster", "voters", "3"]);
+    world.until("three voters", || world.status(0).unwrap()["voters"].as_array().unwrap().len() == 3);
+
+    let voters = world.status(0).unwrap()["voters"].as_array().unwrap().clone();
+    let (voters, observers): (Vec<_>, Vec<_>) =
+        (0..5).partition(|index| voters.contains(&json!(world.host(*index).name())));
+    let voter = voters[0];
+    let reader = observers[0];
+    let writer = observers[1];
+
+    let mut quiet =
+        pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
+    quiet["spec"]["nodeName"] = json!(world.host(writer).name());
+    world.apply(0, &quiet);
+    world.until("the pod runs", || world.phase(0, "quiet") == "Running");
+
+    let follow = "skein logs -f quiet >/srv/log; echo ended >>/srv/log";
+    let _follower = world.host(reader).spawn(["sh", "-c", follow]).unwrap();
+    let log = || std::fs::read_to_string(world.host(reader).srv_path().join("log")).unwrap_or_default();
+    world.until("the log is followed", || log() == "first\n");
+
+    // A node that starts connects to all others. Only some of those connections are needed for long.
+    let total = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
+    let followed = testbed::clock::now();
+    let open = total("skein_mesh_connections");
+    let opened = total("skein_mesh_connections_opened_total");
+    world.until("connections close, and the log has been silent for longer than that takes", || {
+        followed.elapsed() > Duration::from_secs(28) && total("skein_mesh_connections") < open
+    });
+
+    let handshakes = (total("skein_mesh_connections_opened_total") - opened) / 2;
+    assert!(handshakes < 30, "{handshakes} handshakes for more than 500 probes");
+
+    world.run(voter, &["skein", "exec", "quiet", "--", "sh", "-c", "echo >/go"]);
+    world.until("the silent stream still works", || log() == "first\nsecond\n");
+
+    // The removed node's stream is cut, its gossip is ignored, and it finds out.
+    world.run(voter, &["skein", "node", "rm", "--force", world.host(reader).name()]);
+    world.until("the stream ends", || log().ends_with("ended\n"));
+    world.until("the node stops serving", || {
+        world.bed.logs(world.host(reader).name()).unwrap().contains("Its pods and services are stopping")
+    });
+
+    // A log whose node dies ends with an error. curl exits with 18 after a partial response.
+    world.run(voter, &["skein", "label", "pod", "quiet", "app=quiet"]);
+
+    let url = "http://localhost/api/v1/namespaces/default/pods/quiet/log?follow=true";
+    let followers = [
+        ("curl", format!("curl -sN --unix-socket /run/skein/agent.sock '{url}'"), 18),
+        ("selector", "skein logs -f -l app=quiet".into(), 1),
+    ];
+
+    let log = |name| std::fs::read_to_string(world.host(voter).srv_path().join(name)).unwrap_or_default();
+    let _followers = followers.each_ref().map(|(name, command, _)| {
+        let follow = format!("{command} >/srv/{name}; echo $? >>/srv/{name}");
+        let follower = world.host(voter).spawn(["sh", "-c", &follow]).unwrap();
+        world.until(&format!("the {name} log is followed"), || log(name) == "first\nsecond\n");
+        follower
+    });
+
+    world.host(writer).kill(Kind::Silent).unwrap();
+    for (name, _, code) in &followers {
+        world.until(&format!("the {name} log fails"), || log(name) == format!("first\nsecond\n{code}\n"));
+    }
+
+    world.until("the death is detected", || {
+        condition(&world.get(voter, "node", world.host(writer).name()), "Ready")["status"] == "Unknown"
+    });
+
+    // A selector prints the logs that it can read, and fails because of the others.
+    let mut other = pod("other", "echo other", "Never");
+    other["metadata"]["labels"] = json!({"app": "quiet"});
+    world.apply(voter, &other);
+    world.until("the other pod has run", || world.phase(voter, "other") == "Succeeded");
+    assert_eq!(world.run(voter, &["sh", "-c", "skein logs -l app=quiet; echo $?"]), "other\n1\n");
+}

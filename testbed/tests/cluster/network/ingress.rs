@@ -1,0 +1,239 @@
+//! Ingresses on a running cluster: ports, changes under load, addresses and trusted proxies.
+
+use std::io::{Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::network::services::{apply_service, sh};
+use crate::support::world::{World, app};
+
+const ADDRESS: &str = "10.77.0.200";
+
+/// Routes `NAME.test` to the Service of that name.
+pub fn ingress(name: &str, annotations: Value, tls: Value) -> Value {
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}});
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name, "annotations": annotations},
+        "spec": {"tls": tls, "rules": [{"host": format!("{name}.test"), "http": {"paths": [path]}}]},
+    })
+}
+
+pub fn tls() -> Value {
+    json!([{"hosts": ["web.test"], "secretName": "web-tls"}])
+}
+
+pub fn deploy_web(world: &World, replicas: u32) {
+    let mut web = app("web", replicas);
+    web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(2);
+    web["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    world.apply(0, &web);
+    apply_service(world, "web", json!({}));
+    sh(world, 0, "skein rollout status deployment/web");
+}
+
+/// Runs curl outside the cluster, with every name resolved to `address`. Returns both outputs.
+pub fn curl_outside(world: &World, address: &str, flags: &str) -> String {
+    world
+        .bed
+        .outside()
+        .run(["sh", "-c", &format!("curl -sS -m 20 --noproxy '*' --connect-to ::{address}: {flags} 2>&1")])
+        .unwrap()
+        .stdout
+}
+
+/// Writes /srv/NAME.crt and /srv/NAME.key.
+pub fn write_certificate(world: &World, name: &str, valid_for: &str) {
+    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext basicConstraints=CA:FALSE";
+    sh(
+        world,
+        0,
+        &format!(
+            "cd /srv && openssl req -x509 {key} -subj /CN={name} -addext subjectAltName={valid_for} -out {name}.crt -keyout {name}.key"
+        ),
+    );
+}
+
+pub fn until_event(world: &World, text: &str) {
+    world.until(text, || sh(world, 0, "skein events").contains(text));
+}
+
+/// The errors that a client gets while `act` runs.
+fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
+    let mut failures = Vec::new();
+    let is_done = AtomicBool::new(false);
+    testbed::clock::threads(|scope| {
+        let acting = scope.spawn(act);
+        while !is_done.swap(acting.is_finished(), Relaxed) {
+            let output = curl_outside(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
+            failures.extend(output.lines().filter(|line| *line != "hello").map(String::from));
+        }
+    });
+
+    failures
+}
+
+#[test]
+fn ingress_is_served_through_changes_and_failures() {
+    let world = &World::cluster(3, "ingress");
+    let addresses =
+        || sh(world, 0, "skein get ingress web -o jsonpath='{.status.loadBalancer.ingress[*].ip}'");
+    assert!(!sh(world, 0, "ss -ltn").contains(":80 "));
+
+    let other = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
+    world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
+    world.apply(0, &ingress("web", json!({}), tls()));
+
+    for text in ["Port 80 on host3", "Service web not found", "Secret web-tls not found"] {
+        until_event(world, text);
+    }
+
+    assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
+    drop(other);
+    world.until("it is free", || addresses().ends_with(".13"));
+    let output = sh(
+        world,
+        0,
+        "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 nginx.ingress.kubernetes.io/proxy-body-size=much 2>&1",
+    );
+    assert!(
+        output.contains("limit-rps has no effect") && output.contains("The Ingress returns 503"),
+        "{output}"
+    );
+
+    sh(
+        world,
+        0,
+        "skein annotate --overwrite ingress web nginx.ingress.kubernetes.io/proxy-body-size=1k; head -c 3M /dev/zero > /srv/big",
+    );
+
+    deploy_web(world, 3);
+    sh(world, 0, &format!("skein address-pool add {ADDRESS}"));
+    world.until("it has the pool's address", || {
+        addresses() == ADDRESS && curl_outside(world, ADDRESS, "-kL web.test") == "hello\n"
+    });
+
+    let failures = failures_while(world, || {
+        for name in ["first", "second"] {
+            write_certificate(world, name, "DNS:web.test");
+            sh(
+                world,
+                0,
+                &format!(
+                    "skein create secret tls web-tls --cert /srv/{name}.crt --key /srv/{name}.key --dry-run=client -o json | skein apply -f -"
+                ),
+            );
+
+            let flags =
+                format!("-i --cacert {}/{name}.crt https://web.test", world.host(0).srv_path().display());
+            world.until("the certificate is served", || {
+                curl_outside(world, ADDRESS, &flags).starts_with("HTTP/2 200")
+            });
+            world.apply(0, &ingress(name, json!({}), json!([])));
+            sh(world, 0, "skein rollout restart deployment/web && skein rollout status deployment/web");
+        }
+    });
+
+    assert_eq!(failures, [""; 0]);
+
+    let output = curl_outside(
+        world,
+        ADDRESS,
+        &format!("-k --data-binary @{}/big https://web.test", world.host(0).srv_path().display()),
+    );
+    assert!(output.starts_with("413 "), "{output}");
+
+    let holder = |asked| {
+        (0..3)
+            .find(|host| sh(world, asked, "skein address-pool ls").contains(world.host(*host).name()))
+            .unwrap()
+    };
+
+    let first = holder(0);
+    let log = sh(world, first, "grep ' 200 ' /var/lib/skein/access.log");
+    assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
+
+    world.host(first).stop_agent(Signal::SIGKILL).unwrap();
+    assert_eq!(
+        curl_outside(world, ADDRESS, "-kL web.test"),
+        "hello\n",
+        "a request waits for the address to move"
+    );
+
+    world.bed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
+    assert_eq!(curl_outside(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
+
+    world.host(first).start_agent().unwrap();
+    world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+
+    let second = holder(first);
+    let [lost, rest @ ..] = [3 - first - second, first, second].map(|host| world.host(host).name());
+    let failures = failures_while(world, || {
+        world.bed.partition(&[&[lost], &[rest[0], rest[1], "outside"]]).unwrap();
+        world.until("it is dead", || sh(world, second, "skein node ls").contains("dead"));
+    });
+    assert_eq!(failures, [""; 0]);
+
+    sh(world, second, "skein delete ingress --all");
+    world.until("the ports are released", || !sh(world, second, "ss -ltn").contains(":80 "));
+}
+
+#[test]
+fn trusted_proxies_apply_at_once_and_persist() {
+    let world = &World::cluster(1, "trusted-proxies");
+    deploy_web(world, 1);
+
+    let denied = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
+    world.apply(0, &ingress("web", denied, tls()));
+
+    let get = |flags: &str| curl_outside(world, "10.77.0.11", flags);
+    let offloaded = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";
+    world.until("the headers are not trusted", || get(offloaded).starts_with("308 "));
+
+    let annotate = "skein annotate --overwrite namespace kube-system";
+    let error = world.fails(0, &["sh", "-c", &format!("{annotate} skein.dev/use-forwarded-headers=true")]);
+    assert!(error.contains("list the addresses of your load balancers"), "{error}");
+
+    sh(
+        world,
+        0,
+        &format!("{annotate} skein.dev/use-forwarded-headers=true skein.dev/proxy-real-ip-cidr=10.77.0.100"),
+    );
+
+    world.until("they are trusted", || get(offloaded) == "hello\n");
+    assert!(get("-H 'X-Forwarded-For: 192.0.2.1' web.test").starts_with("403 "));
+
+    world.until("the client is logged", || {
+        sh(world, 0, "cat /var/lib/skein/access.log").contains("\n192.0.2.2 - - ")
+    });
+
+    sh(world, 0, &format!("{annotate} skein.dev/use-forwarded-headers- skein.dev/use-proxy-protocol=true"));
+    world.until("the header precedes TLS", || get("--haproxy-protocol -k https://web.test") == "hello\n");
+    world.host(0).kill_agent(Signal::SIGKILL).unwrap();
+
+    world.until("the next agent reads the header", || {
+        let limit = std::time::Duration::from_secs(2);
+        let stream = world.bed.outside().connect(([10, 77, 0, 11], 80).into(), limit);
+        let mut response = String::new();
+        let _ = stream.and_then(|mut stream| {
+            stream.write_all(
+                b"PROXY TCP4 192.0.2.1 10.77.0.100 1 80\r\nGET / HTTP/1.0\r\nHost: web.test\r\n\r\n",
+            )?;
+            stream.read_to_string(&mut response)
+        });
+
+        assert!(!response.contains(" 400 "), "the port opened before the settings applied");
+        response.contains(" 403 ")
+    });
+
+    world.until("a missing header is logged", || {
+        assert!(get("web.test").starts_with("curl: "));
+        world.bed.logs("host1").unwrap().contains("10.77.0.100, because it sent no PROXY protocol header")
+    });
+    assert!(
+        sh(world, 0, "curl -s -H 'Host: web.test' 10.77.0.11").starts_with("308 "),
+        "others need no header"
+    );
+}

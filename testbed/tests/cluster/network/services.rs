@@ -1,0 +1,217 @@
+//! Service routing: session affinity, traffic policies and load balancers.
+
+use std::collections::BTreeSet;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::bed::OUTSIDE;
+
+use crate::support::world::{World, pod};
+
+/// A web server that responds with its host name and its client's address.
+pub const ECHO_SERVER: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
+printf '#!/bin/sh\necho; echo `hostname` $REMOTE_ADDR' > $f; busybox chmod +x $f; exec httpd -f -p 0.0.0.0:8080"#;
+const ADDRESS: &str = "10.77.0.200";
+
+pub fn sh(world: &World, host: usize, line: &str) -> String {
+    world.run(host, &["sh", "-c", line])
+}
+
+/// A pod that runs [`ECHO_SERVER`] on a node.
+pub fn echo_pod(name: &str, app: &str, node: &str) -> Value {
+    let mut pod = pod(name, ECHO_SERVER, "Always");
+    pod["metadata"]["labels"] = json!({"app": app});
+    pod["spec"]["nodeName"] = json!(node);
+    pod
+}
+
+/// Applies a Service with port 80, which by default selects the application of its name. Returns its ClusterIP.
+pub fn apply_service(world: &World, name: &str, overrides: Value) -> String {
+    let mut spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
+    spec.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
+    world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}));
+    world.get(0, "service", name)["spec"]["clusterIP"].as_str().unwrap_or("").into()
+}
+
+/// The pods that respond to twenty connections from a host.
+fn responders(world: &World, host: usize, to: &str) -> Vec<String> {
+    let all = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
+    let names: BTreeSet<&str> = all.lines().filter_map(|line| line.split(' ').next()).collect();
+    names.into_iter().map(String::from).collect()
+}
+
+fn from_outside(world: &World, to: &str) -> Option<String> {
+    Some(world.http(to)?.lines().last()?.to_string())
+}
+
+pub fn session_affinity_and_local_traffic_policy(world: &World) {
+    world.apply(0, &echo_pod("led-1", "led", "host1"));
+    world.apply(0, &echo_pod("led-2", "led", "host2"));
+    let vip = apply_service(world, "led", json!({}));
+    world.until("both answer", || responders(world, 2, &vip) == ["led-1", "led-2"]);
+
+    apply_service(
+        world,
+        "led",
+        json!({"type": "NodePort", "internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local"}),
+    );
+    let port = world.get(0, "service", "led")["spec"]["ports"][0]["nodePort"].clone();
+    for (host, local_pod) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
+        world.until("the node's local pod responds", || responders(world, host, &vip) == [local_pod]);
+        assert_eq!(responders(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
+        let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
+        assert_eq!(
+            seen,
+            (host < 2).then(|| format!("{local_pod} {OUTSIDE}")),
+            "the client's address is kept"
+        );
+    }
+
+    apply_service(world, "led", json!({"sessionAffinity": "ClientIP"}));
+    world.until("somebody answers", || !responders(world, 2, &vip).contains(&"nobody".into()));
+    let [chosen] = &responders(world, 2, &vip)[..] else { panic!("several answer") };
+    sh(world, 0, &format!("skein delete pod {chosen}"));
+    let other = if chosen == "led-1" { "led-2" } else { "led-1" };
+    world.until("the other takes over", || responders(world, 2, &vip) == [other]);
+    sh(world, 0, &format!("skein delete service/led pod/{other}"));
+}
+
+pub fn unready_pods_resolve_only_if_published(world: &World) {
+    let mut pod = echo_pod("unready", "unready", "host1");
+    pod["spec"]["hostname"] = json!("one");
+    pod["spec"]["subdomain"] = json!("unready");
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
+    world.apply(0, &pod);
+
+    let dig = || sh(world, 1, "dig @10.43.0.10 SRV unready.default.svc.cluster.local");
+    apply_service(world, "unready", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
+    world.until("it has a name", || dig().contains("0 100 8080 one.unready.default.svc.cluster.local."));
+    apply_service(world, "unready", json!({"clusterIP": "None"}));
+    world.until("it has none", || dig().contains("NXDOMAIN"));
+
+    let output = world.fails(
+        0,
+        &["skein", "patch", "service/unready", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#],
+    );
+    assert!(
+        output.contains("spec.externalIPs: Forbidden") && output.contains("address-pool add"),
+        "{output}"
+    );
+
+    sh(world, 0, "skein delete service/unready pod/unready");
+}
+
+pub fn kubectl_applies_tcp_and_udp_on_one_port(world: &World) {
+    for protocols in [&["TCP"][..], &["TCP", "UDP"], &["UDP"], &["TCP", "UDP"]] {
+        let port = |name: &&str| json!({"name": name.to_lowercase(), "port": 53, "protocol": name});
+        let ports: Vec<Value> = protocols.iter().map(port).collect();
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pair"}, "spec": {"ports": ports}});
+
+        let apply = world.host(0).command(["kubectl", "--kubeconfig=/srv/kubeconfig", "apply", "-f", "-"]);
+        apply.stdin(service.to_string()).ok().unwrap();
+        assert_eq!(
+            sh(world, 0, "skein get service pair -o jsonpath='{.spec.ports[*].protocol}'"),
+            protocols.join(" ")
+        );
+    }
+
+    sh(world, 0, "skein delete service/pair");
+}
+
+/// The hosts that have the address on their interface.
+fn holders(world: &World) -> Vec<usize> {
+    (0..3).filter(|host| sh(world, *host, "ip -4 addr show dev eth0").contains(ADDRESS)).collect()
+}
+
+fn wait_for_holder(world: &World) -> usize {
+    let mut found = Vec::new();
+    world.until("one node has the address, and it responds", || {
+        found = holders(world);
+        found.len() == 1 && from_outside(world, &format!("{ADDRESS}:80")).is_some()
+    });
+    found[0]
+}
+
+#[test]
+fn load_balancer_address_has_one_reachable_holder() {
+    let world = &World::cluster(3, "balancer");
+    let names = ["host1", "host2", "host3"];
+    let address = &format!("{ADDRESS}:80");
+
+    for name in names {
+        world.apply(0, &echo_pod(name, "web", name));
+    }
+
+    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
+    apply_service(world, "web", local);
+    world.until("an event says what to do", || {
+        sh(world, 0, "skein events").contains("skein address-pool add")
+    });
+    assert!(sh(world, 0, "skein get service web").contains("<pending>"));
+    assert!(
+        world
+            .fails(0, &["skein", "address-pool", "add", "10.77.0.0/25"])
+            .contains("the address of node host1")
+    );
+
+    assert!(world.fails(0, &["skein", "address-pool", "add", &OUTSIDE.to_string()]).contains("a gateway"));
+    sh(
+        world,
+        0,
+        "skein wait --for=condition=Ready pod -l app=web && skein address-pool add 10.77.0.200-10.77.0.201",
+    );
+
+    let first = wait_for_holder(world);
+    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE}", names[first])));
+    assert!(
+        world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
+    );
+    assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
+
+    let responses = responses_during(world, address, || {
+        world.host(first).stop_agent(Signal::SIGKILL).unwrap();
+        world.host(first).start_agent().unwrap();
+        world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+    });
+    assert_eq!(responses, [Some(format!("{} {OUTSIDE}", names[first]))], "an agent's restart is not noticed");
+
+    let others: Vec<&str> =
+        names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
+    world.bed.partition(&[&[names[first]], &others]).unwrap();
+    world.until("another one answers", || from_outside(world, address).is_some());
+
+    let responses = responses_during(world, address, || {
+        world.bed.heal().unwrap();
+        world.until("it is back", || {
+            sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
+        });
+    });
+
+    let second = wait_for_holder(world);
+    assert!(second != first && responses == [Some(format!("{} {OUTSIDE}", names[second]))], "{responses:?}");
+
+    sh(world, second, &format!("skein delete pod {}", names[second]));
+    world.until("it follows its endpoints", || wait_for_holder(world) != second);
+
+    for (range, is_allowed) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
+        apply_service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
+        world.until("the ranges apply", || from_outside(world, address).is_some() == is_allowed);
+    }
+
+    sh(world, 0, "skein delete service web");
+    world.until("nobody has it", || holders(world).is_empty());
+}
+
+/// The distinct consecutive responses that a client gets while `act` runs.
+fn responses_during(world: &World, address: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
+    let mut responses = vec![from_outside(world, address)];
+    testbed::clock::threads(|scope| {
+        let acting = scope.spawn(act);
+        while !acting.is_finished() {
+            responses.push(from_outside(world, address));
+        }
+    });
+
+    responses.dedup();
+    responses
+}

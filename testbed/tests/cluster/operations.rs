@@ -1,0 +1,13 @@
+//! What operators do: adding and removing nodes, diagnosis, monitoring, drills and upgrades.
+
+pub mod diagnostics;
+pub mod doctor;
+pub mod drain;
+pub mod drills;
+pub mod host_setup;
+pub mod members;
+pub mod monitoring;
+pub mod real_machines;
+pub mod released;
+pub mod scenario_drills;
+pub mod upgrade_command;

@@ -1,0 +1,116 @@
+//! Metrics, the metrics API, autoscaling and the cluster's history, through the loss of the leader.
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::world::{World, app};
+
+fn kubectl(world: &World, host: usize, words: &str) -> String {
+    world.run(host, &["sh", "-c", &format!("kubectl --kubeconfig /srv/kubeconfig {words}")])
+}
+
+/// The value of the first series that starts with this text.
+fn value(page: &str, series: &str) -> f64 {
+    let line =
+        page.lines().find(|line| line.starts_with(series)).unwrap_or_else(|| panic!("no {series} in {page}"));
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
+    let raw = |node: &str, path: &str| {
+        kubectl(world, host, &format!("get --raw /api/v1/nodes/{node}/proxy/{path}"))
+    };
+    let local = kubectl(world, host, "get --raw /metrics");
+    let leaders = raw(leader, "metrics");
+    assert_eq!([value(&local, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
+    assert_eq!(value(&local, "skein_nodes{state=\"alive\"}"), 3.0);
+
+    assert!(
+        value(&local, "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}")
+            >= 1.0
+    );
+    assert!(
+        value(&local, "skein_node_certificate_expiry") > 1e9
+            && value(&local, "skein_disk_available_bytes") > 0.0
+    );
+    assert!(value(&leaders, "skein_pods{state=\"ready\"}") >= 1.0);
+
+    let containers = raw(busy, "metrics/cadvisor");
+    for series in
+        ["container_cpu_usage_seconds_total", "container_memory_working_set_bytes", "container_threads"]
+    {
+        assert!(
+            value(&containers, &format!("{series}{{namespace=\"default\",pod=\"busy-")) > 0.0,
+            "{containers}"
+        );
+    }
+
+    assert!(value(&containers, "container_cpu_cfs_throttled_periods_total") > 0.0);
+    assert!(value(&containers, "container_network_transmit_bytes_total") >= 0.0);
+    assert!(value(&raw(busy, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
+
+    let summary: Value = serde_json::from_str(&raw(busy, "stats/summary")).unwrap();
+    assert!(summary["pods"][0]["cpu"]["usageNanoCores"].as_u64().unwrap() > 0, "{summary}");
+
+    let port = "get nodes -o jsonpath={.items[0].status.daemonEndpoints.kubeletEndpoint.Port}";
+    assert_eq!([kubectl(world, host, port), kubectl(world, host, "get --raw /livez/ping")], ["6443", "ok"]);
+    assert!(kubectl(world, host, "top pods -l app=busy --containers").contains("busy-"));
+    assert_eq!(kubectl(world, host, "top nodes --no-headers").lines().count(), 3);
+}
+
+#[test]
+fn usage_is_reported_and_scales_across_failover() {
+    let world = World::cluster(3, "monitor");
+    let host = world.follower();
+    let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
+    std::fs::write(world.host(host).srv_path().join("kubeconfig"), world.run(host, &["skein", "kubeconfig"]))
+        .unwrap();
+
+    // Busy, at five times its request, until the file exists.
+    let mut busy = app("busy", 1);
+    let spec = &mut busy["spec"]["template"]["spec"];
+    spec["nodeName"] = json!(world.host(host).name());
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+    spec["containers"][0]["command"] = json!(["sh", "-c", "until test -e /srv/idle; do :; done; sleep 600"]);
+    spec["containers"][0]["resources"] = json!({"requests": {"cpu": "10m"}, "limits": {"cpu": "50m"}});
+    world.apply(host, &busy);
+
+    let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50, "scaleTargetRef": {"kind": "Deployment", "name": "busy"}});
+    let autoscalers_v1 = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    world.api(host).post(autoscalers_v1, &json!({"metadata": {"name": "busy"}, "spec": spec})).unwrap();
+
+    world.until("it is scaled up", || world.running(host, "busy").len() == 3);
+    world.until("autoscaling/v1 lists its usage", || {
+        world.api(host).get(autoscalers_v1).unwrap()["items"][0]["status"]["currentCPUUtilizationPercentage"]
+            .as_i64()
+            > Some(50)
+    });
+    assert!(kubectl(&world, host, "get hpa").contains("%/50%"));
+
+    every_node_reports(&world, host, &leader, world.host(host).name());
+
+    std::fs::write(world.host(host).srv_path().join("idle"), "").unwrap();
+    let victim = world.bed.hosts().iter().find(|node| node.name() == leader).unwrap();
+    victim.kill(Kind::Silent).unwrap();
+
+    let history = || world.run(host, &["skein", "cluster", "history"]);
+    let has = |event: &str| {
+        history().lines().any(|line| line.split_whitespace().skip(1).take(2).eq([event, &leader]))
+    };
+    world.until("the history has the failure", || has("NodeDied"));
+    assert!(history().contains(&format!("the previous leader was {leader}")), "{}", history());
+    assert_eq!(value(&kubectl(&world, host, "get --raw /metrics"), "skein_nodes{state=\"dead\"}"), 1.0);
+    assert!(kubectl(&world, host, "top pods").contains("busy-"));
+
+    kubectl(
+        &world,
+        host,
+        r#"patch hpa busy -p '{"spec":{"behavior":{"scaleDown":{"stabilizationWindowSeconds":0}}}}'"#,
+    );
+
+    world.until("the new leader scales it down", || world.running(host, "busy").len() == 1);
+    victim.boot().unwrap();
+    victim.start_agent().unwrap();
+    world.until("the history has the return", || has("NodeReturned"));
+}

@@ -1,0 +1,154 @@
+//! `skein chaos run`, started on a node of the cluster that it disrupts. No test asserts a failover time.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::world::{World, app};
+
+const RUN: &str = "skein chaos run /srv/scenario.yaml --directory /srv/report";
+
+struct Runs<'w> {
+    world: &'w World,
+    /// The node that runs the command.
+    node: usize,
+}
+
+impl Runs<'_> {
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.world.host(self.node).srv_path().join(name), text).unwrap();
+    }
+
+    /// Runs a shell line with this scenario, and returns everything that it printed.
+    #[track_caller]
+    fn expect(&self, code: i32, line: &str, scenario: &str) -> String {
+        self.write("scenario.yaml", scenario);
+        let command = self.world.host(self.node).command(["sh", "-c", line]);
+        let output = command.limit(Duration::from_secs(240)).run().unwrap();
+        let text = format!("{}{}", output.stderr, output.stdout);
+        assert_eq!(output.code(), Some(code), "{text}");
+
+        println!("{text}");
+        text
+    }
+
+    fn report(&self) -> Value {
+        let directory = self.world.host(self.node).srv_path().join("report");
+        assert!(fs::read_to_string(directory.join("report.html")).unwrap().contains("<svg"));
+        fs::read_to_string(directory.join("report.json")).unwrap().parse().unwrap()
+    }
+
+    fn failed_checks(&self) -> Vec<Value> {
+        let checks = self.report()["checks"].as_array().unwrap().clone();
+        checks
+            .iter()
+            .filter(|check| check["verdict"] == "failed")
+            .map(|check| check["name"].clone())
+            .collect()
+    }
+
+    fn events(&self, kind: &str) -> Vec<Value> {
+        let events = self.report()["events"].as_array().unwrap().clone();
+        events.iter().filter(|event| event["kind"] == kind).map(|event| event["text"].clone()).collect()
+    }
+
+    /// No drill is running, and the objects are those of before.
+    fn state(&self) -> String {
+        let line =
+            "skein chaos status; skein get namespaces,deployments,daemonsets,services,configmaps -A -o name";
+        self.world.run(self.node, &["sh", "-c", line])
+    }
+}
+
+#[test]
+fn scenario_runs_drills_checks_budgets_and_cleans_up() {
+    let world = World::cluster(3, "scenario-drills");
+    // The command runs on the node that is the leader at the time, or on another.
+    let runs_on = |is_leader: bool| {
+        let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
+        let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
+        (Runs { world: &world, node }, leader)
+    };
+
+    world.run(0, &["skein", "tag", "small:1", "busybox:1.37"]);
+    world.apply(0, &app("shop", 3));
+    world.run(0, &["skein", "expose", "deployment", "shop", "--port", "8080"]);
+
+    let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
+    let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
+    for runs in (0..3).map(|node| Runs { world: &world, node }) {
+        runs.write("web.yaml", include_str!("../../../../examples/drills/web.yaml"));
+        runs.write("shop.yaml", &app("shop", 1).to_string());
+        runs.write("old.yaml", &config("old").to_string());
+        runs.write("new.yaml", &config("new").to_string());
+        runs.write("kubeconfig", &kubeconfig);
+    }
+
+    let example = include_str!("../../../../examples/drills/kill-leader.yaml");
+    let yes = format!("{RUN} --yes");
+
+    let (runs, _) = runs_on(true);
+    assert!(runs.expect(2, &yes, example).contains("skein chaos enable"));
+
+    world.run(0, &["skein", "chaos", "enable"]);
+    let before = runs.state();
+    assert!(runs.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example"));
+    assert!(runs.expect(2, RUN, example).contains("--yes"));
+
+    let refused = runs.expect(2, &yes, "probes: [dns: shop]\nmanifests: [shop.yaml]");
+    assert!(refused.contains("scenario.yaml:2: ") && refused.contains("already exists"), "{refused}");
+    assert_eq!(runs.state(), before);
+
+    // As from a laptop. One application is the run's own, and the other already runs.
+    let within_budget = "manifests: [web.yaml, old.yaml]
+probes:
+  - {http: 'http://any-node:30089/', expect: hello from web}
+  - {name: shop, http: 'http://shop:8080/', expect: hello, every: 1s, timeout: 5s}
+  - {dns: shop, every: 1s, timeout: 5s}
+timeline:
+  - {at: 0s, do: apply new.yaml}
+  - {at: 1s, do: kill leader}
+  - {at: 6s, do: skein wait --for=condition=Available deployment/web -n chaos-example --timeout=25s}
+  - {at: 8s, do: start}
+duration: 10s
+budget: 60s";
+
+    let (runs, leader) = runs_on(false);
+    runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), within_budget);
+    assert_eq!(runs.events("fault"), [format!("kill {leader}")]);
+    assert!(runs.events("leader").len() >= 2 && runs.report()["passed"] == true);
+    assert_eq!(runs.state(), before);
+
+    // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
+    let (runs, leader) = runs_on(true);
+    let over_budget = format!(
+        "manifests: [web.yaml]
+probes:
+  - {{name: api, tcp: '{leader}:6443', budget: 2s}}
+  - {{name: web, http: 'http://any-node:30089/', budget: 60s}}
+timeline: [{{at: 1s, do: kill leader}}]
+duration: 2s"
+    );
+
+    assert!(runs.expect(1, &yes, &over_budget).contains("which may be a target"));
+    assert_eq!(runs.failed_checks(), ["budget:api"]);
+    assert_eq!(runs.state(), before);
+
+    let command = "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
+    runs.expect(
+        1,
+        &yes,
+        &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
+    );
+
+    assert_eq!((runs.failed_checks(), runs.events("repair").len()), (vec![json!("steps")], 0));
+    assert_eq!(runs.state(), before);
+
+    let interrupt = format!(
+        "{yes} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
+    );
+    runs.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
+    assert_eq!(runs.report()["interrupted"], true);
+    assert_eq!(runs.state(), before);
+}

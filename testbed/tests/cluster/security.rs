@@ -1,0 +1,9 @@
+//! Credentials, access control, secrets, and the limits that confine tenants.
+
+pub mod exhaustion;
+pub mod keyring;
+pub mod rbac;
+pub mod secrets;
+pub mod service_accounts;
+pub mod tenants;
+pub mod users;

@@ -1,0 +1,8 @@
+//! Volumes and their backups.
+
+pub mod backups;
+pub mod durability;
+pub mod nfs;
+pub mod stalled_volumes;
+pub mod volume_moves;
+pub mod volumes;

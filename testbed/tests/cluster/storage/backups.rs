@@ -1,0 +1,333 @@
+//! Backups with Debian's restic to a directory on one node, and restores, while nodes are killed.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::failover::partitions::{srv_file, workload};
+use crate::support::world::World;
+
+const REPOSITORY: &str = "--repository /srv/repository --password-file /srv/password";
+const CLAIM: &str = "data-db-0";
+/// Files with every attribute that a restore must keep.
+const FILES: &str = "echo first >rows; mkdir -m 2750 own; chown 70:71 own .; chmod 710 .; ln rows own/hard; ln -s /etc etc; mkfifo pipe";
+const LISTING: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe; readlink etc; cat rows";
+
+/// Runs a shell line with a long timeout. Returns its exit code and both outputs.
+pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
+    let output = world.host(index).command(["sh", "-c", line]).limit(Duration::from_secs(400)).run().unwrap();
+    (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
+}
+
+/// Runs a shell line that must exit with `code` and print `text`. Returns both outputs.
+#[track_caller]
+pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
+    let (actual, output) = attempt(world, index, line);
+    assert!(actual == code && output.contains(text), "{line}: exit code {actual}: {output}");
+    output
+}
+
+#[track_caller]
+pub fn expect_success(world: &World, index: usize, line: &str) -> String {
+    expect(world, index, line, 0, "")
+}
+
+/// Like [`World::until_with_restic`], with a timeout that suits restic.
+#[track_caller]
+pub fn until_with_restic(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
+    let found =
+        testbed::clock::poll(Duration::from_secs(300), Duration::from_millis(200), || test().then_some(()));
+    let state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
+    assert!(found.is_some(), "{what}: {}", attempt(world, index, state).1);
+}
+
+/// Destroys these nodes and their disks, and starts them again with agents that are in no cluster.
+pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
+    for index in hosts.clone().filter(|index| world.host(*index).is_up()) {
+        world.host(index).kill(Kind::Silent).unwrap();
+    }
+
+    for index in hosts {
+        let host = world.host(index);
+        std::fs::remove_dir_all(host.data_path()).unwrap();
+        std::fs::create_dir(host.data_path()).unwrap();
+        host.boot().unwrap();
+        host.start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+}
+
+/// A StatefulSet whose pod writes what it finds in its volume to `/srv/found` when it starts.
+fn start_database(world: &World, node: &str) {
+    let mut set = workload("StatefulSet", "db", node, "ls /data >/srv/found; exec sleep 10000");
+    let template = &mut set["spec"]["template"];
+    template["metadata"]["annotations"] = json!({
+        "skein.dev/pre-backup": "[ ! -e /srv/refuse ] || { echo no dump >&2; exit 4; }; cp /data/rows /data/dump; echo pre >>/srv/hooks",
+        "post.hook.backup.velero.io/command": r#"["sh", "-c", "rm -f /data/dump; echo post >>/srv/hooks"]"#,
+    });
+    template["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
+    let mounts = template["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap();
+    mounts.push(json!({"name": "data", "mountPath": "/data"}));
+
+    let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
+    world.apply(0, &set);
+    world.until("the database runs", || world.running(0, "db") == [node]);
+}
+
+/// A shell line that runs `line` in a claim's directory, on its node.
+fn in_volume(claim: &str, line: &str) -> String {
+    let volume = format!("$(skein get pvc {claim} -o jsonpath='{{.spec.volumeName}}')");
+    format!("set -e; path=$(skein get pv {volume} -o jsonpath='{{.spec.local.path}}'); cd \"$path\"; {line}")
+}
+
+fn status(world: &World, index: usize) -> Value {
+    world.api(index).get("/skein/v1/backup-status").unwrap_or_default()
+}
+
+fn backups(world: &World, index: usize) -> Vec<Value> {
+    serde_json::from_str(&expect_success(world, index, "skein backup ls -o json")).unwrap()
+}
+
+/// Starts a backup that cannot end soon, and waits until the volume's node has locked the repository.
+fn start_long_backup(world: &World, repository: usize, volume: usize) {
+    expect_success(world, volume, &in_volume(CLAIM, "truncate -s 1T endless; : >/srv/hooks"));
+    expect_success(world, repository, "skein backup create -d");
+    until_with_restic(world, repository, "restic reads the volume", || {
+        srv_file(world, volume, "hooks") == "pre\n" && locks(world, repository) > 0
+    });
+}
+
+fn locks(world: &World, index: usize) -> usize {
+    let entries = std::fs::read_dir(world.host(index).srv_path().join("repository/locks")).unwrap();
+    entries.flatten().filter(|entry| entry.file_name().len() == 64).count()
+}
+
+#[test]
+fn volume_restores_in_place_as_copy_and_after_loss() {
+    let world = World::cluster(3, "backups");
+    let victim = world.follower();
+    let node = world.host(world.follower()).name();
+    let spare = 3 - victim;
+    start_database(&world, node);
+    expect_success(&world, victim, &in_volume(CLAIM, FILES));
+
+    let listing = expect_success(&world, victim, &in_volume(CLAIM, LISTING));
+
+    expect_success(&world, 0, "echo correct-horse >/srv/password");
+    expect(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
+
+    expect(
+        &world,
+        0,
+        "skein backup configure --repository here --password-file /srv/password",
+        1,
+        "absolute path",
+    );
+
+    let inside = "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
+    expect(&world, 0, inside, 1, "choose a directory outside it");
+    expect_success(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
+
+    let missing = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
+    expect(&world, 0, &format!("skein backup configure {REPOSITORY} --every off --keep 1"), 0, &missing);
+    expect_success(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
+    expect(&world, 0, &inside.replace("/var/lib/skein", "/srv/unmounted"), 1, "mount its disk");
+    expect(&world, 0, &inside.replace("/var/lib/skein/restic", "/srv"), 1, "not a restic repository");
+
+    let wrong = "echo wrong | skein backup configure --repository /srv/repository --password-file -";
+    expect(&world, 0, wrong, 1, "wrong password");
+
+    let restic = "restic -r /srv/repository -p /srv/password --no-cache";
+    expect_success(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
+
+    let at_risk = "The backup repository /srv/repository is on this node";
+    expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, at_risk);
+
+    expect(&world, spare, "skein backup create", 0, "is complete");
+    assert_eq!(srv_file(&world, victim, "hooks"), "pre\npost\n");
+
+    expect(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");
+
+    // In place: the pod starts again on the backed-up files.
+    expect_success(&world, victim, &in_volume(CLAIM, "echo second >rows; touch later"));
+    expect(&world, 0, &format!("skein volume restore {CLAIM}"), 1, "nothing was restored");
+    expect_success(&world, 0, &format!("skein volume restore {CLAIM} --yes"));
+    assert_eq!(expect_success(&world, victim, &in_volume(CLAIM, LISTING)), listing);
+
+    world.until("the pod finds the dump", || {
+        srv_file(&world, victim, "found") == "dump\netc\nown\npipe\nrows\n"
+    });
+    world.until("the database runs", || world.running(0, "db") == [node]);
+
+    expect_success(&world, victim, "touch /srv/refuse");
+    expect(
+        &world,
+        0,
+        "skein backup create",
+        3,
+        "default/db-0 failed: exit code 4: no dump; the backup has its copy of",
+    );
+
+    expect_success(&world, victim, "rm /srv/refuse");
+
+    start_long_backup(&world, 0, victim);
+    let process =
+        |line: &str| format!("cd $(dirname $(grep -lx restic /proc/[0-9]*/comm 2>/dev/null)) && {line}");
+    expect(&world, victim, &process(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
+    expect(&world, victim, &process("grep -c correct-horse cmdline"), 1, "0");
+
+    let url =
+        "url=$(tr '\\0' '\\n' <environ | sed -n 's/^RESTIC_REPOSITORY=rest://p'); curl -sfI --noproxy '*'";
+    expect(&world, victim, &process(&format!("{url} ${{url}}config")), 0, "200 OK");
+    assert_ne!(attempt(&world, victim, &process(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
+
+    world.host(victim).kill(Kind::Silent).unwrap();
+    until_with_restic(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
+    let last = &status(&world, 0)["last"];
+    assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
+    assert_eq!((&last["warnings"], locks(&world, 0)), (&json!([]), 0), "the stale lock blocked nothing");
+
+    let unused =
+        expect_success(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
+    assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
+
+    let listed = backups(&world, 0);
+    assert_eq!((listed.len(), &listed[0]["id"], &listed[0]["result"]), (1, &last["id"], &json!("partial")));
+
+    expect(&world, spare, "skein cluster status", 0, "lacks the current data");
+    let leader = usize::from(world.status(0).unwrap()["leader"] != "host1") * spare;
+    expect(
+        &world,
+        leader,
+        "curl -s --unix-socket /run/skein/agent.sock http://skein/metrics",
+        0,
+        "skein_backup_last_result{result=\"partial\"} 1",
+    );
+
+    // The only backup is the second partial one in a row, and still has the volume.
+    let target = world.host(spare).name();
+    crate::failover::partitions::until_state(&world, victim, "dead");
+    expect(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
+    expect_success(
+        &world,
+        0,
+        &format!("skein volume restore {CLAIM} --node {target} --yes && skein node confirm-dead {node}"),
+    );
+
+    until_with_restic(&world, 0, "the database runs on the other node", || {
+        world.running(0, "db") == [target]
+    });
+    assert_eq!(expect_success(&world, spare, &in_volume(CLAIM, LISTING)), listing);
+
+    // A claim that does not exist is created.
+    expect(&world, 0, "skein volume restore other", 1, "no backup of this cluster has a copy");
+    expect(&world, 0, &format!("skein volume restore copy --from {CLAIM}"), 1, "choose another with --node");
+    expect_success(&world, 0, &format!("skein volume restore copy --from {CLAIM} --node host1"));
+    assert_eq!(expect_success(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
+
+    expect_success(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
+    let snapshots: Value =
+        serde_json::from_str(&expect_success(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
+    assert_eq!((&snapshots[0]["tags"], &snapshots[1]), (&json!(["foreign"]), &Value::Null));
+
+    expect_success(&world, 0, &format!("{restic} check --read-data"));
+    expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
+}
+
+#[test]
+fn cluster_restores_from_a_scheduled_backup() {
+    let world = World::cluster(3, "disaster");
+    start_database(&world, "host3");
+    expect_success(&world, 2, &in_volume(CLAIM, FILES));
+    let listing = expect_success(&world, 2, &in_volume(CLAIM, LISTING));
+    expect_success(&world, 0, "skein create secret generic key --from-literal=k=hunter2");
+    expect_success(
+        &world,
+        1,
+        &format!("echo correct-horse >/srv/password; skein backup configure {REPOSITORY}"),
+    );
+    until_with_restic(&world, 1, "the first backup has ended", || status(&world, 1)["last"].is_object());
+    assert_eq!(status(&world, 1)["last"]["result"], "complete", "{}", status(&world, 1));
+
+    // The agent of the volume's node dies: restic dies with it, and the next agent runs the hook that it owes.
+    start_long_backup(&world, 1, 2);
+    world.host(2).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
+    until_with_restic(&world, 1, "the post-backup command has run", || {
+        srv_file(&world, 2, "hooks") == "pre\npost\n"
+    });
+    expect(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
+    until_with_restic(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
+
+    let leader = world.leader(1).unwrap();
+    start_long_backup(&world, 1, 2);
+    world.host(leader).kill(Kind::Silent).unwrap();
+    let witness = (leader + 1) % 3;
+    until_with_restic(&world, witness, "the backup has failed", || {
+        status(&world, witness)["last"]["result"] == "failed"
+    });
+    expect(&world, witness, "skein cluster status", 0, "failed: see 'skein backup status'");
+    until_with_restic(&world, witness, "the job has ended", || {
+        leader == 2 || srv_file(&world, 2, "hooks") == "pre\npost\n"
+    });
+
+    destroy(&world, 0..3);
+    expect_success(&world, 2, "rm /srv/found");
+    let listed = expect_success(&world, 1, &format!("skein backup ls {REPOSITORY}"));
+    assert_eq!(listed.lines().count(), 3, "the unfinished backup is not offered: {listed}");
+    expect(&world, 1, &format!("skein backup restore 1 {REPOSITORY}"), 1, "there is no backup \"1\"");
+    expect(&world, 1, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host3");
+    assert_eq!(world.get(1, "secret", "key")["data"]["k"], "aHVudGVyMg==");
+
+    // While the volume cannot be restored, its pod waits.
+    expect_success(&world, 2, "mv /usr/bin/restic /usr/bin/absent");
+    world.join(1, 2);
+    until_with_restic(&world, 1, "the pod and the claim say why they wait", || {
+        let described = attempt(&world, 1, &format!("skein describe pod db-0; skein describe pvc {CLAIM}")).1;
+        described.contains("waiting for its data")
+            && described.contains("restic 0.14 or newer is missing on host3")
+    });
+    assert!(!world.host(2).srv_path().join("found").exists());
+    expect_success(&world, 2, "mv /usr/bin/absent /usr/bin/restic");
+    until_with_restic(&world, 1, "the pod starts on its data", || {
+        srv_file(&world, 2, "found") == "dump\netc\nown\npipe\nrows\n"
+    });
+    assert_eq!(expect_success(&world, 2, &in_volume(CLAIM, LISTING)), listing);
+    until_with_restic(&world, 1, "nothing waits", || status(&world, 1)["restoring"] == json!([]));
+}
+
+#[test]
+fn incomplete_removal_is_an_error() {
+    let world = &World::cluster(1, "backups-removal");
+    expect_success(world, 0, "echo correct-horse >/srv/password");
+    expect_success(world, 0, &format!("skein backup configure {REPOSITORY} --every off"));
+    expect_success(world, 0, "skein backup create");
+    let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
+
+    // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
+    let damaged = format!("/srv/repository/snapshots/{}", "a".repeat(64));
+    expect_success(world, 0, &format!("echo damaged >{damaged}"));
+    expect(world, 0, &remove, 1, "cannot read snapshot aaaa");
+    assert_eq!(backups(world, 0).len(), 1, "backups are still listed");
+    expect_success(world, 0, &format!("rm {damaged}"));
+
+    // Newer versions end a failed deletion with these codes, after retrying it for minutes.
+    expect_success(world, 0, "mv /usr/bin/restic /usr/bin/real-restic");
+    for (code, error) in [(0, "was not removed"), (3, "exit status: 3")] {
+        let wrapper = format!(r#"case "$*" in *forget*) exit {code};; esac; exec real-restic "$@""#);
+        expect_success(
+            world,
+            0,
+            &format!("printf '%s\\n' '#!/bin/sh' '{wrapper}' >/usr/bin/restic; chmod +x /usr/bin/restic"),
+        );
+        expect(world, 0, &remove, 1, error);
+    }
+    expect_success(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
+
+    // The repository may hold other snapshots, without tags.
+    expect_success(world, 0, "restic --no-cache -r /srv/repository -p /srv/password backup /srv/password");
+    expect_success(world, 0, &remove);
+    assert_eq!(expect_success(world, 0, "ls /srv/repository/snapshots | wc -l"), "1\n");
+}

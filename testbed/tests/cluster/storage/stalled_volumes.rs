@@ -1,0 +1,88 @@
+//! A stalled volume affects only its pods.
+//!
+//! A FUSE mount without a daemon blocks every call, even a lookup. Unlike a frozen file system, it ends with its node.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use crate::storage::backups::expect_success;
+use crate::storage::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
+use crate::support::world::{World, pod};
+
+const STALLED: &str = "/srv/disk/skein-volumes";
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[test]
+fn stalled_volume_blocks_no_agent_thread() {
+    let world = &World::cluster(1, "stalled");
+    let host = world.host(0);
+    world.write_kubeconfig();
+    expect_success(world, 0, "mkdir /srv/disk; mount -t tmpfs disk /srv/disk; mount --make-shared /srv/disk");
+    world.apply(0, &storage_class("disk", "/srv/disk"));
+    start_pod(world, &pod_with_claim(world, "deleted", "disk"));
+    expect_success(world, 0, "skein run -d --name user -v /srv/disk:/v small:1 sleep 9999");
+
+    let mount = "mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other silent";
+    let stall =
+        host.spawn(["sh", "-ec", &format!("exec 3<>/dev/fuse; {mount} {STALLED}; exec sleep 9999")]).unwrap();
+    until_prints(world, "cat /proc/mounts", STALLED);
+
+    let copy = host.spawn(["skein", "cp", "/etc/hosts", "user:/v/skein-volumes/"]).unwrap();
+    let mut grouped = pod_with_claim(world, "grouped", "disk");
+    grouped["spec"]["securityContext"]["fsGroup"] = json!(2000);
+    world.apply(0, &grouped);
+
+    let mut nested = pod("nested", "sleep 9999", "Always");
+    nested["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/srv/disk"}}]);
+    nested["spec"]["containers"][0]["volumeMounts"] =
+        json!([{"name": "v", "mountPath": "/v", "subPath": "skein-volumes/part"}]);
+    world.apply(0, &nested);
+
+    expect_success(world, 0, "skein delete pod deleted && skein delete pvc deleted");
+
+    // Only helpers wait for it.
+    world.until("the operations are blocked", || blocked_threads(world, "[0-9]*") >= 4);
+    let agent = host.agent_pid().unwrap().unwrap();
+    assert_eq!(blocked_threads(world, &agent.to_string()), 0);
+
+    other_volumes_work(world);
+
+    let copy = copy.wait(TIMEOUT).unwrap();
+    assert!(!copy.success() && copy.stderr.contains("does not respond"), "{}", copy.stderr);
+    for name in ["grouped", "nested"] {
+        until_prints(world, &format!("skein get pod {name} -o json"), "does not respond");
+    }
+    until_prints(world, "skein get events -A", "VolumeFailedDelete");
+
+    host.kill_agent(Signal::SIGTERM).unwrap();
+    host.agent_after(Some(agent), TIMEOUT).unwrap();
+    until_prints(world, "skein exec user echo adopted", "adopted");
+
+    expect_success(world, 0, &format!("umount -cil {STALLED}"));
+    stall.signal(Signal::SIGKILL).unwrap();
+    for name in ["grouped", "nested"] {
+        world.until("the pod starts once its volume responds", || world.phase(0, name) == "Running");
+    }
+}
+
+/// How many threads of the processes with matching IDs wait for FUSE.
+fn blocked_threads(world: &World, pids: &str) -> usize {
+    expect_success(world, 0, &format!("grep -ls fuse /proc/{pids}/task/*/wchan || true")).lines().count()
+}
+
+fn other_volumes_work(world: &World) {
+    start_pod(world, &pod_with_claim(world, "healthy", "local-path"));
+
+    let metrics = expect_success(
+        world,
+        0,
+        "kubectl --kubeconfig /srv/kubeconfig get --raw /metrics | grep ^kubelet_volume_stats",
+    );
+    assert!(metrics.contains("\"healthy\"") && !metrics.contains("\"grouped\""), "{metrics}");
+
+    let path = volume_path(world, "healthy");
+    expect_success(world, 0, "skein delete pod healthy && skein delete pvc healthy");
+    until_prints(world, &format!("test -e {path} || echo removed"), "removed");
+}

@@ -1,0 +1,10 @@
+//! The replicated store: its disks, its voters and its recovery.
+
+pub mod disk;
+pub mod failing_disk;
+pub mod observers;
+pub mod rebuild;
+pub mod recovery;
+pub mod restart_without_quorum;
+pub mod slow_disks;
+pub mod voters;

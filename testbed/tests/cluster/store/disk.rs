@@ -1,0 +1,510 @@
+//! The store on a disk that is full, belongs to another node, has a newer format or was cloned. See also `failing_disk`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use agent::recovery::order::{self, Order};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::world::{World, app, pod};
+
+pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const STORE: &str = "/var/lib/skein/store";
+
+/// The deadline of a request, plus a margin for a busy machine.
+const MAX_RESPONSE_TIME: Duration = Duration::from_millis(3_900);
+
+/// A cluster in which each host has its store on a small, separate disk.
+pub fn with_small_disks(hosts: usize, name: &str) -> World {
+    let world = World::without_agents(hosts, name);
+    for index in 0..hosts {
+        world.run(index, &["mkdir", "-p", STORE]);
+        world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE]);
+        world.host(index).start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.run(0, &["skein", "init"]);
+    for index in 1..hosts {
+        world.join(0, index);
+    }
+
+    let voters = raft_store::autopilot::wanted_voters(hosts, None);
+    world.until("every host knows the voters and a leader", || {
+        (0..hosts).all(|index| {
+            world.status(index).is_some_and(|status| {
+                status["voters"].as_array().map_or(0, Vec::len) == voters && status["leader"].is_string()
+            })
+        })
+    });
+
+    world
+}
+
+pub fn fill_store_disk(world: &World, index: usize) {
+    let line = format!("cat /dev/zero > {STORE}/filler 2>/dev/null; true");
+    world.run(index, &["sh", "-c", &line]);
+}
+
+pub fn free_store_disk(world: &World, index: usize) {
+    world.run(index, &["rm", &format!("{STORE}/filler")]);
+}
+
+/// Creates a large ConfigMap. Returns the error message if that is refused.
+pub fn write_large_map(world: &World, index: usize, name: &str) -> Result<(), String> {
+    let body = json!({"metadata": {"name": name}, "data": {"v": "x".repeat(700_000), "name": name}});
+    world.api(index).post(MAPS, &body).map(drop).map_err(|error| error.to_string())
+}
+
+pub fn has_map(world: &World, index: usize, name: &str) -> bool {
+    let map = world.api(index).get(&format!("{MAPS}/{name}")).unwrap_or(Value::Null);
+    map["data"]["name"] == name
+}
+
+pub fn agent_log(world: &World, index: usize) -> String {
+    world.bed.logs(world.host(index).name()).unwrap()
+}
+
+#[test]
+fn full_disk_refuses_writes_and_loses_nothing() {
+    let world = with_small_disks(1, "full");
+    fill_store_disk(&world, 0);
+
+    let mut written = Vec::new();
+    let refused = loop {
+        let name = format!("m{}", written.len());
+        match write_large_map(&world, 0, &name) {
+            Ok(()) => written.push(name),
+            Err(why) => break why,
+        }
+        assert!(written.len() < 100, "the disk never fills");
+    };
+
+    assert!(refused.contains("disk is full"), "{refused}");
+    assert!(!written.is_empty());
+
+    let has_all = |world: &World| written.iter().all(|name| has_map(world, 0, name));
+    assert!(has_all(&world), "every acknowledged write is readable");
+
+    free_store_disk(&world, 0);
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "between").is_ok() || has_map(&world, 0, "between")
+    });
+
+    for _ in 0..2 {
+        fill_store_disk(&world, 0);
+        world.host(0).kill_agent(Signal::SIGKILL).unwrap();
+        world.until("the agent starts on a full disk, and serves reads", || has_all(&world));
+    }
+
+    free_store_disk(&world, 0);
+    world.until("every acknowledged write survives a kill on a full disk", || has_all(&world));
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
+    assert!(has_all(&world));
+}
+
+#[test]
+fn agent_starts_on_a_full_data_disk() {
+    let data = "/var/lib/skein";
+    let world = World::without_agents(1, "full-all");
+    world.run(0, &["mkdir", "-p", data]);
+    world.run(0, &["mount", "-t", "tmpfs", "-o", "size=96m,mode=700", "small", data]);
+    world.host(0).start_agent().unwrap();
+    world.wait_for_unjoined_agent(0);
+
+    world.run(0, &["skein", "init"]);
+    write_large_map(&world, 0, "first").unwrap();
+    world.run(0, &["sh", "-c", &format!("cat /dev/zero > {data}/filler 2>/dev/null; true")]);
+
+    for _ in 0..2 {
+        world.host(0).kill_agent(Signal::SIGKILL).unwrap();
+        world.until("the agent starts on a full disk, and serves reads", || has_map(&world, 0, "first"));
+    }
+
+    world.run(0, &["rm", &format!("{data}/filler")]);
+    world.until("writes succeed again", || {
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
+}
+
+#[test]
+fn disk_pressure_keeps_pods_off_the_node() {
+    let data = "/var/lib/skein";
+    let world = World::without_agents(2, "pressure");
+    world.run(1, &["mkdir", "-p", data]);
+    world.run(1, &["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "small", data]);
+
+    for index in 0..2 {
+        world.host(index).start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.run(0, &["skein", "init"]);
+    world.join(0, 1);
+    world.load_image(0);
+
+    let described = || world.run(0, &["skein", "describe", "node", "host2"]);
+    let tainted = || described().contains("node.kubernetes.io/disk-pressure:NoSchedule");
+    assert!(!tainted(), "{}", described());
+
+    let filler = format!("{data}/filler");
+    world.run(1, &["sh", "-c", &format!("cat /dev/zero > {filler} 2>/dev/null; true")]);
+
+    world.until("the node is tainted", tainted);
+    let mut bound = pod("bound", "sleep 1000", "Always");
+    bound["spec"]["nodeName"] = json!("host2");
+    world.apply(0, &bound);
+    world.apply(0, &app("web", 4));
+
+    world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
+    world.until("the waiting pod reports the reason", || {
+        world
+            .run(0, &["skein", "describe", "pod", "bound"])
+            .contains("host2 has too little disk space to start the pod")
+    });
+
+    assert_ne!(world.phase(0, "bound"), "Running");
+
+    world.run(1, &["rm", &filler]);
+    world.until("the taint is removed, and the pod starts", || {
+        !tainted() && world.phase(0, "bound") == "Running"
+    });
+}
+
+/// The error of a write that must fail, and fail in time.
+fn refused(world: &World, index: usize, name: &str) -> String {
+    let started = testbed::clock::now();
+    let error = write_large_map(world, index, name).expect_err("no majority can store it");
+    assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
+    error
+}
+
+#[test]
+fn full_majority_is_named_in_write_errors() {
+    let world = with_small_disks(3, "full2");
+    let leader_index = world.leader(0).unwrap();
+
+    let full: Vec<usize> = (0..3).filter(|index| *index != leader_index).collect();
+    for &index in &full {
+        fill_store_disk(&world, index);
+    }
+
+    let mut written = Vec::new();
+    let mut error = String::new();
+    while error.is_empty() {
+        let name = format!("m{}", written.len());
+        let started = testbed::clock::now();
+
+        match write_large_map(&world, leader_index, &name) {
+            Ok(()) => written.push(name),
+            Err(why) => error = why,
+        }
+
+        assert!(started.elapsed() < MAX_RESPONSE_TIME, "failed after {:?}: {error}", started.elapsed());
+        assert!(written.len() < 60, "the disks never fill");
+    }
+
+    let names: Vec<&str> = full.iter().map(|index| world.host(*index).name()).collect();
+    let names_full_nodes =
+        |text: &str| names.iter().all(|name| text.contains(name)) && text.contains("disk is full");
+    assert!(names_full_nodes(&error), "{error}");
+    assert!(error.contains("may or may not") || error.contains("Nothing was written"), "{error}");
+
+    for index in 0..3 {
+        let error = refused(&world, index, "later");
+        assert!(names_full_nodes(&error) && error.contains("Nothing was written"), "{error}");
+
+        let text = world.run(index, &["skein", "cluster", "status"]);
+        let is_listed = |name: &&str| {
+            text.lines()
+                .any(|is_listed| is_listed.starts_with(*name) && is_listed.contains("alive, disk full"))
+        };
+        assert!(names.iter().all(is_listed) && names_full_nodes(&text), "{text}");
+    }
+
+    free_store_disk(&world, full[0]);
+    world.until("writes succeed again without intervention", || {
+        (0..3).all(|index| {
+            write_large_map(&world, index, &format!("after{index}")).is_ok()
+                || has_map(&world, index, &format!("after{index}"))
+        })
+    });
+
+    assert!(
+        !has_map(&world, leader_index, "later"),
+        "a write that was reported as not written does not exist"
+    );
+    free_store_disk(&world, full[1]);
+    world.until("every agent has all acknowledged writes", || {
+        (0..3).all(|index| written.iter().all(|name| has_map(&world, index, name)))
+    });
+}
+
+#[test]
+fn full_follower_is_harmless_and_full_leader_yields() {
+    let world = with_small_disks(3, "full3");
+    let full = world.follower();
+    fill_store_disk(&world, full);
+
+    let mut written: Vec<String> = Vec::new();
+    let mut write_maps = |world: &World, by: usize, count: usize| {
+        for _ in 0..count {
+            let name = format!("m{}", written.len());
+            world.until("a write succeeds", || {
+                write_large_map(world, by, &name).is_ok() || has_map(world, by, &name)
+            });
+            written.push(name);
+        }
+        written.clone()
+    };
+
+    // More than its segment and its reserve can hold.
+    write_maps(&world, 0, 26);
+
+    let observer = (full + 1) % 3;
+    let status_shows = |what: &str| {
+        let text = world.run(observer, &["skein", "cluster", "status"]);
+        text.lines().any(|line| line.starts_with(world.host(full).name()) && line.contains(what))
+    };
+    world.until("other nodes report the full disk", || status_shows("alive, disk full"));
+    free_store_disk(&world, full);
+    world.until("they report that it has space again", || !status_shows("disk full"));
+
+    let last = write_maps(&world, 0, 1).pop().unwrap();
+    world.until("it has caught up", || {
+        world.api(full).get(&format!("{MAPS}/{last}?resourceVersion=0")).is_ok()
+    });
+
+    let old = world.leader(0).unwrap();
+    fill_store_disk(&world, old);
+
+    let witness = (0..3).find(|index| *index != old).unwrap();
+    let mut count = 0;
+    while world.leader(witness) == Some(old) {
+        count += 1;
+        assert!(count < 60, "host{} never hands over", old + 1);
+        write_maps(&world, witness, 1);
+    }
+
+    let all = write_maps(&world, witness, 2);
+    assert!(agent_log(&world, old).contains("transferring leadership"));
+
+    free_store_disk(&world, old);
+    world.until("every agent has all acknowledged writes", || {
+        (0..3).all(|index| all.iter().all(|name| has_map(&world, index, name)))
+    });
+}
+
+#[test]
+fn init_can_be_retried_after_a_full_disk() {
+    let world = World::without_agents(1, "small");
+    world.run(0, &["mkdir", "-p", STORE]);
+
+    // Enough for a log, and not for its reserve.
+    world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE]);
+    world.host(0).start_agent().unwrap();
+    world.wait_for_unjoined_agent(0);
+    let refused = world.fails(0, &["skein", "init"]);
+    assert!(
+        refused.contains("cannot create the cluster's initial objects") && refused.contains("disk is full"),
+        "{refused}"
+    );
+
+    world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
+
+    world.until("init succeeds", || {
+        let output = world.host(0).run(["skein", "init"]).unwrap();
+        assert!(
+            !output.stderr.contains("in use"),
+            "the first attempt left nothing behind: {}",
+            output.stderr
+        );
+
+        output.success()
+    });
+
+    write_large_map(&world, 0, "after").unwrap();
+}
+
+#[test]
+fn recovery_checks_free_space_and_cleans_up() {
+    let world = with_small_disks(2, "no-room");
+    let voter = world.leader(0).unwrap();
+    let other = 1 - voter;
+    let lost = world.host(voter).name();
+    let recover = ["skein", "cluster", "recover", "--lost", lost];
+    world.host(voter).kill(Kind::Silent).unwrap();
+
+    // Enough for the old store, which has a reserve.
+    fill_store_disk(&world, other);
+    world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
+
+    let confirmed: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
+    world.until("the recovery is refused for lack of space", || {
+        world.fails(other, &confirmed).contains("free up space there")
+    });
+    assert!(!world.run(other, &["ls", STORE]).contains("new-epoch"));
+
+    // As if the disk had filled up after that check.
+    world.host(other).stop_agent(Signal::SIGTERM).unwrap();
+    fill_store_disk(&world, other);
+
+    let order =
+        Order::Lead { epoch: 1 << 32, lost: vec![lost.into()], last: (1, 1), commit: 1, at: "now".into() };
+    order::save(&world.host(other).data_path(), &order).unwrap();
+    world.host(other).start_agent().unwrap();
+
+    let shown = || world.host(other).run(recover).unwrap().stdout;
+    world.until("the agent keeps running and reports the error", || {
+        let text = shown();
+        text.contains("could not start the recovery") && text.contains("No space left on device")
+    });
+    assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "the partial store is removed");
+
+    free_store_disk(&world, other);
+    world.run(other, &confirmed);
+    world.until("a new epoch", || {
+        world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
+    });
+}
+
+fn copy(from: &Path, to: &Path) {
+    if from.is_dir() {
+        fs::create_dir_all(to).unwrap();
+        for entry in fs::read_dir(from).unwrap().flatten() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        }
+    } else {
+        fs::copy(from, to).unwrap();
+    }
+}
+
+fn store_of(world: &World, index: usize) -> PathBuf {
+    world.host(index).data_path().join("store")
+}
+
+#[test]
+fn store_of_another_cluster_is_refused() {
+    let world = World::unjoined(2, "foreign");
+    for index in 0..2 {
+        world.run(index, &["skein", "init"]);
+        world.host(index).stop_agent(Signal::SIGTERM).unwrap();
+    }
+
+    let aside = store_of(&world, 0).with_file_name("aside");
+    fs::rename(store_of(&world, 0), &aside).unwrap();
+    copy(&store_of(&world, 1), &store_of(&world, 0));
+    world.host(0).start_agent().unwrap();
+    world.until("the error is logged", || agent_log(&world, 0).contains("belongs to cluster"));
+    assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
+
+    fs::remove_dir_all(store_of(&world, 0)).unwrap();
+    fs::rename(&aside, store_of(&world, 0)).unwrap();
+    world.until("the agent opens its own store", || {
+        world.status(0).is_some_and(|status| status["leader"] == "host1")
+    });
+}
+
+/// CRC32C, bit by bit.
+pub fn crc32c(bytes: &[u8]) -> u32 {
+    !bytes.iter().fold(!0u32, |crc, byte| {
+        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
+    })
+}
+
+#[test]
+fn store_of_a_newer_version_is_refused_unchanged() {
+    const FIELDS: usize = 116; // docs/formats/raft-store.md, "Segment"
+
+    let world = World::unjoined(1, "newer");
+    world.run(0, &["skein", "init"]);
+    world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+
+    let logs = fs::read_dir(store_of(&world, 0).join("log")).unwrap().flatten();
+    let segment =
+        logs.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("/log-")).max().unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    assert_eq!(crc32c(&bytes[..FIELDS]).to_le_bytes(), bytes[FIELDS..FIELDS + 4]);
+
+    let newer = u32::from_le_bytes(bytes[8..12].try_into().unwrap()) + 1;
+    bytes[8..12].copy_from_slice(&newer.to_le_bytes());
+
+    let checksum = crc32c(&bytes[..FIELDS]);
+    bytes[FIELDS..FIELDS + 4].copy_from_slice(&checksum.to_le_bytes());
+    fs::write(&segment, &bytes).unwrap();
+    world.host(0).start_agent().unwrap();
+
+    let message = format!(
+        "has format version {newer}, which this binary does not support; run the skein version that wrote it"
+    );
+    world.until("the error is logged", || agent_log(&world, 0).contains(&message));
+    world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+    assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
+}
+
+#[test]
+fn cloned_disk_stops_both_nodes() {
+    let world = World::without_agents(4, "doubled");
+    for index in 0..3 {
+        world.host(index).start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.run(0, &["skein", "init"]);
+    world.join(0, 1);
+    world.join(0, 2);
+    world.wait_for_voters(3);
+
+    let cloned = world.follower();
+    let name = world.host(cloned).name().to_owned();
+    world.host(cloned).kill(Kind::Silent).unwrap();
+    copy(&world.host(cloned).data_path().join("member"), &world.host(3).data_path().join("member"));
+    copy(&store_of(&world, cloned), &store_of(&world, 3));
+    world.host(cloned).boot().unwrap();
+
+    for index in [cloned, 3] {
+        world.host(index).start_agent().unwrap();
+    }
+
+    // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
+    let error = format!("two machines are running as node {name}: ");
+    let refused = |index: usize| {
+        let text = agent_log(&world, index);
+        text.contains(&error) || text.contains("its log ends at")
+    };
+    world.until("both are refused", || refused(cloned) && refused(3));
+
+    let texts = [cloned, 3].map(|index| agent_log(&world, index));
+    let text = texts.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
+    let address = world.host(cloned).address();
+    assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");
+
+    world.until("the other nodes accept writes", || {
+        write_large_map(&world, 0, "after").is_ok() || has_map(&world, 0, "after")
+    });
+
+    // Follows the remedy that the error names.
+    for index in [cloned, 3] {
+        world.host(index).stop_agent(Signal::SIGTERM).unwrap();
+    }
+
+    world.until("the member is removed", || {
+        world.host(0).run(["skein", "node", "rm", &name]).is_ok_and(|output| output.success())
+    });
+
+    for index in [cloned, 3] {
+        world.run(index, &["skein", "node", "reset", "--yes"]);
+        world.host(index).start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+        world.join(0, index);
+    }
+
+    world.until("both have joined as separate members", || {
+        has_map(&world, cloned, "after") && has_map(&world, 3, "after")
+    });
+}

@@ -1,0 +1,96 @@
+//! Observers replicate from any node, serve reads locally, and are promoted when a voter dies.
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::world::World;
+
+fn role(world: &World, index: usize, name: &str) -> String {
+    let status = world.status(index).unwrap_or_default();
+    let members = status["members"].as_array().cloned().unwrap_or_default();
+    let found = members.into_iter().find(|member| member["name"] == name).unwrap_or_default();
+    found["role"].as_str().unwrap_or("").into()
+}
+
+fn votes(world: &World, index: usize, name: &str) -> bool {
+    world
+        .status(index)
+        .is_some_and(|status| status["voters"].as_array().into_iter().flatten().any(|voter| voter == name))
+}
+
+/// The node from which an observer replicates.
+fn replication_source(world: &World, index: usize) -> Option<String> {
+    world.status(index)?["feed"]["from"].as_str().map(String::from)
+}
+
+fn write(world: &World, index: usize, name: &str) {
+    let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    world.until("a write succeeds", || {
+        let answer = world.api(index).post("/api/v1/namespaces/default/configmaps", &document);
+        answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"))
+    });
+}
+
+fn shows(world: &World, index: usize, name: &str, query: &str) -> bool {
+    world.api(index).get(&format!("/api/v1/namespaces/default/configmaps/{name}{query}")).is_ok()
+}
+
+#[test]
+fn observer_survives_its_source_and_is_promoted() {
+    let world = World::unjoined(5, "observers");
+    world.run(0, &["skein", "init"]);
+
+    for index in 1..4 {
+        world.join(0, index);
+    }
+
+    let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
+    let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
+    world.run(4, &line.split_whitespace().collect::<Vec<_>>());
+
+    let name = |index: usize| world.host(index).name().to_string();
+    let index_of = |expected: &str| (0..5).find(|index| name(*index) == expected).unwrap();
+    let voters = || (0..4).filter(|index| votes(&world, 0, &name(*index))).collect::<Vec<_>>();
+    world.until("three of four vote", || voters().len() == 3);
+
+    let spare = (0..4).find(|index| !voters().contains(index)).unwrap();
+    // Observers that joined early replicate from the leader, and switch to another node after a few seconds. That may be
+    // the other observer. The test kills the voter at the head of the chain.
+    let mut dead = String::new();
+    world.until("no observer replicates from the leader", || {
+        let leader = world.status(0).unwrap_or_default()["leader"].clone();
+        let (Some(direct), Some(of_spare)) =
+            (replication_source(&world, 4), replication_source(&world, spare))
+        else {
+            return false;
+        };
+        dead = if direct == name(spare) { of_spare.clone() } else { direct.clone() };
+        leader != direct && leader != of_spare && votes(&world, 0, &dead)
+    });
+
+    assert_eq!([role(&world, 0, &name(spare)), role(&world, 4, &name(4))], ["observer", "observer"]);
+    assert!(world.run(0, &["skein", "node", "ls"]).contains("observer"));
+
+    write(&world, 4, "before");
+    assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
+
+    world.host(index_of(&dead)).kill(Kind::Silent).unwrap();
+    let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
+    assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
+
+    write(&world, survivors[0], "after");
+    world.until("its state advances", || shows(&world, 4, "after", "?resourceVersion=0"));
+    assert_ne!(replication_source(&world, 4), Some(dead.clone()));
+
+    world.until("the spare observer replaces the dead voter", || {
+        votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &dead)
+    });
+    world.until("the new voter has no replication source", || {
+        world
+            .status(spare)
+            .is_some_and(|status| status["feed"] == Value::Null && votes(&world, spare, &name(spare)))
+    });
+
+    assert_eq!(role(&world, 4, &name(4)), "observer");
+    assert!(shows(&world, 4, "after", ""));
+}

@@ -1,0 +1,341 @@
+//! Rebuilding a node's store after log corruption or divergence from the other replicas.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::store::disk::{STORE, agent_log, crc32c, with_small_disks};
+use crate::support::world::{World, pod};
+
+fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
+    let machine = PathBuf::from(format!("/proc/{}/root", world.host(index).init_pid().unwrap()));
+    files_of(&machine.join("var/lib/skein/store/log"), prefix)
+}
+
+fn files_of(directory: &Path, prefix: &str) -> Vec<PathBuf> {
+    let found = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut files: Vec<PathBuf> = found.map(|entry| entry.path()).collect();
+    files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix)));
+    files.sort();
+    files
+}
+
+/// Flips a bit in the body of a batch in the middle of the log.
+fn corrupt_log(world: &World, index: usize) {
+    let segment = log_files(world, index, "log-").pop().unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    let batch_starts: Vec<usize> =
+        (0..bytes.len()).step_by(8).filter(|offset| bytes[*offset..].starts_with(b"BAT1")).collect();
+    assert!(batch_starts.len() > 4, "{} batches", batch_starts.len());
+
+    bytes[batch_starts[batch_starts.len() / 2] + 70] ^= 4;
+    fs::write(&segment, bytes).unwrap();
+}
+
+fn member(world: &World, seen_by: usize, name: &str) -> Value {
+    let members = world.status(seen_by).unwrap_or_default()["members"].clone();
+    members
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|member| member["name"] == name)
+        .cloned()
+        .unwrap_or_default()
+}
+
+fn write(world: &World, index: usize, name: &str) {
+    let map =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": name}});
+    world.apply(index, &map);
+}
+
+#[test]
+fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
+    let world = World::cluster(3, "rot");
+    let corrupted = world.follower();
+    let name = world.host(corrupted).name().to_owned();
+    let witness = (0..3).find(|index| *index != corrupted).unwrap();
+    let mut sleeper = pod("s", "sleep 1000", "Always");
+    sleeper["spec"]["nodeName"] = json!(name);
+    world.apply(0, &sleeper);
+    world.until("the pod runs", || world.phase(witness, "s") == "Running");
+
+    for n in 0..5 {
+        write(&world, witness, &format!("before-{n}"));
+    }
+
+    let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
+    let started = container(&world);
+    let old = member(&world, witness, &name);
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, corrupted);
+    world.host(corrupted).start_agent().unwrap();
+
+    world.until("it rejoins under a new identity", || {
+        let now = member(&world, witness, &name);
+        now["id"].is_string()
+            && now["id"] != old["id"]
+            && agent_log(&world, corrupted).contains("rejoined the cluster under a new identity")
+    });
+
+    world.until("three vote, this one among them, and the keyring is sealed to them", || {
+        world.status(witness).is_some_and(|status| {
+            let voters = status["voters"].as_array().map_or(0, Vec::len);
+            assert!(voters >= 3, "there are never fewer than three voters");
+
+            voters == 3
+                && status["voters"].to_string().contains(&name)
+                && status["keyring"]["holders"].as_array().map_or(0, Vec::len) == 3
+                && status["keyring"]["note"].is_null()
+        })
+    });
+
+    write(&world, corrupted, "after");
+    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
+    assert_eq!(member(&world, witness, &name)["podCIDR"], old["podCIDR"]);
+
+    world.until("the pod is known to run", || {
+        let pod = world.get(witness, "pod", "s");
+        pod["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|c| c["type"] == "Ready" && c["status"] == "True")
+    });
+
+    assert_eq!(started["containerID"], container(&world)["containerID"], "the container was not restarted");
+    assert!(
+        world.run(corrupted, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
+        "nothing is deleted"
+    );
+    assert!(world.run(witness, &["skein", "events", "-A"]).contains("StoreReplaced"));
+
+    // A restart is an ordinary one.
+    let agent = world.host(corrupted).agent_pid().unwrap();
+    world.host(corrupted).kill_agent(Signal::SIGKILL).unwrap();
+    world.host(corrupted).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.until("it is back", || world.status(corrupted).is_some_and(|status| status["leader"].is_string()));
+}
+
+#[test]
+fn rolled_back_store_rejoins_with_a_new_identity() {
+    let world = World::cluster(3, "older");
+    let older = world.follower();
+    let others: Vec<usize> = (0..3).filter(|index| *index != older).collect();
+    let host = world.host(older);
+    let last = others[1];
+
+    let store = host.data_path().join("store");
+    let copy_store = |from: &str, to: &str| {
+        let [from, to] = [from, to].map(|name| store.join(name));
+        let _ = std::fs::remove_dir_all(&to);
+        assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    };
+
+    host.stop_agent(Signal::SIGTERM).unwrap();
+    copy_store("log", "kept-by-hand");
+    host.start_agent().unwrap();
+    world.until("it is back", || world.status(older).is_some_and(|status| status["leader"].is_string()));
+    write(&world, older, "acknowledged");
+
+    let old = member(&world, last, host.name());
+    // No leader is running that could detect the rollback.
+    for host in world.bed.hosts() {
+        host.stop_agent(Signal::SIGTERM).unwrap();
+    }
+
+    copy_store("kept-by-hand", "log");
+    host.start_agent().unwrap();
+    world.host(others[0]).start_agent().unwrap();
+    world.until("it logs the rollback", || {
+        agent_log(&world, older).contains("the store was rolled back to an older copy")
+    });
+
+    let alone = world.fails(others[0], &["skein", "get", "nodes"]);
+    assert!(alone.contains("no leader"), "the rolled-back node must not vote: {alone}");
+
+    world.host(last).start_agent().unwrap();
+    world.until("it is back under a new identity", || {
+        let now = member(&world, last, host.name());
+        now["id"].is_string()
+            && now["id"] != old["id"]
+            && world.status(older).is_some_and(|status| status["leader"].is_string())
+    });
+
+    assert_eq!(world.get(older, "configmap", "acknowledged")["data"]["k"], "acknowledged");
+}
+
+#[test]
+fn corrupt_store_is_moved_aside_on_its_own_disk() {
+    let world = with_small_disks(3, "rot-mounted");
+    let corrupted = world.follower();
+    let name = world.host(corrupted).name().to_owned();
+    let witness = (0..3).find(|index| *index != corrupted).unwrap();
+
+    for n in 0..5 {
+        write(&world, witness, &format!("before-{n}"));
+    }
+
+    let old = member(&world, witness, &name);
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, corrupted);
+    world.host(corrupted).start_agent().unwrap();
+
+    world.until("it is back under a new identity", || {
+        let now = member(&world, witness, &name);
+        now["id"].is_string()
+            && now["id"] != old["id"]
+            && world.status(corrupted).is_some_and(|status| status["leader"].is_string())
+    });
+
+    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
+    assert!(world.run(corrupted, &["ls", STORE]).contains("log.set-aside-"));
+}
+
+#[test]
+fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
+    let world = World::unjoined(1, "rot-alone");
+    world.run(0, &["skein", "init"]);
+
+    for n in 0..5 {
+        write(&world, 0, &format!("m{n}"));
+    }
+
+    // Removing the first scheduled backup makes the next agent write one that has these objects.
+    let backups = || {
+        let mut files = files_of(&world.host(0).data_path().join("backups"), "");
+        files.retain(|path| path.extension().is_some_and(|ending| ending == "skein-backup"));
+        files
+    };
+
+    world.until("the first backup", || backups().len() == 1);
+    fs::remove_file(&backups()[0]).unwrap();
+    world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+    world.host(0).start_agent().unwrap();
+    world.until("another backup", || backups().len() == 1);
+
+    let file = backups().remove(0).file_name().unwrap().to_string_lossy().into_owned();
+    for n in 5..10 {
+        write(&world, 0, &format!("m{n}"));
+    }
+
+    world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, 0);
+
+    let before: Vec<Vec<u8>> =
+        log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
+    world.host(0).start_agent_with(&[], false).unwrap();
+    world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
+    let text = agent_log(&world, 0);
+    assert!(text.contains("no other node is known"), "{text}");
+
+    let remedy = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
+                with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups";
+    assert!(text.contains(remedy), "{text}");
+
+    let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
+    assert!(before == now, "nothing was changed");
+
+    world.run(0, &["skein", "node", "reset", "--yes"]);
+    world.host(0).start_agent().unwrap();
+    world.wait_for_unjoined_agent(0);
+    world.run(0, &["skein", "cluster", "restore", &format!("/var/lib/skein/backups/{file}")]);
+    assert_eq!(world.get(0, "configmap", "m4")["data"]["k"], "m4");
+
+    write(&world, 0, "after");
+}
+
+#[test]
+fn observer_recovers_from_a_corrupt_sole_voter() {
+    let world = World::cluster(2, "rot-beside");
+    let voters = world.status(0).unwrap()["voters"].clone();
+    assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
+
+    let corrupted = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
+    let other = 1 - corrupted;
+    let name = world.host(corrupted).name().to_owned();
+    let key = world.run(corrupted, &["skein", "cluster", "recovery-key"]);
+    let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
+    let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
+
+    for n in 0..5 {
+        write(&world, corrupted, &format!("m{n}"));
+    }
+
+    world.until("the other has it", || {
+        let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
+        world.api(other).get(path).is_ok()
+    });
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    corrupt_log(&world, corrupted);
+    world.host(corrupted).start_agent_with(&[], false).unwrap();
+    world.until("the agent has exited", || world.host(corrupted).agent_pid().unwrap().is_none());
+
+    let text = agent_log(&world, corrupted);
+    assert!(text.contains("no leader responded"), "{text}");
+    assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
+
+    world.until("its loss is seen", || {
+        world.fails(other, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))
+    });
+    world.run(other, &["skein", "cluster", "recover", "--lost", &name, "--yes"]);
+    world.until("it leads a new epoch", || {
+        world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
+    });
+
+    // It never voted, so that it cannot open the keyring by itself ('skein cluster status' says so).
+    let unlock = world.host(other).command(["skein", "cluster", "unlock", "--recovery-key", "-"]);
+    assert!(unlock.stdin(key).run().unwrap().success());
+
+    world.run(corrupted, &["skein", "node", "reset", "--yes"]);
+    world.host(corrupted).start_agent().unwrap();
+    world.wait_for_unjoined_agent(corrupted);
+    world.join(other, corrupted);
+    world.until("it shows what was written", || world.get(corrupted, "configmap", "m4")["data"]["k"] == "m4");
+    write(&world, corrupted, "after");
+}
+
+#[test]
+fn diverged_replica_is_reported() {
+    const HEADER: usize = 48; // docs/formats/raft-store.md, "Snapshot"
+
+    let world = World::unjoined(3, "differs");
+    world.run(0, &["skein", "init"]);
+    write(&world, 0, "told");
+    world.join(0, 1);
+    world.join(0, 2);
+    world.wait_for_voters(3);
+
+    let diverged = world.follower();
+    let name = world.host(diverged).name().to_owned();
+    world.host(diverged).stop_agent(Signal::SIGTERM).unwrap();
+
+    // Changes one letter in the snapshot that it received when it joined, and corrects the checksum so that it still loads.
+    let path = log_files(&world, diverged, "snap-").pop().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let value = b"\"k\":\"told\"";
+    let offset =
+        bytes.windows(value.len()).position(|window| window == value).expect("the map is in the snapshot");
+    bytes[offset + 5] = b'T';
+
+    let end = bytes.len() - 4;
+    let checksum = crc32c(&bytes[HEADER..end]).to_le_bytes();
+    bytes[end..].copy_from_slice(&checksum);
+    fs::write(&path, bytes).unwrap();
+
+    // The leader then compares the states every second.
+    for index in 0..3 {
+        world.host(index).stop_agent(Signal::SIGTERM).unwrap();
+        world.host(index).start_agent_with(&["--compare-states-s", "1"], true).unwrap();
+    }
+
+    let other = (0..3).find(|index| *index != diverged).unwrap();
+    world.until("an event names the diverged node", || {
+        let events =
+            world.host(other).run(["skein", "events", "-A"]).map(|output| output.stdout).unwrap_or_default();
+        events.contains("StateDiffers") && events.contains(&format!("the store of {name} differs"))
+    });
+}

@@ -1,0 +1,92 @@
+//! Disks whose syncs take longer than an election timeout.
+
+use std::fs;
+
+use testbed::Kind;
+
+use crate::failover::fencing::{first_beat_elsewhere, heartbeat_workload, last_beat};
+use crate::support::world::World;
+
+/// Three nodes whose syncs can be delayed.
+fn cluster(name: &str) -> World {
+    let world = World::without_agents(3, name);
+
+    for (index, host) in world.bed.hosts().iter().enumerate() {
+        let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
+        let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
+        host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+
+    world.form_cluster();
+    world
+}
+
+fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
+    fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
+}
+
+fn until_leader(world: &World, seen_by: usize, former: Option<usize>) -> usize {
+    let mut found = None;
+    world.until("there is a new leader", || {
+        found = world.leader(seen_by);
+        found.is_some() && found != former
+    });
+    found.unwrap()
+}
+
+#[test]
+fn slow_disks_elect_a_leader_and_freeze_no_pod() {
+    let world = cluster("slow-disks");
+    let sets = ["db1", "db2", "db3"];
+    for (index, set) in sets.into_iter().enumerate() {
+        world.apply(0, &heartbeat_workload("StatefulSet", set, world.host(index).name()));
+        world.until("the pod runs", || world.running(0, set) == [world.host(index).name()]);
+    }
+
+    let lost = until_leader(&world, 0, None);
+    let survivors = [(lost + 1) % 3, (lost + 2) % 3];
+    for index in survivors {
+        delay_syncs(&world, index, 2_000);
+    }
+    world.host(lost).kill(Kind::Silent).unwrap();
+
+    until_leader(&world, survivors[0], Some(lost));
+    for index in survivors {
+        world.run(index, &["skein", "create", "configmap", sets[index]]);
+    }
+    world.until("the lost pod's replacement is scheduled", || {
+        let pods = world.get_list(survivors[0], "pods");
+        let nodes = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
+        nodes.filter(|node| *node != world.host(lost).name()).count() == 3
+    });
+    let replaced = first_beat_elsewhere(&world, lost, sets[lost]);
+
+    for index in survivors {
+        world.until("the other pods still run", || last_beat(&world, index, sets[index]) > replaced);
+
+        let log = world.bed.logs(world.host(index).name()).unwrap();
+        assert!(!log.contains("thawing the pod"), "a pod was frozen:\n{log}");
+        assert!(!log.contains("fitness changed"), "a node was found unfit:\n{log}");
+    }
+}
+
+#[test]
+fn leader_with_a_stalled_disk_yields() {
+    let world = cluster("stalled-leader");
+    let stalled = until_leader(&world, 0, None);
+    let other = (stalled + 1) % 3;
+
+    delay_syncs(&world, stalled, 600_000);
+    world.run(other, &["skein", "create", "configmap", "written"]);
+
+    until_leader(&world, other, Some(stalled));
+
+    let cause = "this node's disk hangs";
+    world.until("its status names the cause", || {
+        world.status(stalled).is_some_and(|status| status["advice"].to_string().contains(cause))
+    });
+    let error = world.fails(stalled, &["skein", "get", "nodes"]);
+    assert!(error.contains(cause), "{error}");
+    assert!(world.bed.logs(world.host(stalled).name()).unwrap().contains(cause));
+}

@@ -1,0 +1,311 @@
+//! Voter selection as nodes join, fail and are drained, and with a fixed number of voters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::world::World;
+
+fn voters(world: &World, index: usize) -> Vec<String> {
+    let status = world.status(index).unwrap_or_default();
+    let voters = status["voters"].as_array().cloned().unwrap_or_default();
+    voters.iter().filter_map(Value::as_str).map(String::from).collect()
+}
+
+/// The longest API outage that a leader's death may cause. It is usually about a second, but a request that reaches no
+/// leader takes three seconds to fail.
+const MAX_OUTAGE: Duration = Duration::from_secs(4);
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// Writes through one host until it works.
+fn write(world: &World, index: usize, name: &str) {
+    let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    world.until("a write succeeds", || {
+        let response = world.api(index).post(MAPS, &document);
+        response.is_ok() || response.is_err_and(|error| error.to_string().contains("already exists"))
+    });
+}
+
+/// A reader and a writer on every node, which run until that node is killed.
+struct Load<'a> {
+    world: &'a World,
+    /// For each node, whether its clients must stop.
+    stopped: Vec<AtomicBool>,
+    /// The start of each pending request, by node and by whether the client writes.
+    in_flight: Mutex<BTreeMap<(usize, bool), Instant>>,
+    /// The time and the latency of each response.
+    responses: Mutex<Vec<(Instant, Duration)>>,
+    written: Mutex<Vec<String>>,
+}
+
+impl Load<'_> {
+    fn new(world: &World) -> Load<'_> {
+        let stopped = world.bed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
+        Load {
+            world,
+            stopped,
+            in_flight: Mutex::default(),
+            responses: Mutex::default(),
+            written: Mutex::default(),
+        }
+    }
+
+    fn stop(&self, index: usize) {
+        self.stopped[index].store(true, Ordering::SeqCst);
+    }
+
+    fn has_ended(&self, index: usize) -> bool {
+        self.in_flight.lock().keys().all(|(node, _)| *node != index)
+    }
+
+    /// Sends requests until the node's clients are stopped. A request's latency includes its retries.
+    fn run_client(&self, index: usize, writes: bool, mut request: impl FnMut() -> bool) {
+        let client = (index, writes);
+        let mut started = testbed::clock::now();
+        while !self.stopped[index].load(Ordering::SeqCst) {
+            self.in_flight.lock().insert(client, started);
+            if request() {
+                self.in_flight.lock().remove(&client);
+                self.responses.lock().push((testbed::clock::now(), started.elapsed()));
+                started = testbed::clock::now();
+            }
+
+            std::thread::sleep(Duration::from_millis(50));
+        }
+
+        self.in_flight.lock().remove(&client);
+    }
+
+    fn read(&self, index: usize) {
+        self.run_client(index, false, || self.world.api(index).get(&format!("{MAPS}?limit=1")).is_ok());
+    }
+
+    fn write(&self, index: usize) {
+        let mut number = 0;
+        self.run_client(index, true, || {
+            let name = format!("by-{index}-{number}");
+            let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+            let response = self.world.api(index).post(MAPS, &document);
+            let exists =
+                response.is_ok() || response.is_err_and(|error| error.to_string().contains("already exists"));
+
+            if exists {
+                self.written.lock().push(name);
+                number += 1;
+            }
+
+            exists
+        });
+    }
+
+    /// The highest latency of the requests that completed after `since` or are still pending.
+    fn longest_since(&self, since: Instant) -> Duration {
+        let pending = self.in_flight.lock().values().map(Instant::elapsed).max();
+        let responses = self.responses.lock();
+        let completed = responses.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
+        completed.max(pending).unwrap_or_default()
+    }
+}
+
+/// Stops the clients even if the test fails, because their threads would never end.
+struct StopOnDrop<'a, 'b>(&'a Load<'b>);
+
+impl Drop for StopOnDrop<'_, '_> {
+    fn drop(&mut self) {
+        for index in 0..self.0.stopped.len() {
+            self.0.stop(index);
+        }
+    }
+}
+
+/// The time between two deaths.
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
+
+#[test]
+fn seven_nodes_die_with_one_election_each() {
+    let world = World::cluster(7, "dwindle");
+    assert_eq!(voters(&world, 0).len(), 5);
+
+    let load = Load::new(&world);
+    let mut survivors: Vec<usize> = (0..7).collect();
+    testbed::clock::threads(|scope| {
+        let end = StopOnDrop(&load);
+        let load = &load;
+
+        for index in survivors.iter().copied() {
+            scope.spawn(move || load.read(index));
+            scope.spawn(move || load.write(index));
+        }
+
+        let mut elections = 0;
+        // The hardest case: the leader dies each time, and the test does not wait for a replacement voter.
+        let mut since = testbed::clock::now();
+        while survivors.len() > 2 {
+            let status = |index: usize| world.status(index).unwrap_or_default();
+            let term = |index: usize| {
+                let mut term = 0;
+                world.until("a status", || {
+                    term = status(index)["term"].as_u64().unwrap_or(0);
+                    term > 0
+                });
+                term
+            };
+
+            let live_leader = || {
+                let leader = status(survivors[0])["leader"].clone();
+                survivors.iter().copied().find(|index| leader == world.host(*index).name())
+            };
+            let mut found = None;
+            world.until("there is a leader", || {
+                found = live_leader();
+                found.is_some()
+            });
+
+            let victim = found.unwrap();
+            let before = term(survivors[0]);
+            survivors.retain(|index| *index != victim);
+            load.stop(victim);
+            world.until("its clients have ended", || load.has_ended(victim));
+            world.host(victim).kill(Kind::Silent).unwrap();
+
+            let killed = testbed::clock::now();
+            world.until("another one leads", || {
+                let leader = status(survivors[0])["leader"].clone();
+                leader.is_string() && leader != world.host(victim).name()
+            });
+            std::thread::sleep(KILL_INTERVAL.saturating_sub(killed.elapsed()));
+
+            let took = load.longest_since(since);
+            since = testbed::clock::now();
+
+            let terms = term(survivors[0]) - before;
+            eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", survivors.len());
+            assert!(took < MAX_OUTAGE, "too long without the API");
+
+            // One election, which a split vote may repeat, and a transfer to a node that remains a voter.
+            assert!(terms <= 3, "{terms} elections for one death");
+
+            elections += terms;
+        }
+
+        // But that is rare.
+        assert!(elections <= 5 + 3, "{elections} elections for five deaths");
+
+        drop(end);
+    });
+
+    let written = load.written.into_inner();
+    assert_eq!(survivors.len(), 2);
+
+    let text = world.run(survivors[0], &["skein", "cluster", "status"]);
+    assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
+
+    // Without a majority, the last node explains the failure and names the remedy.
+    world.host(survivors[1]).kill(Kind::Silent).unwrap();
+    world.until("the last one says what to do", || {
+        let text = world.host(survivors[0]).run(["skein", "cluster", "status"]).unwrap();
+        text.stdout.contains("1 of 3 voters are reachable, which is not a quorum")
+            && text.stdout.contains("skein cluster recover")
+    });
+
+    let late = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "late"}});
+    let apply = world.host(survivors[0]).command(["skein", "apply", "-f", "-"]).stdin(late.to_string());
+    let refused = apply.run().unwrap();
+    assert!(!refused.success(), "{}", refused.stdout);
+    assert!(
+        refused.stderr.contains("no leader responded within 3 s: this node may be cut off from the quorum"),
+        "{}",
+        refused.stderr
+    );
+
+    assert!(refused.stderr.contains("see 'skein cluster status'"), "{}", refused.stderr);
+    let late = world.api(survivors[0]).get(&format!("{MAPS}/late?resourceVersion=0"));
+    assert!(late.is_err_and(|error| error.to_string().contains("404")), "nothing was written");
+
+    let list = world.api(survivors[0]).get(&format!("{MAPS}?resourceVersion=0")).unwrap();
+    let items = list["items"].as_array().unwrap();
+    let names: BTreeSet<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
+    assert!(written.len() > 100, "{} were written", written.len());
+
+    for name in &written {
+        assert!(names.contains(name.as_str()), "{name} is readable without a majority");
+    }
+}
+
+#[test]
+fn drain_moves_the_vote() {
+    let world = World::cluster(4, "drain");
+    let first = voters(&world, 0);
+    assert_eq!(first.len(), 3);
+
+    let spare = (0..4).find(|index| !first.contains(&world.host(*index).name().to_string())).unwrap();
+    let spare_name = world.host(spare).name().to_string();
+
+    let drained = first.iter().find(|name| **name != "host1").unwrap().clone();
+    crate::workloads::controller_effects::kubectl_drains_a_node(&world, &drained);
+    world.run(0, &["skein", "node", "drain", &drained]);
+    world.until("the spare votes instead", || {
+        let now = voters(&world, 0);
+        now.contains(&spare_name) && !now.contains(&drained) && now.len() == 3
+    });
+    assert!(world.run(0, &["skein", "get", "nodes"]).contains("SchedulingDisabled"));
+
+    world.run(0, &["skein", "node", "undrain", &drained]);
+    world.run(0, &["skein", "cluster", "voters", "1"]);
+    world.until("one votes, as pinned", || voters(&world, 0).len() == 1);
+    assert!(world.fails(0, &["skein", "cluster", "voters", "2"]).contains("auto, 1, 3, 5 or 7"));
+
+    world.run(0, &["skein", "cluster", "voters", "auto"]);
+    world.until("three again", || voters(&world, 0).len() == 3);
+}
+
+#[test]
+fn reboot_of_one_of_three_changes_no_voter() {
+    let world = World::cluster(3, "reboot");
+    let before = voters(&world, 0);
+    let victim = world.follower();
+    let name = world.host(victim).name().to_string();
+    world.host(victim).kill(Kind::Silent).unwrap();
+    world.until("it is dead", || world.member_state(0, &name) == "dead");
+    write(&world, 0, "meanwhile");
+    assert_eq!(voters(&world, 0), before);
+
+    world.host(victim).boot().unwrap();
+    world.host(victim).start_agent().unwrap();
+    world.until("it is back", || world.member_state(0, &name) == "alive");
+    world.until("it has what was written meanwhile", || {
+        world.api(victim).get("/api/v1/namespaces/default/configmaps/meanwhile?resourceVersion=0").is_ok()
+    });
+    assert_eq!(voters(&world, 0), before);
+}
+
+#[test]
+fn voters_spread_over_zones() {
+    let world = World::cluster(4, "zones");
+    let first = voters(&world, 0);
+    let spare = (1..=4).map(|n| format!("host{n}")).find(|name| !first.contains(name)).unwrap();
+
+    let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
+    let others: Vec<&String> = first.iter().filter(|name| **name != leader).collect();
+    let label = |name: &str, zone: &str| {
+        let patch = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
+        world.api(0).merge(&format!("/api/v1/nodes/{name}"), &patch).unwrap();
+    };
+
+    // Two voters share a zone, and the spare's zone has none.
+    for (name, zone) in [(&leader, "a"), (others[0], "a"), (others[1], "b"), (&spare, "c")] {
+        label(name, zone);
+    }
+
+    world.until("one votes in each zone", || {
+        let now = voters(&world, 0);
+        now.len() == 3 && now.contains(&spare) && now.contains(others[1])
+    });
+    let shown = world.get(0, "node", &spare);
+    assert_eq!(shown["metadata"]["labels"]["topology.kubernetes.io/zone"], "c", "{shown}");
+}

@@ -1,0 +1,147 @@
+//! Jobs count every pod exactly once.
+
+use api::annotations::FAILOVER_DELAY;
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::cases::{cases, run_in_order};
+use crate::support::world::World;
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+/// Ten minutes of work, abandoned with exit code 0 on SIGTERM.
+const GRACEFUL_WORK: &str = "trap 'exit 0' TERM; echo started; sleep 600 & wait";
+
+/// A Job that prefers one node.
+fn job(name: &str, line: &str, node: &str, mut spec: Value) -> Value {
+    let term =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    spec["template"] = json!({
+        "metadata": {"labels": {"app": name}},
+        "spec": {
+            "restartPolicy": "Never", "terminationGracePeriodSeconds": 5,
+            "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
+            "containers": [{"name": "c", "image": "small:1", "command": ["sh", "-c", line]}],
+        },
+    });
+
+    // A later annotation would shorten a fenced pod's lease only once its node has seen it.
+    let metadata = json!({"name": name, "annotations": {FAILOVER_DELAY: "false"}});
+    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
+}
+
+fn ignoring_disruptions() -> Value {
+    let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
+    json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}})
+}
+
+fn status(world: &World, name: &str) -> Value {
+    let job = world.api(0).get(&format!("/apis/batch/v1/namespaces/default/jobs/{name}"));
+    job.unwrap_or_default()["status"].clone()
+}
+
+/// Succeeded, failed and active pods.
+fn counts(world: &World, name: &str) -> [i64; 3] {
+    let status = status(world, name);
+    ["succeeded", "failed", "active"].map(|field| status[field].as_i64().unwrap_or(0))
+}
+
+fn has_condition(world: &World, name: &str, condition: &str) -> bool {
+    let status = status(world, name);
+    status["conditions"].as_array().into_iter().flatten().any(|found| found["type"] == condition)
+}
+
+fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
+    for (name, spec) in jobs {
+        world.apply(0, &job(name, GRACEFUL_WORK, node, spec.clone()));
+    }
+
+    for (name, _) in jobs {
+        world.until("the Job runs on the preferred node", || world.running(0, name) == [node]);
+        world.until("its program handles SIGTERM", || {
+            world.run(0, &["skein", "logs", &format!("job/{name}")]).contains("started")
+        });
+    }
+}
+
+fn until_replaced(world: &World, name: &str, node: &str, failed: i64) {
+    world.until(&format!("{name} runs on another node"), || {
+        matches!(&world.running(0, name)[..], [other] if other != node) && world.pods(0, name).len() == 1
+    });
+    assert_eq!(counts(world, name), [0, failed, 1], "{name}");
+}
+
+#[test]
+fn pods_are_counted_once() {
+    let world = &World::cluster(3, "jobs");
+
+    run_in_order(cases![
+        deleted_finished_pods_still_count(world),
+        drained_pods_count_once(world, world.host(2).name()),
+        pods_of_a_killed_node_count_once(world, 1),
+    ]);
+}
+
+fn deleted_finished_pods_still_count(world: &World) {
+    world.apply(0, &job("short", "true", world.host(0).name(), json!({"completions": 4})));
+    let mut deleted = std::collections::BTreeSet::new();
+    world.until("the Job is complete and its pods are gone", || {
+        let list = world.api(0).get(PODS).unwrap();
+        for pod in
+            list["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["phase"] == "Succeeded")
+        {
+            let name = pod["metadata"]["name"].as_str().unwrap();
+            if deleted.insert(name.to_string()) {
+                let force = if deleted.len() % 2 == 0 { "?gracePeriodSeconds=0" } else { "" };
+                world.api(0).delete(&format!("{PODS}/{name}{force}")).unwrap();
+            }
+        }
+
+        has_condition(world, "short", "Complete") && world.pods(0, "short").is_empty()
+    });
+
+    assert_eq!((counts(world, "short"), deleted.len()), ([4, 0, 0], 4));
+}
+
+fn drained_pods_count_once(world: &World, node: &str) {
+    let waits = json!({"podReplacementPolicy": "Failed"});
+    start(
+        world,
+        node,
+        &[("plain", json!({})), ("waits", waits.clone()), ("ignores", ignoring_disruptions())],
+    );
+
+    // A pod that never starts reaches no final phase, and must not hold up the drain.
+    let mut stuck = job("stuck", GRACEFUL_WORK, node, waits);
+    stuck["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+        json!([{"configMapRef": {"name": "missing"}}]);
+    world.apply(0, &stuck);
+    world.until("its node has seen it", || {
+        let pod = world.pods(0, "stuck").first().map(|name| world.get(0, "pod", name)).unwrap_or_default();
+        pod["spec"]["nodeName"] == node && pod["status"]["containerStatuses"].is_array()
+    });
+    world.run(0, &["skein", "drain", node]);
+
+    for (name, failed) in [("plain", 1), ("waits", 1), ("ignores", 0)] {
+        until_replaced(world, name, node, failed);
+    }
+
+    assert_eq!(counts(world, "stuck"), [0, 1, 1]);
+    world.run(0, &["skein", "delete", "job/plain", "job/waits", "job/ignores", "job/stuck"]);
+    world.until("the pods of deleted Jobs are gone", || world.get_list(0, "pods").is_empty());
+    world.run(0, &["skein", "uncordon", node]);
+}
+
+fn pods_of_a_killed_node_count_once(world: &World, index: usize) {
+    let node = world.host(index).name();
+    start(
+        world,
+        node,
+        &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
+    );
+
+    world.host(index).kill(Kind::Silent).unwrap();
+    until_replaced(world, "again", node, 1);
+    until_replaced(world, "free", node, 0);
+    world.until("the Job without retries has failed", || has_condition(world, "once", "Failed"));
+    assert_eq!((counts(world, "once"), world.pods(0, "once").len()), ([0, 1, 0], 0));
+}

@@ -1,0 +1,46 @@
+//! `skein rollout` undo, pause and restart.
+
+use serde_json::json;
+
+use crate::support::world::{World, app};
+
+pub fn rollout_undo_pause_and_restart(world: &World) {
+    let rollout = |verb: &str| world.run(0, &["skein", "rollout", verb, "deployment/back"]);
+    let version = |text: &str| {
+        let mut deployment = app("back", 1);
+        deployment["spec"]["template"]["metadata"]["annotations"] = json!({"version": text});
+        deployment["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": text});
+        world.apply(0, &deployment);
+        rollout("status")
+    };
+
+    let current = || {
+        world.get(0, "deployment", "back")["spec"]["template"]["metadata"]["annotations"]["version"].clone()
+    };
+    assert!(version("one").contains("successfully rolled out"));
+
+    version("two");
+    let history = rollout("history");
+    assert!(history.contains("1         one\n2         two"), "{history}");
+    assert_eq!(rollout("undo"), "deployment.apps/back rolled back\n");
+    assert_eq!(current(), "one");
+
+    rollout("status");
+    world.until("the old version is the newest", || {
+        rollout("history").contains("2         two\n3         one")
+    });
+    let again = world.run(0, &["skein", "rollout", "undo", "deployment/back", "--to-revision=3"]);
+    assert!(again.contains("skipped rollback"), "{again}");
+
+    rollout("pause");
+    assert!(world.fails(0, &["skein", "rollout", "undo", "deployment/back"]).contains("resume"));
+    assert!(world.fails(0, &["skein", "rollout", "pause", "deployment/back"]).contains("already paused"));
+
+    rollout("resume");
+    let pods = || world.pods(0, "back");
+    let before = pods();
+    rollout("restart");
+    rollout("status");
+    world.until("there is another pod", || pods().len() == 1 && pods() != before);
+    world.run(0, &["skein", "delete", "deployment", "back"]);
+}

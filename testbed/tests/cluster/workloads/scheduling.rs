@@ -1,0 +1,179 @@
+//! Priority, preemption, extended resources and readiness gates on a running cluster.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::support::cases::{cases, run_in_order};
+use crate::support::world::{World, app, pod};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const SLOT: &str = "example.com/slot";
+
+#[test]
+fn priorities_resources_and_readiness_gates() {
+    let world = &World::cluster(3, "scheduling");
+    let leader = world.leader(0).unwrap();
+    let host = (leader + 1) % 3;
+
+    run_in_order(cases![
+        extended_resources_survive_an_agent_restart(world, host),
+        readiness_gates_hold_back_endpoints_and_rollouts(world, host),
+        system_classes_need_a_permission(world, host),
+        high_priority_pods_preempt_after_node_loss(world, host, leader),
+        critical_pods_stop_last(world, host),
+    ]);
+}
+
+fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, doomed: usize) {
+    let class = json!({"metadata": {"name": "high"}, "value": 1000});
+    world.api(host).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
+
+    for (name, class) in [("web", "high"), ("batch", "")] {
+        let mut workload = app(name, 3);
+        let spec = &mut workload["spec"]["template"]["spec"];
+        spec["priorityClassName"] = json!(class);
+        spec["terminationGracePeriodSeconds"] = json!(2);
+        spec["containers"][0]["resources"] = json!({"limits": {SLOT: "1"}});
+        world.apply(host, &workload);
+        world.until("the pods run", || world.running(host, name).len() == 3);
+    }
+
+    let description = world.run(host, &["skein", "describe", "node", world.host(host).name()]);
+    assert!(
+        description.lines().any(|line| line.contains(SLOT) && line.ends_with("2 (100%)")),
+        "{description}"
+    );
+
+    world.host(doomed).kill(Kind::Silent).unwrap();
+    let surviving =
+        |app| world.running(host, app).iter().filter(|node| *node != world.host(doomed).name()).count();
+    world.until("web displaces one pod", || (surviving("web"), surviving("batch")) == (3, 1));
+
+    let events =
+        || world.get_list(host, "events").iter().filter(|event| event["reason"] == "Preempted").count();
+    world.until("the victim has an event", || events() == 1);
+}
+
+fn extended_resources_survive_an_agent_restart(world: &World, host: usize) {
+    let slots = |index: usize| {
+        world.get(host, "node", world.host(index).name())["status"]["allocatable"][SLOT].clone()
+    };
+    let advertise = |index: usize, amount: Value| {
+        let patch = json!({"status": {"capacity": {SLOT: amount, "pods": "1"}}}).to_string();
+        world.run(
+            host,
+            &["skein", "patch", "node", world.host(index).name(), "--subresource=status", "-p", &patch],
+        );
+        world.until("the resource is allocatable", || slots(index) == amount);
+    };
+
+    advertise(host, json!("5"));
+    advertise(host, Value::Null);
+
+    for index in 0..3 {
+        advertise(index, json!("2"));
+    }
+
+    world.host(host).stop_agent(Signal::SIGKILL).unwrap();
+
+    // The new agent finds a systemctl that reports a shutdown, which it asks only when it is terminated.
+    let script =
+        "mkdir -p /srv/bin /run/systemd/system && printf '#!/bin/sh\\necho stopping' > /srv/bin/systemctl";
+    world.run(host, &["sh", "-c", &format!("{script} && chmod +x /srv/bin/systemctl")]);
+
+    let agent =
+        format!("PATH=/srv/bin:$PATH exec skein agent --cgroup-parent {}", world.host(host).cgroup_parent());
+    world.host(host).start_program_as_agent(["sh", "-c", &agent].map(String::from).into(), false).unwrap();
+    world.until("the node is ready, with its resource", || {
+        let status = &world.get(host, "node", world.host(host).name())["status"];
+        status["allocatable"][SLOT] == "2" && status["capacity"]["pods"] == "110" && is_ready(status)
+    });
+}
+
+fn is_ready(status: &Value) -> bool {
+    status["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|found| found["type"] == "Ready" && found["status"] == "True")
+}
+
+fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) {
+    let mut gated = app("gated", 1);
+    gated["spec"]["template"]["spec"]["readinessGates"] = json!([{"conditionType": "example.com/lb"}]);
+    world.apply(host, &gated);
+    world.run(host, &["skein", "expose", "deployment", "gated", "--port=8080"]);
+    world.until("the pod runs", || world.running(host, "gated").len() == 1);
+    let name = &world.pods(host, "gated")[0];
+    assert!(world.run(host, &["skein", "describe", "pod", name]).contains("ReadinessGatesNotReady"));
+
+    for (status, is_open) in [("True", true), ("False", false)] {
+        let patch = json!({"status": {"conditions": [{"type": "example.com/lb", "status": status}]}});
+        let path = format!("{PODS}/{name}/status");
+        world
+            .api(host)
+            .ask("PATCH", &path, "application/strategic-merge-patch+json", &patch.to_string())
+            .unwrap();
+        world.until("the endpoints and the Deployment follow the gate", || {
+            world.get(host, "endpoints", "gated")["subsets"][0]["addresses"].is_array() == is_open
+                && (world.get(host, "deployment", "gated")["status"]["availableReplicas"] == 1) == is_open
+        });
+
+        let row = world.run(host, &["skein", "get", "pod", name, "-o", "wide"]);
+        assert!(row.trim_end().ends_with(if is_open { "1/1" } else { "0/1" }), "{row}");
+    }
+
+    world.run(host, &["skein", "delete", "deployment", "gated"]);
+}
+
+fn system_classes_need_a_permission(world: &World, host: usize) {
+    let as_ann = |class: &str| {
+        let mut workload = app("tenant", 0);
+        workload["spec"]["template"]["spec"]["priorityClassName"] = json!(class);
+        let line = "curl -si --unix-socket /run/skein/agent.sock -H 'Impersonate-User: ann' -H Expect: -d @- \
+                    -H 'Content-Type: application/json' localhost/apis/apps/v1/namespaces/default/deployments?dryRun=All";
+        world.host(host).command(["sh", "-c", line]).stdin(workload.to_string()).ok().unwrap()
+    };
+
+    world.run(host, &["skein", "create", "rolebinding", "ann", "--clusterrole=admin", "--user=ann"]);
+    world.until("a missing class is a warning", || {
+        as_ann("later").contains("the default priority until it is created")
+    });
+    let refused = as_ann("system-node-critical");
+    assert!(
+        refused.starts_with("HTTP/1.1 403") && refused.contains("cannot use priority class"),
+        "{refused}"
+    );
+
+    let rule =
+        json!({"verbs": ["use"], "apiGroups": ["scheduling.k8s.io"], "resources": ["priorityclasses"]});
+    let role = json!({"metadata": {"name": "critical"}, "rules": [rule]});
+    world.api(host).post("/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).unwrap();
+    world
+        .run(host, &["skein", "create", "clusterrolebinding", "ann", "--clusterrole=critical", "--user=ann"]);
+    world.until("the grant applies", || as_ann("system-node-critical").starts_with("HTTP/1.1 201"));
+}
+
+fn critical_pods_stop_last(world: &World, host: usize) {
+    for (name, class, delay) in [("ordinary", "", 1), ("critical", "system-node-critical", 0)] {
+        let line = format!(
+            "trap 'sleep {delay}; echo {name} >> /srv/order; exit' TERM; touch /srv/{name}; sleep 600 & wait"
+        );
+        let mut pod = pod(name, &line, "Always");
+        let spec = &mut pod["spec"];
+        spec["nodeName"] = json!(world.host(host).name());
+        spec["priorityClassName"] = json!(class);
+        spec["terminationGracePeriodSeconds"] = json!(20);
+
+        spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+        spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+        world.apply(host, &pod);
+        world.until("the pod handles signals", || world.host(host).srv_path().join(name).exists());
+    }
+
+    world.host(host).stop_agent(Signal::SIGTERM).ok();
+    let order = || std::fs::read_to_string(world.host(host).srv_path().join("order")).unwrap_or_default();
+    world.until("both pods stop", || order().lines().count() == 2);
+    assert_eq!(order(), "ordinary\ncritical\n");
+}

@@ -10,4 +10,5 @@ pub mod node_reconnection;
 pub mod partial_failures;
 pub mod partitions;
 pub mod prediction;
+pub mod restarts;
 pub mod wrong_clocks;

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use testbed::{Kind, images};
 
-use crate::failover::partitions::srv_file;
+use crate::support::shell::srv_file;
 use crate::support::world::{World, app, pod};
 use crate::workloads::postgres::INSERT_LOOP;
 

@@ -2,6 +2,14 @@
 
 pub mod api_client;
 pub mod cases;
+pub mod disks;
+pub mod faults;
+pub mod images;
+pub mod ingress;
 pub mod leaks;
 pub mod registry_client;
+pub mod services;
+pub mod shell;
+pub mod volumes;
+pub mod workloads;
 pub mod world;

@@ -125,7 +125,7 @@ fn until_vouched_for(world: &World, index: usize) {
         logs.map(|log| log.matches(&line).count()).sum()
     };
     let before = vouch_count();
-    world.until("a voter vouches for the machine", || vouch_count() > before);
+    world.until("a voter vouches for the node", || vouch_count() > before);
 }
 
 fn is_healthy(status: &Value) -> bool {

@@ -20,7 +20,7 @@ pub fn reset_peak() -> usize {
     current
 }
 
-/// How far this thread's peak has risen above `reset_peak`.
+/// How far this thread's peak has risen above `mark`.
 pub fn peak_since(mark: usize) -> usize {
     PEAK.with(Cell::get).saturating_sub(mark)
 }

@@ -172,3 +172,40 @@ fn replication_controller_survives_failover() {
     world.run(other, &["skein", "delete", "rc", "web"]);
     world.until("the pods are deleted", || world.running(other, "web").is_empty());
 }
+
+pub fn kubectl_works_unmodified(world: &World) {
+    let kubectl = |words: &[&str]| {
+        let line: Vec<&str> = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"]
+            .iter()
+            .chain(words)
+            .copied()
+            .collect();
+        world.run(0, &line)
+    };
+
+    let manifest = world.host(0).srv_path().join("typed.json");
+    std::fs::write(&manifest, app("typed", 2).to_string()).unwrap();
+    assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed created");
+    assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed unchanged");
+
+    kubectl(&["rollout", "status", "deployment/typed", "--timeout=30s"]);
+    assert!(kubectl(&["get", "pods", "-l", "app=typed", "-o", "wide"]).contains("Running"));
+    assert!(kubectl(&["get", "deployment", "typed", "-o", "yaml"]).contains("readyReplicas: 2"));
+
+    std::fs::write(&manifest, app("typed", 3).to_string()).unwrap();
+    assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed configured");
+
+    kubectl(&["scale", "deployment/typed", "--replicas=1"]);
+    kubectl(&["rollout", "status", "deployment/typed", "--timeout=30s"]);
+    world.until("one pod is left", || world.running(0, "typed").len() == 1);
+    let name = world.pods(0, "typed")[0].clone();
+    assert!(kubectl(&["describe", "pod", &name]).contains("Controlled By:  ReplicaSet/typed-"));
+    assert!(kubectl(&["describe", "deployment", "typed"]).contains("NewReplicaSet:"));
+    assert!(kubectl(&["describe", "node", "host1"]).contains("PodCIDR:"));
+    assert!(kubectl(&["logs", &name]).contains("ready"));
+
+    kubectl(&["delete", "deployment", "typed"]);
+    world.until("its pods are gone too", || world.pods(0, "typed").is_empty());
+    let anonymous = world.host(0).run(["curl", "-ks", "https://10.77.0.12:6443/api/v1/nodes"]).unwrap();
+    assert!(anonymous.stdout.contains("Unauthorized"), "{}", anonymous.stdout);
+}

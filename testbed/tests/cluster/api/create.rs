@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::api::requests::{kubectl, run_with_input};
+use crate::support::shell::{kubectl, run_with_input};
 use crate::support::world::World;
 
 const DRY: [&str; 3] = ["--dry-run=server", "-o", "json"];
@@ -27,9 +27,9 @@ fn without_generated_fields(object: &Value) -> Value {
             let is_generated =
                 |key: &String| generated.contains(&key.as_str()) || key.ends_with("controller-uid");
             let fields = map.iter().filter(|(key, _)| !is_generated(key));
-            fields.map(|(key, value)| (key.clone(), meant(value))).collect()
+            fields.map(|(key, value)| (key.clone(), without_generated_fields(value))).collect()
         }
-        Value::Array(items) => items.iter().map(meant).collect(),
+        Value::Array(items) => items.iter().map(without_generated_fields).collect(),
         other => other.clone(),
     }
 }

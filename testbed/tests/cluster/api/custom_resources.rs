@@ -3,8 +3,8 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::ingress::{deploy_web, ingress, tls, until_event};
-use crate::network::services::sh;
+use crate::support::ingress::{deploy_web, ingress, tls, until_event};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

@@ -2,20 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::support::shell::{kubectl, run_with_input};
 use crate::support::world::{World, pod};
-
-/// Runs a command on the first host. Returns its exit code and both outputs.
-pub fn run_with_input(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
-    let command = world.host(0).command(words.iter().copied()).stdin(stdin.to_string());
-    let output = command.run().unwrap();
-    (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
-}
-
-pub fn kubectl(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
-    let start = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
-    let line: Vec<&str> = start.iter().chain(words).copied().collect();
-    run_with_input(world, &line, stdin)
-}
 
 fn curl(world: &World, words: &[&str], stdin: &str) -> String {
     let start =
@@ -396,4 +384,49 @@ fn read_waits_for_resource_version_until_timeout() {
         assert!(error.contains("504") && error.contains("Too large resource version"), "{error}");
         assert!(started.elapsed().as_millis() > 2_500, "it waited {:?}", started.elapsed());
     }
+}
+
+pub fn bad_input_errors_name_the_remedy(world: &World) {
+    let apply = |document: &serde_json::Value| {
+        let output =
+            world.host(0).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).run().unwrap();
+        format!("{}{}", output.stdout, output.stderr)
+    };
+
+    let mut wrong = pod("w", "true", "Always");
+    wrong["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
+    assert!(apply(&wrong).contains("spec.containers[0].ports[0].containerPort: expected an integer"));
+
+    let mut unknown = pod("u", "true", "Always");
+    unknown["spec"]["bogus"] = json!(1);
+    assert!(apply(&unknown).contains("unknown field \"spec.bogus\""));
+
+    let mut missing = pod("m", "true", "Always");
+    missing["spec"]["containers"][0]["image"] = json!("nowhere:1");
+    apply(&missing);
+    world.until("the missing image is named", || {
+        let text = world.run(0, &["skein", "describe", "pod", "m"]);
+        text.contains("image nowhere:1 is not in this cluster")
+    });
+
+    let archive = testbed::small_image::archive().unwrap();
+    let cut = world.host(0).srv_path().join("cut.tar");
+    std::fs::write(&cut, &archive[..archive.len() / 2]).unwrap();
+    let load = ["skein", "image", "load", "--name", "cut:1", "/srv/cut.tar"];
+    assert!(world.fails(0, &load).contains("archive"));
+
+    let mut damaged = archive.clone();
+    let at = damaged.len() / 2;
+    damaged[at] ^= 1;
+    std::fs::write(&cut, &damaged).unwrap();
+    assert!(world.fails(0, &load).contains("digest"));
+
+    let images = world.run(0, &["skein", "image", "ls"]);
+    assert!(
+        images.contains("small:1") && !images.contains("cut:1"),
+        "only the whole image is there: {images}"
+    );
+
+    let duplicate = world.api(0).post("/api/v1/namespaces/default/pods", &missing).unwrap_err().to_string();
+    assert!(duplicate.contains("pods \"m\" already exists"), "{duplicate}");
 }

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::wire::End;
 
-use crate::api::requests::kubectl;
+use crate::support::shell::kubectl;
 use crate::support::world::{World, pod};
 
 /// Places the pod on the third node. The commands run on the first.

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, app};
 
 /// The exit code and both outputs of a shell line on the first host.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The status code and the body. `request` is a method, a path and further arguments of curl.

@@ -6,8 +6,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testbed::Kind;
 
-use crate::network::services::{ECHO_SERVER, apply_service, sh};
 use crate::operations::real_machines::serve_dns;
+use crate::support::services::{ECHO_SERVER, apply_service};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const FIXED: &str = "172.20.0.100";

@@ -7,8 +7,8 @@ use testbed::Kind;
 
 use crate::api::admission::server::Server;
 use crate::api::admission::{configure, webhook};
-use crate::network::services::sh;
 use crate::support::cases::{cases, run_in_order};
+use crate::support::shell::sh;
 use crate::support::world::{World, app, pod};
 
 const ENGINE: &str = "curl -gs --unix-socket /run/skein/docker.sock";

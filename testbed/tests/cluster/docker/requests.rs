@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The outputs of the same command, run on three nodes at once, twice on each. `$I` numbers them.

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::network::services::{ECHO_SERVER, sh};
+use crate::support::services::ECHO_SERVER;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const DEPLOY: &str = "PATH=/srv/bin:$PATH skein stack deploy --wait-timeout 40 --wait shop 2>&1";

@@ -4,8 +4,8 @@
 use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
-use crate::failover::fencing::{first_beat_elsewhere, heartbeat_workload, last_beat};
-use crate::failover::partitions::{isolate, until_state};
+use crate::support::faults::{isolate, until_state};
+use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::support::world::{World, app};
 
 /// Each node has one, so that two pods which need it do not fit together.

@@ -4,34 +4,13 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::failover::partitions::{isolate, srv_file, until_state, workload};
+use crate::support::faults::{isolate, until_state};
+use crate::support::shell::srv_file;
+use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat, uptime};
 use crate::support::world::World;
 
 /// Longer than a lease and the leader's margin together, in seconds.
 const BEYOND_LEASE: f64 = 14.0;
-
-/// A workload that keeps appending the kernel's uptime, which all hosts share, to `/srv/NAME`.
-pub fn heartbeat_workload(kind: &str, name: &str, node: &str) -> Value {
-    let beat = format!("read now _ </proc/uptime; echo $now >>/srv/{name}");
-    workload(
-        kind,
-        name,
-        node,
-        &format!("trap 'echo TERM >/srv/{name}.term; exit' TERM; while :; do {beat}; sleep 0.1; done"),
-    )
-}
-
-fn beats(world: &World, index: usize, name: &str) -> Vec<f64> {
-    srv_file(world, index, name).lines().filter_map(|line| line.parse().ok()).collect()
-}
-
-fn uptime() -> f64 {
-    std::fs::read_to_string("/proc/uptime").unwrap().split(' ').next().unwrap().parse().unwrap()
-}
-
-pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
-    beats(world, index, name).last().copied().unwrap_or(0.0)
-}
 
 /// Three hosts, with these workloads running on a follower. Returns that host's index.
 fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
@@ -48,15 +27,6 @@ fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize)
     }
 
     (world, victim)
-}
-
-/// When the replacement first ran.
-pub fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
-    let first = || {
-        (0..3).filter(|index| *index != victim).find_map(|index| beats(world, index, name).first().copied())
-    };
-    world.until("the replacement runs", || first().is_some());
-    first().unwrap()
 }
 
 fn uid(world: &World, pod: &str) -> Value {

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::failover::partial_failures::{condition, expose};
-use crate::store::disk::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
+use crate::support::disks::{fill_store_disk, free_store_disk, with_small_disks, write_large_map};
+use crate::support::services::expose;
+use crate::support::workloads::condition;
 use crate::support::world::{World, app};
 
 const BALANCER: &str = "10.77.0.230";

@@ -48,7 +48,7 @@ fn mass_failure_pauses_eviction_until_confirmed() {
 
     // Five of seven nodes vote, depending on their identities, so two of the dead may be voters. Killing the leader
     // too would lose the quorum. After three seconds, the dead nodes are no longer voters.
-    world.until("no dead machine votes", || {
+    world.until("no dead node votes", || {
         let status = world.status(0).unwrap_or_default();
         let voters = status["voters"].as_array().cloned().unwrap_or_default();
         voters.len() == 3 && voters.iter().all(|name| name.as_str().is_some_and(|name| !dead.contains(name)))
@@ -154,7 +154,7 @@ fn node_keeps_its_pods_until_it_is_unreachable() {
     assert_eq!(placements(&world, "web"), before, "nothing was replaced");
 
     world.host(index).kill(Kind::Silent).unwrap();
-    world.until("a silent machine is dead", || world.member_state(0, &name) == "dead");
+    world.until("a silent node is dead", || world.member_state(0, &name) == "dead");
     world.until("its pods run elsewhere", || {
         let running = world.running(0, "web");
         running.len() == 3 && !running.contains(&name)

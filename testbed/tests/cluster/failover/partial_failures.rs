@@ -1,50 +1,22 @@
 //! Failures that leave every node alive: broken paths, stopped or frozen agents, and a node removed in its absence.
 
-use std::time::Duration;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::failover::partitions::{isolate, until_state};
+use crate::support::faults::{isolate, until_state};
+use crate::support::services::{connects, expose, start_server};
+use crate::support::shell::srv_file;
+use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
 const BALANCER: &str = "10.77.0.230";
-
-/// Starts a web server on a node, as an endpoint of the Service `app`.
-pub fn start_server(world: &World, name: &str, app: &str, node: usize) {
-    let mut server = pod(name, "exec httpd -f -p 8080 -h /www", "Always");
-    server["metadata"]["labels"] = json!({"app": app});
-    server["spec"]["nodeName"] = json!(world.host(node).name());
-    server["spec"]["containers"][0]["readinessProbe"] =
-        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
-    world.apply(0, &server);
-    world.until("the server is ready", || condition(&world.get(0, "pod", name), "Ready")["status"] == "True");
-}
-
-/// Returns the ClusterIP.
-pub fn expose(world: &World, app: &str, kind: &str) -> String {
-    let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": 80, "targetPort": 8080}]});
-    world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec}));
-    world.get(0, "service", app)["spec"]["clusterIP"].as_str().unwrap().into()
-}
 
 fn route(world: &World, app: &str) {
     let backend = json!({"service": {"name": app, "port": {"number": 80}}});
     let spec = json!({"defaultBackend": backend});
     let api = "networking.k8s.io/v1";
     world.apply(0, &json!({"apiVersion": api, "kind": "Ingress", "metadata": {"name": app}, "spec": spec}));
-}
-
-pub fn condition(object: &Value, name: &str) -> Value {
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
-}
-
-/// Whether so many new connections in a row succeed from a node.
-pub fn connects(world: &World, from: usize, address: &str, count: usize) -> bool {
-    let address = address.parse().unwrap();
-    (0..count).all(|_| world.host(from).connect(address, Duration::from_millis(900)).unwrap().is_ok())
 }
 
 fn responds(world: &World, address: &str, count: usize) -> bool {
@@ -191,8 +163,7 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
 
     std::fs::write(host.srv_path().join("go"), "").unwrap();
     world.until("another node answers the lookup", || {
-        crate::failover::partitions::srv_file(&world, stopped, "lookup")
-            .contains("web.default.svc.cluster.local")
+        srv_file(&world, stopped, "lookup").contains("web.default.svc.cluster.local")
     });
     assert!(responds(&world, BALANCER, 3), "the holder's kernel still forwards");
 
@@ -222,7 +193,7 @@ fn addresses_and_dns_outlive_a_frozen_agent() {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
 
-    let log = || world.bed.logs(world.host(last).name()).unwrap();
+    let log = || world.agent_log(last);
     world.until("the last agent takes the address", || log().contains("answering for the Ingress address"));
     world.until("it serves there", || responds(&world, "10.77.0.231", 5));
 

@@ -1,59 +1,11 @@
 //! A short network partition does not harm workloads.
 
-use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
+use crate::support::faults::{isolate, until_state};
+use crate::support::shell::srv_file;
+use crate::support::workloads::workload;
 use crate::support::world::{World, app};
-
-/// A workload of one pod that runs a shell line. It prefers `node`, and has the host's `/srv` at `/srv`.
-/// That is only for the test to read, so the pod does not wait for a dead node.
-pub fn workload(kind: &str, name: &str, node: &str, line: &str) -> Value {
-    let mut workload = app(name, 1);
-    workload["kind"] = json!(kind);
-    workload["metadata"]["annotations"] = json!({FAILOVER_DELAY: "false"});
-
-    let spec = &mut workload["spec"]["template"]["spec"];
-    let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
-    let preference = json!([{"weight": 100, "preference": {"matchExpressions": [rule]}}]);
-    spec["affinity"] =
-        json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preference}});
-
-    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
-    spec["terminationGracePeriodSeconds"] = json!(30);
-    spec["containers"][0]["command"] = json!(["sh", "-c", line]);
-    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
-
-    if kind == "Job" {
-        spec["restartPolicy"] = json!("Never");
-        workload["apiVersion"] = json!("batch/v1");
-        workload["spec"] =
-            json!({"podReplacementPolicy": "Failed", "template": workload["spec"]["template"]});
-    }
-
-    workload
-}
-
-/// Cuts one host off from all others.
-pub fn isolate(world: &World, index: usize) {
-    let name = world.host(index).name();
-    let others: Vec<&str> =
-        world.bed.hosts().iter().map(|host| host.name()).filter(|other| *other != name).collect();
-    world.bed.partition(&[&[name], &others]).unwrap();
-}
-
-pub fn until_state(world: &World, index: usize, state: &str) {
-    let name = world.host(index).name();
-    world.until(&format!("{name} is {state}"), || {
-        let status = world.status(0).unwrap_or_default();
-        let mut members = status["members"].as_array().into_iter().flatten();
-        members.any(|member| member["name"] == name && member["state"] == state)
-    });
-}
-
-/// A file in a host's `/srv`.
-pub fn srv_file(world: &World, index: usize, name: &str) -> String {
-    std::fs::read_to_string(world.host(index).srv_path().join(name)).unwrap_or_default()
-}
 
 /// A workload that writes each stage of its life into `/srv/NAME`.
 fn recording(kind: &str, name: &str, node: &str) -> Value {

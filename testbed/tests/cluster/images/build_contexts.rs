@@ -1,6 +1,6 @@
 //! Builds from Git repositories, archives and named contexts, and their outputs.
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const SOURCES: &str = r#"mkdir -p /srv/contexts && cd /srv/contexts && mkdir -p repo/web extra && cd repo

@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 /// Base images come before the images that use them.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::images::loading::{image_with, pack, start_registry, unpack};
+use crate::support::images::{image_with, pack, start_registry, unpack};
 use crate::support::world::{World, pod};
 
 /// A separate port, so that other cases can run their own registries.

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use crate::images::loading::{image_with, unpack};
+use crate::support::images::{image_with, unpack};
 use crate::support::world::{World, pod};
 
 /// Serves `app:1` after a short Retry-After, returns a long one for `app:busy`, and has `app:huge`, which fits on no disk.

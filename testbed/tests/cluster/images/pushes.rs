@@ -125,7 +125,7 @@ fn push_survives_death_of_the_replica(world: &World, clients: &[Client]) {
     let copying = || (0..3).find(|host| *host != receiver && staged(world, *host) > 0);
     let killed = kill_during(world, || push(&clients[receiver], "copier", &layer), copying);
 
-    let killed = killed.expect("a second machine copies it before it is acknowledged");
+    let killed = killed.expect("a second node copies it before it is acknowledged");
     for client in clients.iter().filter(|client| client.host != killed) {
         assert_complete(client, "copier", &layer);
     }

@@ -3,9 +3,9 @@
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::images::loading::image_with;
-use crate::network::services::sh;
+use crate::support::images::image_with;
 use crate::support::registry_client::Client;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 const REGISTRY: &str = "registry.skein:5000";

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::images::loading::image_with;
 use crate::support::cases::{cases, run_in_order};
+use crate::support::images::image_with;
 use crate::support::world::{World, pod};
 
 /// Writes an archive of `NAME:1`, with a file that contains its name, to a path that the host can read.

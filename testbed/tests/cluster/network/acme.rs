@@ -5,8 +5,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::host::Process;
 
-use crate::network::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
-use crate::network::services::sh;
+use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event, write_certificate};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// Starts the CA and its name server on the first host. For the CA, every name resolves to `address`.

@@ -5,7 +5,8 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::network::services::{echo_pod, sh};
+use crate::support::services::echo_pod;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const API: &str = "10.77.0.210";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::failover::partial_failures::condition;
+use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
 fn metric(world: &World, index: usize, name: &str) -> usize {
@@ -58,7 +58,7 @@ fn idle_connections_close_and_streams_continue() {
     world.run(voter, &["skein", "node", "rm", "--force", world.host(reader).name()]);
     world.until("the stream ends", || log().ends_with("ended\n"));
     world.until("the node stops serving", || {
-        world.bed.logs(world.host(reader).name()).unwrap().contains("Its pods and services are stopping")
+        world.agent_log(reader).contains("Its pods and services are stopping")
     });
 
     // A log whose node dies ends with an error. curl exits with 18 after a partial response.

@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
-use crate::network::ingress::ingress;
-use crate::network::services::{apply_service, echo_pod, sh};
+use crate::support::ingress::ingress;
+use crate::support::services::{apply_service, echo_pod};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 #[test]

@@ -7,7 +7,8 @@ use serde_json::json;
 use testbed::Kind;
 use testbed::cluster::Distance;
 
-use crate::failover::partial_failures::{condition, connects, expose, start_server};
+use crate::support::services::{connects, expose, start_server};
+use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
 
 fn public(index: usize) -> String {
@@ -50,7 +51,7 @@ fn restart(world: &World, index: usize, flags: &[&str]) {
 }
 
 fn count_in_log(world: &World, index: usize, text: &str) -> usize {
-    world.bed.logs(world.host(index).name()).unwrap().matches(text).count()
+    world.agent_log(index).matches(text).count()
 }
 
 #[test]

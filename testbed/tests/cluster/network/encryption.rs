@@ -4,7 +4,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 const NO_MODULE: &str = "this kernel has no WireGuard: load the module (modprobe wireguard)";

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::network::ingress::{curl_outside, deploy_web, ingress, tls, until_event};
-use crate::network::services::sh;
+use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event};
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 const SETTINGS: &str = "skein annotate --overwrite namespace kube-system";

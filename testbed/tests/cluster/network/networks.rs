@@ -3,8 +3,9 @@
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::network::services::{ECHO_SERVER, apply_service, echo_pod, sh};
 use crate::support::cases::{cases, run_in_order};
+use crate::support::services::{ECHO_SERVER, apply_service, echo_pod};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The response that a container gets, if any.

@@ -3,7 +3,9 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::services::{apply_service, sh};
+use crate::support::ingress::ingress;
+use crate::support::services::apply_service;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 /// The name, namespace and host of each pod, and the port that it calls `web`. Each listens on 80, 81 and 82.
@@ -108,7 +110,7 @@ fn network_policies_allow_only_what_they_name() {
     );
 
     let timeout = json!({"nginx.ingress.kubernetes.io/proxy-connect-timeout": "1"});
-    world.apply(0, &crate::network::ingress::ingress("a", timeout, json!([])));
+    world.apply(0, &ingress("a", timeout, json!([])));
 
     let proxied = || [0, 2].map(|host| sh(world, host, "curl -sH 'Host: a.test' localhost | head -c 3"));
     let resolves = || {
@@ -127,7 +129,7 @@ fn network_policies_allow_only_what_they_name() {
     world.until("no proxy gets through", || proxied() == ["504"; 2]);
     assert!(
         !resolves() && sh(world, 0, &format!("curl -sm 5 {}", a.address)).contains("hello"),
-        "only its own machine reaches it"
+        "only its own node reaches it"
     );
 
     policy(

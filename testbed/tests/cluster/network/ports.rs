@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::world::{World, pod};
+use crate::support::world::{World, app, pod};
 
 /// Holds one of the agent's ports until it is dropped.
 pub enum BoundPort {
@@ -138,7 +138,7 @@ fn agent_restarts_until_its_port_is_free() {
 
         // As under systemd: started again and again.
         world.host(1).start_agent().unwrap();
-        world.until("it has tried twice, and said why it ends", || {
+        world.until("it has failed twice, and logged why", || {
             log()[earlier..].lines().filter(|line| names_port_conflict(line, port)).count() >= 2
         });
 
@@ -171,7 +171,7 @@ fn host_port_survives_agent_restarts() {
     let world = World::cluster(2, "host-port");
     world.apply(0, &server_pod("web", 8081, "host2"));
     world.until("it answers from outside", || responds(&world, 1, 8081));
-    assert!(!responds(&world, 0, 8081), "on its own machine only");
+    assert!(!responds(&world, 0, 8081), "only on its own node");
 
     // Nothing that an agent does when it starts takes the port away.
     let agent = world.host(1).agent_pid().unwrap();
@@ -202,7 +202,7 @@ fn replica_waits_for_a_taken_host_port() {
     world.until("it answers from outside", || responds(&world, 0, 8081));
 
     // Uids are random: with several, one that sorts before the first's is among them.
-    let mut replicas = crate::support::world::app("later", 4);
+    let mut replicas = app("later", 4);
     replicas["spec"]["template"]["spec"] = server_pod("later", 8081, "host1")["spec"].clone();
     world.apply(0, &replicas);
     world.until("the replicas exist", || world.pods(0, "later").len() == 4);
@@ -213,7 +213,7 @@ fn replica_waits_for_a_taken_host_port() {
         text.contains("FailedCreatePodSandBox") && text.contains("node port 8081/tcp already belongs to")
     };
     for name in &later {
-        world.until("it is told why it waits", || waits(name));
+        world.until("it reports why it waits", || waits(name));
     }
 
     let agent = world.host(0).agent_pid().unwrap();

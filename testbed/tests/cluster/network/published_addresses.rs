@@ -3,8 +3,9 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::ingress::ingress;
-use crate::network::services::{apply_service, sh};
+use crate::support::ingress::ingress;
+use crate::support::services::apply_service;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const PRIMARY: &str = "10.77.0.11";

@@ -12,7 +12,8 @@ use testbed::Kind;
 use testbed::bed::OUTSIDE;
 
 use crate::network::ports::occupy_port;
-use crate::network::services::{ECHO_SERVER, apply_service, sh};
+use crate::support::services::{ECHO_SERVER, apply_service};
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// Runs a web server on a host, and returns its address.

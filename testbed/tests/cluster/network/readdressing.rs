@@ -3,7 +3,8 @@
 use nix::sys::signal::Signal;
 use testbed::Kind;
 
-use crate::failover::partial_failures::{condition, connects, expose, start_server};
+use crate::support::services::{connects, expose, start_server};
+use crate::support::workloads::condition;
 use crate::support::world::World;
 
 fn set_address(world: &World, index: usize, last: u8) {

@@ -1,37 +1,17 @@
 //! Service routing: session affinity, traffic policies and load balancers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::bed::OUTSIDE;
 
-use crate::support::world::{World, pod};
+use crate::support::services::{apply_service, echo_pod};
+use crate::support::shell::sh;
+use crate::support::world::{World, app};
 
-/// A web server that responds with its host name and its client's address.
-pub const ECHO_SERVER: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
-printf '#!/bin/sh\necho; echo `hostname` $REMOTE_ADDR' > $f; busybox chmod +x $f; exec httpd -f -p 0.0.0.0:8080"#;
 const ADDRESS: &str = "10.77.0.200";
-
-pub fn sh(world: &World, host: usize, line: &str) -> String {
-    world.run(host, &["sh", "-c", line])
-}
-
-/// A pod that runs [`ECHO_SERVER`] on a node.
-pub fn echo_pod(name: &str, app: &str, node: &str) -> Value {
-    let mut pod = pod(name, ECHO_SERVER, "Always");
-    pod["metadata"]["labels"] = json!({"app": app});
-    pod["spec"]["nodeName"] = json!(node);
-    pod
-}
-
-/// Applies a Service with port 80, which by default selects the application of its name. Returns its ClusterIP.
-pub fn apply_service(world: &World, name: &str, overrides: Value) -> String {
-    let mut spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
-    spec.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
-    world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}));
-    world.get(0, "service", name)["spec"]["clusterIP"].as_str().unwrap_or("").into()
-}
 
 /// The pods that respond to twenty connections from a host.
 fn responders(world: &World, host: usize, to: &str) -> Vec<String> {
@@ -214,4 +194,49 @@ fn responses_during(world: &World, address: &str, act: impl FnOnce() + Send) -> 
 
     responses.dedup();
     responses
+}
+
+pub fn service_names_and_node_ports_work_everywhere(world: &World) {
+    world.apply(0, &app("served", 3));
+    world.apply(0, &json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "served"},
+        "spec": {"type": "NodePort", "selector": {"app": "served"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
+    }));
+    world.until("three pods run", || world.running(0, "served").len() == 3);
+
+    let name = world.pods(0, "served")[0].clone();
+    world.until("the service answers by name inside a pod", || {
+        let output = world.host(0).run([
+            "skein",
+            "exec",
+            &name,
+            "--",
+            "wget",
+            "-q",
+            "-O",
+            "-",
+            "http://served.default.svc.cluster.local/",
+        ]);
+
+        output.is_ok_and(|output| output.stdout == "hello\n")
+    });
+
+    for host in 1..=3 {
+        let address = format!("10.77.0.1{host}:30080");
+        world.until("the node port answers from outside", || {
+            world.http(&address).is_some_and(|text| text.ends_with("hello\n"))
+        });
+    }
+
+    // Repeated, to reach both local and remote endpoints.
+    for _ in 0..9 {
+        assert_eq!(world.run(0, &["curl", "-sm", "5", "http://localhost:30080/"]), "hello\n");
+    }
+
+    world.run(0, &["skein", "scale", "deployment/served", "--replicas", "0"]);
+    world.until("without endpoints the connection is refused at once", || {
+        let refused =
+            world.bed.outside().connect("10.77.0.11:30080".parse().unwrap(), Duration::from_secs(1));
+        refused.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    });
 }

@@ -4,9 +4,9 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::network::services::sh;
 use crate::support::cases::{cases, run_in_order};
-use crate::support::world::{World, pod};
+use crate::support::shell::sh;
+use crate::support::world::{World, app, pod};
 
 const DELETED_LOGS: &str = "/var/lib/skein/pods/.deleted";
 
@@ -174,7 +174,7 @@ fn plant_secrets(world: &World) -> Vec<String> {
     with("ended", "echo hunter2; exit 1", json!({"terminationMessagePolicy": "FallbackToLogsOnError"}));
     with("unstarted", "", json!({"command": ["hunter2"], "args": ["--password=hunter2"]}));
 
-    let mut app = crate::support::world::app("web", 1);
+    let mut app = app("web", 1);
     app["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["hunter2"]);
     world.apply(0, &app);
     world.until("the failures quote it", || {

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::images::loading::image_with;
+use crate::support::images::image_with;
 use crate::support::registry_client::Client;
 use crate::support::world::{World, pod};
 

@@ -8,9 +8,10 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::failover::partitions::{srv_file, workload};
-use crate::network::ingress::ingress;
-use crate::network::services::{apply_service, sh};
+use crate::support::ingress::ingress;
+use crate::support::services::apply_service;
+use crate::support::shell::{sh, srv_file};
+use crate::support::workloads::{uptime, workload};
 use crate::support::world::{World, pod};
 
 const BALANCER: &str = "10.77.0.200";
@@ -69,10 +70,6 @@ fn is_claimed(world: &World) -> bool {
 
 fn has_rules(world: &World, host: usize) -> bool {
     sh(world, host, "nft list tables").contains("skein_drill")
-}
-
-fn uptime() -> f64 {
-    std::fs::read_to_string("/proc/uptime").unwrap().split(' ').next().unwrap().parse().unwrap()
 }
 
 /// Programs on a node that are not skein's, each with a client that stays connected.

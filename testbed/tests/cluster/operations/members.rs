@@ -10,8 +10,8 @@ use raft_store::{Supported, Version};
 use serde_json::json;
 use testbed::Kind;
 
-use crate::failover::partitions::until_state;
-use crate::storage::backups::{attempt, expect, expect_success};
+use crate::support::faults::until_state;
+use crate::support::shell::{attempt, expect, expect_success};
 use crate::support::world::World;
 
 fn names(world: &World) -> Vec<String> {
@@ -171,7 +171,7 @@ fn interrupted_join_is_repeated_or_removed() {
     // Alternatively, such a node can be removed.
     world.host(1).kill(Kind::Silent).unwrap();
 
-    world.until("a silent machine can be removed", || {
+    world.until("a silent node can be removed", || {
         let output = world.host(0).run(["skein", "node", "rm", "host2"]).unwrap();
         if !output.success() {
             eprintln!("{}", output.stderr);
@@ -319,4 +319,45 @@ fn outdated_node_is_told_to_reset_and_join() {
     world.host(1).start_agent().unwrap();
     world.wait_for_unjoined_agent(1);
     world.join(2, 1);
+}
+
+#[test]
+fn failed_joins_change_nothing_and_name_the_remedy() {
+    let world = World::unjoined(2, "errors");
+    let refused = |host: usize, words: &[&str]| world.fails(host, words);
+    assert!(refused(0, &["skein", "get", "pods"]).contains("run 'skein init' or 'skein join"));
+    assert!(
+        refused(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("invalid join token")
+    );
+
+    world.run(0, &["skein", "init"]);
+    let join = world.join_command(0);
+    let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
+    assert!(
+        refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
+            .contains("cannot verify the node at")
+    );
+
+    let wrong_secret = format!("{}x", &join[4][..join[4].len() - 1]);
+    assert!(
+        refused(1, &["skein", "join", "10.77.0.11", "--token", &wrong_secret])
+            .contains("the join token is unknown")
+    );
+    assert!(
+        refused(1, &["skein", "join", "10.77.0.99", "--token", &join[4]])
+            .contains("no response from 10.77.0.99:7443")
+    );
+    assert!(
+        refused(1, &["skein", "join", "10.77.0.11", "--token", &join[4], "--name", "host1"])
+            .contains("is taken by another node")
+    );
+
+    let status = world.status(0).unwrap();
+    assert_eq!(status["members"].as_array().unwrap().len(), 1, "nobody has joined: {status}");
+
+    world.run(1, &["skein", "join", "10.77.0.11", "--token", &join[4]]);
+    world.until("two members", || {
+        world.status(1).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 2)
+    });
+    assert!(refused(0, &["skein", "init"]).contains("is already a member of a cluster"));
 }

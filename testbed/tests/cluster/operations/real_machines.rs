@@ -5,8 +5,8 @@ use std::net::UdpSocket;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::images::loading::{image_with, pack, start_registry, unpack};
-use crate::network::services::sh;
+use crate::support::images::{image_with, pack, start_registry, unpack};
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 const NATIVE: &str = ::api::ARCHITECTURE;

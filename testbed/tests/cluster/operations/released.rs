@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 use testbed::small_image;
 
-use crate::network::services::sh;
-use crate::storage::backups;
+use crate::storage::backups::until_with_restic;
+use crate::support::shell::{expect_success, sh};
 use crate::support::world::World;
 
 fn release_directory(release: &str) -> PathBuf {
@@ -23,10 +23,11 @@ fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
 /// Whether `found` has everything in `expected`. A later build may add fields.
 pub fn is_superset(found: &Value, expected: &Value) -> bool {
     match expected {
-        Value::Object(fields) => fields.iter().all(|(name, value)| holds(&found[name], value)),
+        Value::Object(fields) => fields.iter().all(|(name, value)| is_superset(&found[name], value)),
         Value::Array(items) => {
             let found = found.as_array().map(Vec::as_slice).unwrap_or_default();
-            found.len() == items.len() && items.iter().zip(found).all(|(item, found)| holds(found, item))
+            found.len() == items.len()
+                && items.iter().zip(found).all(|(item, found)| is_superset(found, item))
         }
         expected => found == expected,
     }
@@ -179,7 +180,7 @@ fn restic_repository_of_469c8bf_is_restored() {
     );
     std::fs::write(srv.join("password"), "example-password").unwrap();
 
-    backups::expect_success(
+    expect_success(
         world,
         0,
         "skein backup restore --repository /srv/repository --password-file /srv/password",
@@ -190,7 +191,7 @@ fn restic_repository_of_469c8bf_is_restored() {
 
     // Both volumes belong to host2, and are restored when it joins.
     world.join(0, 1);
-    backups::until_with_restic(world, 0, "the volumes are restored", || {
+    until_with_restic(world, 0, "the volumes are restored", || {
         world.api(0).get("/skein/v1/backup-status").is_ok_and(|status| status["restoring"] == json!([]))
     });
 

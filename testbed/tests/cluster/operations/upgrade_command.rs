@@ -1,11 +1,11 @@
-//! `skein upgrade` between two copies of the current build. `upgrade.rs` starts from a release, and `make vm` uses systemd.
+//! `skein upgrade` between two copies of the current build. `upgrade` starts from a release, and `make vm` uses systemd.
 
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, app};
 use crate::upgrade::{builds, start_installed_agent};
 

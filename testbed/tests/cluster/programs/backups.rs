@@ -3,7 +3,9 @@
 use serde_json::json;
 use testbed::images;
 
-use crate::storage::backups::{attempt, destroy, expect, expect_success, until_with_restic};
+use crate::storage::backups::until_with_restic;
+use crate::support::faults::destroy;
+use crate::support::shell::{attempt, expect, expect_success};
 use crate::support::world::World;
 use crate::workloads::postgres::database;
 

@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use testbed::Kind;
 
 use super::{copy_program, curl};
+use crate::support::images::start_registry;
 use crate::support::world::World;
 
 const SET_UP: &str =
@@ -67,7 +68,7 @@ fn docker_cli_runs_everyday_commands() {
 #[test]
 fn docker_cli_logs_in_pushes_and_pulls() {
     let world = &cluster("docker-registry", &[]);
-    let (_server, registry) = crate::images::loading::start_registry(world, 5003, true);
+    let (_server, registry) = start_registry(world, 5003, true);
     let image = format!("{registry}/team/app:1");
     let login =
         |password: &str| format!("echo {password} | docker login -u user --password-stdin {registry}");

@@ -5,7 +5,7 @@ use testbed::Kind;
 
 use super::{copy_program, curl, load_python};
 use crate::api::custom_resources::definition;
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, app, pod};
 
 /// Traefik waits until it can list each of these.

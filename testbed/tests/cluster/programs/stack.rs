@@ -3,7 +3,7 @@
 use testbed::Kind;
 
 use super::{copy_program, curl};
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/stack");

@@ -85,7 +85,7 @@ fn secret_encodings(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
 fn collect_files(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => files(&entry.path(), found),
+            Ok(kind) if kind.is_dir() => collect_files(&entry.path(), found),
             Ok(kind) if kind.is_file() => found.push(entry.path()),
             _ => {}
         }

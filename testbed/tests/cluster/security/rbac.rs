@@ -6,9 +6,9 @@ use api::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
 use serde_json::{Value, json};
 use testbed::Kind as Death;
 
-use crate::failover::partitions::isolate;
 use crate::support::api_client::ApiClient;
 use crate::support::cases::{cases, run_in_order};
+use crate::support::faults::isolate;
 use crate::support::registry_client;
 use crate::support::world::{World, pod};
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::api::requests::kubectl;
+use crate::support::shell::kubectl;
 use crate::support::world::{World, pod};
 
 fn secret(name: &str, text: &str) -> Value {

@@ -8,8 +8,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::api::requests::kubectl;
-use crate::store::disk::MAPS;
+use crate::support::disks::MAPS;
+use crate::support::shell::kubectl;
 use crate::support::world::{World, app, pod};
 
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::images::loading::image_with;
 use crate::support::cases::{cases, run_in_order};
+use crate::support::images::image_with;
 use crate::support::world::{World, app, pod};
 
 const NAMESPACE: &str = "/api/v1/namespaces/ann";

@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::failover::partitions::{srv_file, workload};
+use crate::support::faults::{destroy, until_state};
+use crate::support::shell::{attempt, expect, expect_success, srv_file};
+use crate::support::workloads::workload;
 use crate::support::world::World;
 
 const REPOSITORY: &str = "--repository /srv/repository --password-file /srv/password";
@@ -14,48 +16,13 @@ const CLAIM: &str = "data-db-0";
 const FILES: &str = "echo first >rows; mkdir -m 2750 own; chown 70:71 own .; chmod 710 .; ln rows own/hard; ln -s /etc etc; mkfifo pipe";
 const LISTING: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe; readlink etc; cat rows";
 
-/// Runs a shell line with a long timeout. Returns its exit code and both outputs.
-pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
-    let output = world.host(index).command(["sh", "-c", line]).limit(Duration::from_secs(400)).run().unwrap();
-    (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
-}
-
-/// Runs a shell line that must exit with `code` and print `text`. Returns both outputs.
-#[track_caller]
-pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
-    let (actual, output) = attempt(world, index, line);
-    assert!(actual == code && output.contains(text), "{line}: exit code {actual}: {output}");
-    output
-}
-
-#[track_caller]
-pub fn expect_success(world: &World, index: usize, line: &str) -> String {
-    expect(world, index, line, 0, "")
-}
-
-/// Like [`World::until_with_restic`], with a timeout that suits restic.
+/// Like [`World::until`], with a timeout that suits restic.
 #[track_caller]
 pub fn until_with_restic(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
     let found =
         testbed::clock::poll(Duration::from_secs(300), Duration::from_millis(200), || test().then_some(()));
     let state = "skein backup status; skein get pods,pv -o wide; skein get events | tail -n 20";
     assert!(found.is_some(), "{what}: {}", attempt(world, index, state).1);
-}
-
-/// Destroys these nodes and their disks, and starts them again with agents that are in no cluster.
-pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
-    for index in hosts.clone().filter(|index| world.host(*index).is_up()) {
-        world.host(index).kill(Kind::Silent).unwrap();
-    }
-
-    for index in hosts {
-        let host = world.host(index);
-        std::fs::remove_dir_all(host.data_path()).unwrap();
-        std::fs::create_dir(host.data_path()).unwrap();
-        host.boot().unwrap();
-        host.start_agent().unwrap();
-        world.wait_for_unjoined_agent(index);
-    }
 }
 
 /// A StatefulSet whose pod writes what it finds in its volume to `/srv/found` when it starts.
@@ -209,7 +176,7 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
 
     // The only backup is the second partial one in a row, and still has the volume.
     let target = world.host(spare).name();
-    crate::failover::partitions::until_state(&world, victim, "dead");
+    until_state(&world, victim, "dead");
     expect(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
     expect_success(
         &world,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::storage::backups::expect_success;
-use crate::storage::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
+use crate::support::shell::{expect_success, until_prints};
+use crate::support::volumes::{pod_with_claim, start_pod, storage_class, volume_path};
 use crate::support::world::{World, pod};
 
 const STALLED: &str = "/srv/disk/skein-volumes";

@@ -6,67 +6,16 @@ use std::time::Duration;
 
 use agent::recovery::order::{self, Order};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 use testbed::Kind;
 
+use crate::support::disks::{
+    MAPS, STORE, crc32c, fill_store_disk, free_store_disk, has_map, with_small_disks, write_large_map,
+};
 use crate::support::world::{World, app, pod};
-
-pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-pub const STORE: &str = "/var/lib/skein/store";
 
 /// The deadline of a request, plus a margin for a busy machine.
 const MAX_RESPONSE_TIME: Duration = Duration::from_millis(3_900);
-
-/// A cluster in which each host has its store on a small, separate disk.
-pub fn with_small_disks(hosts: usize, name: &str) -> World {
-    let world = World::without_agents(hosts, name);
-    for index in 0..hosts {
-        world.run(index, &["mkdir", "-p", STORE]);
-        world.run(index, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", STORE]);
-        world.host(index).start_agent().unwrap();
-        world.wait_for_unjoined_agent(index);
-    }
-
-    world.run(0, &["skein", "init"]);
-    for index in 1..hosts {
-        world.join(0, index);
-    }
-
-    let voters = raft_store::autopilot::wanted_voters(hosts, None);
-    world.until("every host knows the voters and a leader", || {
-        (0..hosts).all(|index| {
-            world.status(index).is_some_and(|status| {
-                status["voters"].as_array().map_or(0, Vec::len) == voters && status["leader"].is_string()
-            })
-        })
-    });
-
-    world
-}
-
-pub fn fill_store_disk(world: &World, index: usize) {
-    let line = format!("cat /dev/zero > {STORE}/filler 2>/dev/null; true");
-    world.run(index, &["sh", "-c", &line]);
-}
-
-pub fn free_store_disk(world: &World, index: usize) {
-    world.run(index, &["rm", &format!("{STORE}/filler")]);
-}
-
-/// Creates a large ConfigMap. Returns the error message if that is refused.
-pub fn write_large_map(world: &World, index: usize, name: &str) -> Result<(), String> {
-    let body = json!({"metadata": {"name": name}, "data": {"v": "x".repeat(700_000), "name": name}});
-    world.api(index).post(MAPS, &body).map(drop).map_err(|error| error.to_string())
-}
-
-pub fn has_map(world: &World, index: usize, name: &str) -> bool {
-    let map = world.api(index).get(&format!("{MAPS}/{name}")).unwrap_or(Value::Null);
-    map["data"]["name"] == name
-}
-
-pub fn agent_log(world: &World, index: usize) -> String {
-    world.bed.logs(world.host(index).name()).unwrap()
-}
 
 #[test]
 fn full_disk_refuses_writes_and_loses_nothing() {
@@ -292,7 +241,7 @@ fn full_follower_is_harmless_and_full_leader_yields() {
     }
 
     let all = write_maps(&world, witness, 2);
-    assert!(agent_log(&world, old).contains("transferring leadership"));
+    assert!(world.agent_log(old).contains("transferring leadership"));
 
     free_store_disk(&world, old);
     world.until("every agent has all acknowledged writes", || {
@@ -400,7 +349,7 @@ fn store_of_another_cluster_is_refused() {
     fs::rename(store_of(&world, 0), &aside).unwrap();
     copy(&store_of(&world, 1), &store_of(&world, 0));
     world.host(0).start_agent().unwrap();
-    world.until("the error is logged", || agent_log(&world, 0).contains("belongs to cluster"));
+    world.until("the error is logged", || world.agent_log(0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
 
     fs::remove_dir_all(store_of(&world, 0)).unwrap();
@@ -408,13 +357,6 @@ fn store_of_another_cluster_is_refused() {
     world.until("the agent opens its own store", || {
         world.status(0).is_some_and(|status| status["leader"] == "host1")
     });
-}
-
-/// CRC32C, bit by bit.
-pub fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0u32, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
-    })
 }
 
 #[test]
@@ -442,7 +384,7 @@ fn store_of_a_newer_version_is_refused_unchanged() {
     let message = format!(
         "has format version {newer}, which this binary does not support; run the skein version that wrote it"
     );
-    world.until("the error is logged", || agent_log(&world, 0).contains(&message));
+    world.until("the error is logged", || world.agent_log(0).contains(&message));
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
 }
@@ -474,12 +416,12 @@ fn cloned_disk_stops_both_nodes() {
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
     let error = format!("two machines are running as node {name}: ");
     let refused = |index: usize| {
-        let text = agent_log(&world, index);
+        let text = world.agent_log(index);
         text.contains(&error) || text.contains("its log ends at")
     };
     world.until("both are refused", || refused(cloned) && refused(3));
 
-    let texts = [cloned, 3].map(|index| agent_log(&world, index));
+    let texts = [cloned, 3].map(|index| world.agent_log(index));
     let text = texts.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
     let address = world.host(cloned).address();
     assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");

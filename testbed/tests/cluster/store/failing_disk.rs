@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::network::ports;
-use crate::store::disk::{MAPS, STORE, agent_log, has_map, write_large_map};
+use crate::support::disks::{MAPS, STORE, has_map, write_large_map};
 use crate::support::world::World;
 
 /// A cluster in which each store is on its own ext4 file system. The loop devices are released with the hosts' mounts.
@@ -141,7 +141,7 @@ fn sync_error_stops_the_agent_without_acknowledging() {
     world.start_agent_under(0, &["without-sync"]);
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
 
-    let text = agent_log(&world, 0);
+    let text = world.agent_log(0);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
     assert!(write_large_map(&world, 0, "meanwhile").is_err());
 
@@ -170,7 +170,7 @@ fn voter_with_sync_errors_stops_alone_and_recovers() {
         fs::write(world.host(failing).srv_path().join("bad-disk"), "").unwrap();
         world.until("the agent has exited", || world.host(failing).agent_pid().unwrap().is_none());
     });
-    let text = agent_log(&world, failing);
+    let text = world.agent_log(failing);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
 
     world.host(failing).start_agent().unwrap();
@@ -211,7 +211,7 @@ fn assert_stops_at_the_segment_end(target: &str, operation: &str) {
     assert!((1..20).contains(&written.len()), "{written:?}");
 
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
-    let text = agent_log(&world, 0);
+    let text = world.agent_log(0);
     assert!(text.contains(&format!("the store's log failed: {operation}")), "{text}");
     assert!(text.contains("Input/output error"), "{text}");
 
@@ -256,7 +256,7 @@ fn read_only_disk_is_reported_and_recovers() {
     world.run(0, &["mount", "-o", "remount,ro", STORE]);
 
     world.host(0).start_agent().unwrap();
-    world.until("the error is logged", || agent_log(&world, 0).contains("Read-only file system"));
+    world.until("the error is logged", || world.agent_log(0).contains("Read-only file system"));
     world.run(0, &["mount", "-o", "remount,rw", STORE]);
     world.until("it is back", || has_map(&world, 0, "before"));
     write_large_map(&world, 0, "after").unwrap();
@@ -269,10 +269,10 @@ fn remount_read_only_stops_only_that_leader() {
     let failing = world.leader(0).unwrap();
     let written = write_during_fault(&world, failing, || {
         world.run(failing, &["mount", "-o", "remount,abort", STORE]);
-        world.until("the error is logged", || agent_log(&world, failing).contains("Read-only file system"));
+        world.until("the error is logged", || world.agent_log(failing).contains("Read-only file system"));
     });
     assert!(
-        agent_log(&world, failing).contains("the store has failed"),
+        world.agent_log(failing).contains("the store has failed"),
         "while it ran, not only at the next start"
     );
 
@@ -289,12 +289,12 @@ fn detached_disk_is_not_reported_as_corruption() {
 
     let written = write_during_fault(&world, failing, || {
         testbed::lacking::pull_out(&store(&world, failing)).unwrap();
-        world.until("the error is logged", || agent_log(&world, failing).contains("Input/output error"));
+        world.until("the error is logged", || world.agent_log(failing).contains("Input/output error"));
         // The agent keeps restarting, because it cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);
     });
 
-    let text = agent_log(&world, failing);
+    let text = world.agent_log(failing);
     assert!(!text.contains("is corrupted"), "an unreadable disk is not a corrupt one:\n{text}");
 
     repair_file_system(&world, failing);

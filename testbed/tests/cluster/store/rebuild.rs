@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::store::disk::{STORE, agent_log, crc32c, with_small_disks};
+use crate::support::disks::{STORE, crc32c, with_small_disks};
 use crate::support::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
@@ -78,7 +78,7 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
-            && agent_log(&world, corrupted).contains("rejoined the cluster under a new identity")
+            && world.agent_log(corrupted).contains("rejoined the cluster under a new identity")
     });
 
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
@@ -151,7 +151,7 @@ fn rolled_back_store_rejoins_with_a_new_identity() {
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
     world.until("it logs the rollback", || {
-        agent_log(&world, older).contains("the store was rolled back to an older copy")
+        world.agent_log(older).contains("the store was rolled back to an older copy")
     });
 
     let alone = world.fails(others[0], &["skein", "get", "nodes"]);
@@ -229,7 +229,7 @@ fn sole_voter_with_a_corrupt_log_needs_a_snapshot() {
         log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     world.host(0).start_agent_with(&[], false).unwrap();
     world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
-    let text = agent_log(&world, 0);
+    let text = world.agent_log(0);
     assert!(text.contains("no other node is known"), "{text}");
 
     let remedy = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
@@ -274,7 +274,7 @@ fn observer_recovers_from_a_corrupt_sole_voter() {
     world.host(corrupted).start_agent_with(&[], false).unwrap();
     world.until("the agent has exited", || world.host(corrupted).agent_pid().unwrap().is_none());
 
-    let text = agent_log(&world, corrupted);
+    let text = world.agent_log(corrupted);
     assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
 

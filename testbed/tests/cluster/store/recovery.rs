@@ -4,9 +4,9 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::storage::backups::{destroy, expect_success};
-use crate::store::disk;
-use crate::store::disk::{STORE, with_small_disks};
+use crate::support::disks::{STORE, fill_store_disk, free_store_disk, with_small_disks};
+use crate::support::faults::destroy;
+use crate::support::shell::expect_success;
 use crate::support::world::{World, app, pod};
 
 fn config_map(name: &str) -> serde_json::Value {
@@ -232,7 +232,7 @@ fn recover_and_reset_work_on_separate_disks() {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
 
-    disk::fill_store_disk(&world, other);
+    fill_store_disk(&world, other);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
     for index in &lost {
         words.extend(["--lost", world.host(*index).name()]);
@@ -240,12 +240,12 @@ fn recover_and_reset_work_on_separate_disks() {
 
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other survivor logs why it cannot follow", || {
-        let text = disk::agent_log(&world, other);
+        let text = world.agent_log(other);
         text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
     assert_eq!(world.status(other).unwrap()["epoch"], 0, "it keeps running in the old epoch");
 
-    disk::free_store_disk(&world, other);
+    free_store_disk(&world, other);
     world.until("a new epoch with a leader on both survivors", || {
         [survivor, other].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())

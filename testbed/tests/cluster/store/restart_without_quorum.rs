@@ -6,8 +6,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
-use crate::storage::backups::{expect, expect_success};
-use crate::store::disk::MAPS;
+use crate::support::disks::MAPS;
+use crate::support::shell::{expect, expect_success};
 use crate::support::world::{World, app};
 
 #[test]

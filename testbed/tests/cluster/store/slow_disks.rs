@@ -4,7 +4,7 @@ use std::fs;
 
 use testbed::Kind;
 
-use crate::failover::fencing::{first_beat_elsewhere, heartbeat_workload, last_beat};
+use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::support::world::World;
 
 /// Three nodes whose syncs can be delayed.
@@ -65,7 +65,7 @@ fn slow_disks_elect_a_leader_and_freeze_no_pod() {
     for index in survivors {
         world.until("the other pods still run", || last_beat(&world, index, sets[index]) > replaced);
 
-        let log = world.bed.logs(world.host(index).name()).unwrap();
+        let log = world.agent_log(index);
         assert!(!log.contains("thawing the pod"), "a pod was frozen:\n{log}");
         assert!(!log.contains("fitness changed"), "a node was found unfit:\n{log}");
     }
@@ -88,5 +88,5 @@ fn leader_with_a_stalled_disk_yields() {
     });
     let error = world.fails(stalled, &["skein", "get", "nodes"]);
     assert!(error.contains(cause), "{error}");
-    assert!(world.bed.logs(world.host(stalled).name()).unwrap().contains(cause));
+    assert!(world.agent_log(stalled).contains(cause));
 }

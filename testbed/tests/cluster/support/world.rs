@@ -128,6 +128,11 @@ impl World {
         format!("{}{}", output.stdout, output.stderr)
     }
 
+    /// Everything that a host's agent has logged, over all its starts.
+    pub fn agent_log(&self, index: usize) -> String {
+        self.bed.logs(self.host(index).name()).unwrap()
+    }
+
     /// The end of an agent's log.
     fn log_tail(&self, index: usize) -> String {
         let text = std::fs::read_to_string(self.host(index).log_path()).unwrap_or_default();

@@ -7,8 +7,8 @@ use super::{
     HOSTS, cluster_of_release, keeps_workloads, until_version_is_raised, upgrade, upgrade_all,
     upgrade_by_own_command, upgrades_one_node_and_rolls_back,
 };
-use crate::network::services::sh;
-use crate::storage::durability::{pod_with_claim, start_pod, storage_class, until_prints, volume_path};
+use crate::support::shell::{sh, until_prints};
+use crate::support::volumes::{pod_with_claim, start_pod, storage_class, volume_path};
 use crate::support::world::World;
 
 #[test]

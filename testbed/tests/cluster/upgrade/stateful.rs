@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::{World, pod};
 
 /// The Job's first pod fails, the second succeeds, and the third waits for `/srv/finish`.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use serde_json::Value;
 
+use crate::support::shell::kubectl;
 use crate::support::world::World;
 
 const FILES: [&str; 6] =
@@ -136,7 +137,7 @@ pub fn database_keeps_its_entries_and_is_backed_up(world: &World) {
     assert_eq!(apply(world, "backup.yaml"), "");
 
     let words = ["create", "job", "copied-now", "--from=cronjob/backup"];
-    let (code, output) = crate::api::requests::kubectl(world, &words, "");
+    let (code, output) = kubectl(world, &words, "");
     assert_eq!(code, 0, "{output}");
 
     world.until("a copy is made", || world.get(0, "job", "copied-now")["status"]["succeeded"] == 1);

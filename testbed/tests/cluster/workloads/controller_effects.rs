@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::api::requests::kubectl;
+use crate::support::shell::kubectl;
 use crate::support::world::{World, app, pod};
 use crate::workloads::stateful_and_daemon_sets::workload_of_kind;
 
@@ -254,4 +254,36 @@ pub fn kubectl_drains_a_node(world: &World, name: &str) {
     assert!(code == 0 && world.get(0, "node", name)["spec"]["unschedulable"].is_null(), "{output}");
 
     world.run(0, &["skein", "delete", "deployment/moved", "daemonset/stays", "poddisruptionbudget/moved"]);
+}
+
+pub fn jobs_logs_and_exec_work_across_nodes(world: &World) {
+    world.apply(0, &json!({
+        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "count"},
+        "spec": {"completions": 2, "parallelism": 2, "template": {"spec": {"restartPolicy": "Never", "containers": [
+            {"name": "c", "image": "small:1", "command": ["sh", "-c", "echo one; echo two >&2"]}]}}},
+    }));
+
+    world.until("the job is complete", || {
+        let job = world.get(0, "job", "count");
+        job["status"]["succeeded"] == 2 && job["status"]["conditions"].to_string().contains("Complete")
+    });
+    let text = world.run(1, &["skein", "logs", "job/count"]);
+    assert!(text.contains("one\n") && text.contains("two\n"), "{text}");
+
+    let mut sleeper = pod("s", "sleep 1000", "Always");
+    sleeper["spec"]["nodeName"] = json!("host2");
+    world.apply(0, &sleeper);
+    world.until("the pod runs", || world.phase(0, "s") == "Running");
+
+    let echoed = world
+        .host(0)
+        .command(["skein", "exec", "-i", "s", "--", "cat"])
+        .stdin("through two agents")
+        .run()
+        .unwrap();
+    assert_eq!(echoed.stdout, "through two agents");
+    assert_eq!(
+        world.host(0).run(["skein", "exec", "s", "--", "sh", "-c", "exit 3"]).unwrap().code(),
+        Some(3)
+    );
 }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use testbed::{Kind, images};
 
 use crate::cli::getting_started::load_busybox;
-use crate::failover::partitions::{isolate, srv_file, until_state, workload};
+use crate::support::faults::{isolate, until_state};
+use crate::support::shell::srv_file;
+use crate::support::workloads::workload;
 use crate::support::world::World;
 
 const SERVER: &str = "chown postgres /data; mkdir -p /tmp; chmod 1777 /tmp

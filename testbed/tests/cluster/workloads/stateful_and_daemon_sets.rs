@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::api::requests::kubectl;
+use crate::support::shell::kubectl;
 use crate::support::world::{World, app};
 
 /// The web servers of [`app`] as another kind of workload.

@@ -11,9 +11,10 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
-use crate::network::ingress::{curl_outside, ingress};
-use crate::network::services::{apply_service, sh};
 use crate::support::cases::{Stage, cases, run_stages};
+use crate::support::ingress::{curl_outside, ingress};
+use crate::support::services::apply_service;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";

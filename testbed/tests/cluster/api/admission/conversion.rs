@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::assert_fails;
 use super::server::Server;
 use crate::api::custom_resources::{DEFINITIONS, definition};
-use crate::network::services::sh;
+use crate::support::shell::sh;
 use crate::support::world::World;
 
 /// The webhook's response.

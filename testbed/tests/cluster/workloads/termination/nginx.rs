@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use testbed::images::{self, Flavor};
 
 use super::TestPod;
-use crate::network::ingress::ingress;
-use crate::network::services::{apply_service, sh};
+use crate::support::ingress::ingress;
+use crate::support::services::apply_service;
+use crate::support::shell::sh;
 use crate::support::world::{World, app};
 
 const NODE_PORT: u16 = 30080;

@@ -1,0 +1,38 @@
+//! Isolates and destroys nodes, and waits for the cluster to notice.
+
+use testbed::Kind;
+
+use crate::support::world::World;
+
+/// Cuts one host off from all others.
+pub fn isolate(world: &World, index: usize) {
+    let name = world.host(index).name();
+    let others: Vec<&str> =
+        world.bed.hosts().iter().map(|host| host.name()).filter(|other| *other != name).collect();
+    world.bed.partition(&[&[name], &others]).unwrap();
+}
+
+pub fn until_state(world: &World, index: usize, state: &str) {
+    let name = world.host(index).name();
+    world.until(&format!("{name} is {state}"), || {
+        let status = world.status(0).unwrap_or_default();
+        let mut members = status["members"].as_array().into_iter().flatten();
+        members.any(|member| member["name"] == name && member["state"] == state)
+    });
+}
+
+/// Destroys these nodes and their disks, and starts them again with agents that are in no cluster.
+pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
+    for index in hosts.clone().filter(|index| world.host(*index).is_up()) {
+        world.host(index).kill(Kind::Silent).unwrap();
+    }
+
+    for index in hosts {
+        let host = world.host(index);
+        std::fs::remove_dir_all(host.data_path()).unwrap();
+        std::fs::create_dir(host.data_path()).unwrap();
+        host.boot().unwrap();
+        host.start_agent().unwrap();
+        world.wait_for_unjoined_agent(index);
+    }
+}

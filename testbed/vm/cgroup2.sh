@@ -7,18 +7,18 @@ WORKSTATION_SLOWDOWN=$((10 * ${SKEIN_TEST_SLOWDOWN:-1}))
 
 # The cluster tests that depend most on cgroups, mounts and the kernel's version. Each is a part of a test's name.
 CLUSTER_TESTS=(
-    single_node_survives_agent_and_host_kills
-    dead_node_is_replaced_and_cleans_up_on_return
-    fencing::a_partitioned_pod_is_frozen_before_its_replacement_starts
-    fencing::a_fenced_pod_pauses_during_quorum_loss
-    container_files::process_settings_logs_and_copies
-    container_lifecycle::container_states_survive_a_killed_agent
-    exhaustion::storage_and_process_limits_are_enforced
-    monitoring::usage_is_reported
-    node::a_killed_shim_is_reported
-    node::an_ended_pod_gives_back
-    node_reconnection::a_partitioned_node_stops_its_replaced_pods
-    pod_settings::pod_settings_apply
+    docker::files::process_settings_logs_and_copies
+    docker::lifecycle::states_survive_agent_kill_and_reboot
+    failover::fencing::fenced_pod_pauses_only_during_quorum_loss
+    failover::fencing::partitioned_pod_is_frozen_before_its_replacement
+    failover::node_reconnection::reconnected_node_stops_its_replaced_pods
+    failover::restarts::dead_node_is_replaced_and_cleans_up_on_return
+    failover::restarts::single_node_survives_agent_and_host_kills
+    operations::monitoring::usage_is_reported
+    security::exhaustion::storage_and_process_limits_are_enforced
+    workloads::node_resources::finished_pod_releases_all_but_its_logs
+    workloads::node_resources::killed_shim_is_reported
+    workloads::pod_settings::pod_settings_and_job_retries
 )
 
 # Prints a line "PACKAGE/TARGET EXECUTABLE" for each integration test and program, with paths relative to the checkout.

@@ -209,7 +209,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
     ("raft-store/src/rescue.rs", "from_backup", Ok("backup")),
     ("raft-store/src/snapshot.rs", "decode", Ok("snapshot")),
     ("raft-store/src/snapshot/decoder.rs", "parse", Ok("snapshot")),
-    ("raft-store/src/state/entry.rs", "decode_held", Ok("snapshot")),
+    ("raft-store/src/state/entry.rs", "decode_keyless", Ok("snapshot")),
     ("raft-store/src/wire.rs", "decode", Ok("raft-message")),
     ("crates/images/src/config.rs", "parse", Ok("image-config")),
     ("crates/images/src/manifest.rs", "parse", Ok("image-manifest")),

@@ -19,7 +19,7 @@ const VALUE_BYTES: usize = 32 << 10;
 const KEYS: u64 = 500;
 /// The pause between one writer's writes, for about 10 MB per second in total.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Longer than `raft_store::timing::LAGGARD_MS`.
+/// Longer than `raft_store::timing::PEER_RETENTION_MS`.
 const AWAY: Duration = Duration::from_secs(15);
 const LIMIT: Duration = Duration::from_secs(180);
 

@@ -122,21 +122,21 @@ impl Account {
     ) -> Result<(Account, Option<Value>), Failure> {
         let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
         let stored = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
-        if let Some(stored) =
-            stored.and_then(|secret| serde_json::from_slice(&content(secret, ACCOUNT).ok()?).ok())
-        {
-            return Ok((Account { account: builder.from_credentials(stored).await?, session }, None));
+        let credentials =
+            stored.and_then(|secret| serde_json::from_slice(&content(secret, ACCOUNT).ok()?).ok());
+        if let Some(credentials) = credentials {
+            return Ok((Account { account: builder.from_credentials(credentials).await?, session }, None));
         }
 
         let contact = (!issuer.email().is_empty()).then(|| format!("mailto:{}", issuer.email()));
         let contact = contact.as_deref();
-        let new = NewAccount {
+        let registration = NewAccount {
             contact: contact.as_slice(),
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
 
-        let (account, credentials) = builder.create(&new, issuer.server().into(), None).await?;
+        let (account, credentials) = builder.create(&registration, issuer.server().into(), None).await?;
         let data = json!({ACCOUNT: STANDARD.encode(serde_json::to_vec(&credentials)?)});
         Ok((Account { account, session }, Some(data)))
     }
@@ -153,6 +153,7 @@ impl Account {
         F: Future<Output = Result<(), Failure>>,
     {
         let mut order = self.new_order(names, replaces).await?;
+
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Pending {

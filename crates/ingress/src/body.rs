@@ -32,10 +32,10 @@ impl Drop for Upload {
         if let Some((mut body, _)) =
             self.source.take().filter(|(body, _)| self.is_http2 && !body.is_end_stream())
         {
-            let rest = async move {
+            let drain = async move {
                 while let Some(Ok(_)) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
             };
-            crate::clock::spawn(async { tokio::time::timeout(crate::framing::LINGER, rest).await });
+            crate::clock::spawn(async { tokio::time::timeout(crate::framing::LINGER, drain).await });
         }
     }
 }

@@ -13,9 +13,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 /// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
 pub static STAND_IN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let key = rcgen::KeyPair::generate().ok()?;
-    let mut fields = rcgen::CertificateParams::default();
-    fields.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
-    pair(fields.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
+    pair(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
 });
 
 pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
@@ -30,16 +30,16 @@ pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
 fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let [chain, key] = [chain, key].map(|file| file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file));
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
-
     let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt contains no PEM certificates")?;
+
     let key =
         PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key contains no unencrypted PEM private key")?;
-    let key = default_provider().key_provider.load_private_key(key);
-    let pair = CertifiedKey::new(
-        chain,
-        key.map_err(|_| "tls.key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")?,
-    );
+    let key = default_provider()
+        .key_provider
+        .load_private_key(key)
+        .map_err(|_| "tls.key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")?;
 
+    let pair = CertifiedKey::new(chain, key);
     match pair.keys_match() {
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err("tls.key does not match the first certificate in tls.crt".into())

@@ -77,19 +77,21 @@ impl Socket {
 
 impl Table {
     fn set(&mut self, address: IpAddr, id: u64, socket: Option<Arc<Socket>>) {
-        let own = self.by_address.entry(address).or_default();
-        self.by_count.remove(&(own.len(), address));
-        self.total -= own.len();
+        let sockets = self.by_address.entry(address).or_default();
+        self.by_count.remove(&(sockets.len(), address));
+        self.total -= sockets.len();
 
         match socket {
-            Some(socket) => own.insert(id, socket),
-            None => own.remove(&id),
+            Some(socket) => sockets.insert(id, socket),
+            None => sockets.remove(&id),
         };
-        self.total += own.len();
+        self.total += sockets.len();
 
-        match own.len() {
-            0 => drop(self.by_address.remove(&address)),
-            count => drop(self.by_count.insert((count, address))),
+        let count = sockets.len();
+        if count == 0 {
+            self.by_address.remove(&address);
+        } else {
+            self.by_count.insert((count, address));
         }
     }
 
@@ -109,10 +111,15 @@ impl Table {
 
         let is_heavier = count > self.by_address.get(&newcomer).map_or(0, BTreeMap::len) + 1;
         let heavy = self.by_count.iter().rev().take(ADDRESSES);
-        let (address, id, socket) = heavy
+        let idle = heavy
             .filter_map(|(_, address)| self.idlest(*address, false))
-            .find(|(address, _, socket)| is_heavier && *address == heaviest || socket.idle() >= MIN_IDLE)
-            .or_else(|| (is_heavier && count > self.total / 4).then(|| self.idlest(heaviest, true))?)?;
+            .find(|(address, _, socket)| is_heavier && *address == heaviest || socket.idle() >= MIN_IDLE);
+        let (address, id, socket) = match idle {
+            Some(idle) => idle,
+            None if is_heavier && count > self.total / 4 => self.idlest(heaviest, true)?,
+            None => return None,
+        };
+
         let _ = SockRef::from(&socket.stream).shutdown(Shutdown::Both);
         self.set(address, id, None);
 
@@ -149,9 +156,9 @@ impl Clients {
 
         let mut table = self.table();
         table.next_id += 1;
-
         let id = table.next_id;
         table.set(address, id, Some(socket.clone()));
+
         (Connection(socket), Entry { clients: self.clone(), address, id })
     }
 }
@@ -171,7 +178,7 @@ impl Entry {
             IpAddr::V6(client) => IpAddr::V6((client.to_bits() >> 64 << 64).into()),
         };
         let mut table = self.clients.table();
-        let socket = table.by_address.get(&self.address).and_then(|own| own.get(&self.id)).cloned();
+        let socket = table.by_address.get(&self.address).and_then(|sockets| sockets.get(&self.id)).cloned();
 
         table.set(self.address, self.id, None);
         table.set(address, self.id, socket);
@@ -217,19 +224,23 @@ impl Connection {
 }
 
 impl AsyncRead for Connection {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.transfer(|tcp| tcp.poll_read_ready(cx), |tcp| read(tcp, to)).map_ok(drop)
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.transfer(|tcp| tcp.poll_read_ready(cx), |tcp| read(tcp, buffer)).map_ok(drop)
     }
 }
 
 /// A short read means that the socket is drained. Reporting that to tokio saves a system call that would
 /// return nothing.
-fn read(tcp: &TcpStream, to: &mut ReadBuf<'_>) -> io::Result<usize> {
-    let room = to.remaining();
+fn read(tcp: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<usize> {
+    let capacity = buffer.remaining();
     let mut short = None;
     let result = tcp.try_io(Interest::READABLE, || {
-        let length = tcp.try_read_buf(to)?;
-        short = (0 < length && length < room).then_some(length);
+        let length = tcp.try_read_buf(buffer)?;
+        short = (0 < length && length < capacity).then_some(length);
         if short.is_some() { Err(ErrorKind::WouldBlock.into()) } else { Ok(length) }
     });
 
@@ -313,8 +324,8 @@ mod tests {
         let held = [open(1, Some(101)).await, open(1, Some(200)).await, open(1, None).await];
         assert_eq!(clients.table().shed(new), Some(()));
 
-        let left: Vec<u64> = clients.table().by_address[&heavy].keys().copied().collect();
-        assert_eq!(left, [held[0].0.id, held[1].0.id]);
+        let remaining: Vec<u64> = clients.table().by_address[&heavy].keys().copied().collect();
+        assert_eq!(remaining, [held[0].0.id, held[1].0.id]);
         assert_eq!(clients.table().shed(heavy), None, "an address does not displace its own requests");
 
         let mut others = Vec::new();

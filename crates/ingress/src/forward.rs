@@ -26,6 +26,7 @@ const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 /// The endpoints of a backend.
 pub struct Pool {
     pub endpoints: Vec<Arc<Endpoint>>,
+    /// The round-robin counter.
     pub turn: AtomicUsize,
 }
 
@@ -39,8 +40,8 @@ impl Pool {
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let progress = request.body().progress();
         let may_retry = progress.is_none() && request.method().is_idempotent();
-        let (later, first) =
-            self.endpoints.split_at(self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1));
+        let start = self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1);
+        let (later, first) = self.endpoints.split_at(start);
         let mut failure = StatusCode::SERVICE_UNAVAILABLE;
         let mut tries = 0..MAX_ENDPOINTS_TRIED;
 
@@ -112,15 +113,16 @@ async fn await_with_progress<F: Future>(
     limit: Duration,
     progress_marker: impl Fn() -> Option<u64>,
 ) -> Option<F::Output> {
-    let mut last = 0;
+    let mut last_marker = 0;
     let mut waited = Duration::ZERO;
     while waited < limit {
         if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             return Some(done);
         }
 
-        let now = progress_marker()?;
-        (last, waited) = (now, if now == last { waited + PROGRESS_INTERVAL } else { Duration::ZERO });
+        let marker = progress_marker()?;
+        waited = if marker == last_marker { waited + PROGRESS_INTERVAL } else { Duration::ZERO };
+        last_marker = marker;
     }
 
     None

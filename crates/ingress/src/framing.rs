@@ -49,27 +49,27 @@ pub struct Framing {
 impl Framing {
     /// Consumes the next bytes of the stream. Returns how many of them are valid.
     pub fn take(&mut self, bytes: &[u8]) -> usize {
-        let mut at = 0;
-        while at < bytes.len() {
-            let rest = &bytes[at..];
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let rest = &bytes[offset..];
             match &mut self.place {
                 Place::Broken => break,
-                Place::Body(left) | Place::Chunk(left) => {
-                    let taken = (rest.len() as u64).min(*left);
-                    *left -= taken;
-                    at += taken as usize;
+                Place::Body(remaining) | Place::Chunk(remaining) => {
+                    let taken = (rest.len() as u64).min(*remaining);
+                    *remaining -= taken;
+                    offset += taken as usize;
                 }
                 _ => {
                     let end = rest.iter().position(|byte| *byte == b'\n');
                     self.line.extend_from_slice(&rest[..end.unwrap_or(rest.len())]);
-                    at += end.unwrap_or(rest.len());
+                    offset += end.unwrap_or(rest.len());
 
                     if self.line.len() > LONGEST_HEAD {
                         self.place = Place::Broken;
                     } else if end.is_some() {
                         self.place = self.after_line().unwrap_or(Place::Broken);
                         self.line.clear();
-                        at += usize::from(self.place != Place::Broken);
+                        offset += usize::from(self.place != Place::Broken);
                     }
                 }
             }
@@ -77,11 +77,11 @@ impl Framing {
             self.place = match self.place {
                 Place::Body(0) => Place::Between,
                 Place::Chunk(0) => Place::ChunkEnd,
-                place => place,
+                state => state,
             };
         }
 
-        at
+        offset
     }
 
     fn after_line(&self) -> Option<Place> {
@@ -91,9 +91,9 @@ impl Framing {
             (Place::Between, false) => Place::Head(None),
             (Place::Head(Some(Length::Bytes(count))), true) => Place::Body(count),
             (Place::Head(Some(Length::Chunked)) | Place::ChunkEnd, true) => Place::ChunkSize,
-            (Place::Head(known), false) => {
-                match (field(line, b"content-length:"), field(line, b"transfer-encoding:"), known) {
-                    (None, None, _) => Place::Head(known),
+            (Place::Head(length), false) => {
+                match (field(line, b"content-length:"), field(line, b"transfer-encoding:"), length) {
+                    (None, None, _) => Place::Head(length),
                     (Some(count), _, None) => Place::Head(Some(Length::Bytes(number(count, 10)?))),
                     (_, Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
                         Place::Head(Some(Length::Chunked))
@@ -117,7 +117,8 @@ fn field<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
 }
 
 fn number(digits: &[u8], radix: u32) -> Option<u64> {
-    u64::from_str_radix(std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, radix).ok()
+    let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?;
+    u64::from_str_radix(text, radix).ok()
 }
 
 /// Flags shared between a connection and its requests.
@@ -137,8 +138,8 @@ pub struct Strict<S> {
 }
 
 impl<S> Strict<S> {
-    pub fn new(stream: S, signs: Arc<Signs>) -> Strict<S> {
-        Strict { stream, framing: Framing::default(), signs, lingers: None }
+    pub fn new(stream: S, flags: Arc<Signs>) -> Strict<S> {
+        Strict { stream, framing: Framing::default(), signs: flags, lingers: None }
     }
 }
 
@@ -153,17 +154,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
 
         if !self.signs.is_upgraded.load(Relaxed) {
             let new = &mut buffer.filled_mut()[before..];
-            let right = self.framing.take(new);
-            new[right..].fill(0);
+            let valid = self.framing.take(new);
+            new[valid..].fill(0);
 
             if self.framing.place == Place::Broken {
                 self.signs.is_broken.store(true, Relaxed);
 
                 // Append a blank line, because hyper parses a head again only once it appears complete.
-                buffer.put_slice(
-                    &b"\r\n\r\n"
-                        [..buffer.remaining().min(4).min(4 * (buffer.filled().len() - before - right))],
-                );
+                let invalid = buffer.filled().len() - before - valid;
+                if invalid > 0 {
+                    let length = buffer.remaining().min(4);
+                    buffer.put_slice(&b"\r\n\r\n"[..length]);
+                }
             }
         }
 
@@ -193,16 +195,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Strict { stream, framing, signs, lingers } = self.get_mut();
-        if lingers.is_none() {
+        let Strict { stream, framing, signs: flags, lingers: linger_timer } = self.get_mut();
+        if linger_timer.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
 
-        if framing.place != Place::Between && !signs.is_upgraded.load(Relaxed) {
-            let end = lingers.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
-            let mut room = [0; 8192];
-            while end.as_mut().poll(cx).is_pending() {
-                let mut rest = ReadBuf::new(&mut room);
+        if framing.place != Place::Between && !flags.is_upgraded.load(Relaxed) {
+            let timer = linger_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+            let mut scratch = [0; 8192];
+            while timer.as_mut().poll(cx).is_pending() {
+                let mut rest = ReadBuf::new(&mut scratch);
                 ready!(Pin::new(&mut *stream).poll_read(cx, &mut rest))?;
                 if rest.filled().is_empty() {
                     break;

@@ -24,25 +24,28 @@ static PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub struct Client {
     pub origin: Origin,
     pub signs: Arc<Signs>,
-    pub _place: OwnedSemaphorePermit,
+    pub _slot: OwnedSemaphorePermit,
     pub _entry: crate::clients::Entry,
 }
 
-/// Removes hop-by-hop headers (RFC 9110, 7.6.1), and those for which `goes` returns true.
-pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
+/// Removes hop-by-hop headers (RFC 9110, 7.6.1), and those for which `should_remove` returns true.
+pub fn end_to_end(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
     let lines = headers.get_all(CONNECTION);
     let named: Vec<&[u8]> =
         lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).take(32).collect();
-    let is_local = |name: &str| {
+    let is_hop_by_hop = |name: &str| {
         matches!(
             name,
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         ) || named.iter().any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
     };
 
-    let gone: Vec<HeaderName> =
-        headers.keys().filter(|name| is_local(name.as_str()) || goes(name.as_str())).cloned().collect();
-    for name in gone.iter() {
+    let removed: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_hop_by_hop(name.as_str()) || should_remove(name.as_str()))
+        .cloned()
+        .collect();
+    for name in &removed {
         headers.remove(name);
     }
 }
@@ -58,12 +61,17 @@ fn is_ours_to_say(name: &str) -> bool {
 /// Joins the values of a repeated header. `None` if it is not repeated.
 fn joined(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Option<HeaderValue> {
     let lines: Vec<&[u8]> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
-    (lines.len() > 1).then(|| HeaderValue::from_bytes(&lines.join(separator)).ok()).flatten()
+    if lines.len() < 2 {
+        return None;
+    }
+
+    HeaderValue::from_bytes(&lines.join(separator)).ok()
 }
 
 /// Rewrites a client's headers for the backend. `Upgrade` is kept only if the upgrade is allowed.
 pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, settings: &Settings) {
     let headers = &mut head.headers;
+
     // After an upgrade to HTTP/2, a client could request any path from the backend and bypass routing.
     let is_harmless =
         |to: &&HeaderValue| !to.as_bytes().windows(2).any(|pair| pair.eq_ignore_ascii_case(b"h2"));
@@ -71,20 +79,22 @@ pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, se
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
     let claimed = joined(headers, &FOR, b", ").or_else(|| headers.get(&FOR).cloned());
-
     // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
     let cookie = joined(headers, &COOKIE, b"; ");
+
     end_to_end(headers, is_ours_to_say);
     headers.reserve(6);
 
-    let mut put =
-        |name: &HeaderName, value: Option<HeaderValue>| drop(value.map(|value| headers.insert(name, value)));
+    let mut put = |name: &HeaderName, value: Option<HeaderValue>| {
+        if let Some(value) = value {
+            headers.insert(name, value);
+        }
+    };
     put(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
     put(&FOR, Some(origin.address_text.clone()));
     put(&REAL_IP, Some(origin.address_text.clone()));
     put(&ASKED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
     put(&PROTO, Some(HeaderValue::from_static(origin.scheme())));
-
     put(&PORT, Some(origin.port()));
     put(&PREFIX, settings.prefix.clone());
     put(&CLAIMED, claimed);

@@ -57,7 +57,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        let Some(_place) = CLIENTS.slot(&proxy.places, peer.ip()).await else { continue };
+        let Some(_slot) = CLIENTS.slot(&proxy.places, peer.ip()).await else { continue };
 
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
         let proxy = proxy.clone();
@@ -76,7 +76,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             }
 
             let origin = Origin::of_connection(peer.ip(), has_tls, header);
-            let client = Arc::new(Client { origin, signs: Arc::default(), _place, _entry: entry });
+            let client = Arc::new(Client { origin, signs: Arc::default(), _slot, _entry: entry });
 
             // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
@@ -157,7 +157,8 @@ async fn speak(
             .title_case_headers(true);
 
         let stream = TokioIo::new(Strict::new(stream, client.signs.clone()));
-        return drop(builder.serve_connection(stream, service).with_upgrades().await);
+        let _ = builder.serve_connection(stream, service).with_upgrades().await;
+        return;
     }
 
     let mut builder = http2::Builder::new(Streams { unread: clients::are_limited().then_some(UNREAD) });

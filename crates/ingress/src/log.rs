@@ -47,9 +47,12 @@ pub struct Entry {
     log: Arc<Log>,
     began: Instant,
     client: HeaderValue,
-    line: (Method, Uri, Version),
-    /// Referer, user agent, host.
-    said: [Option<HeaderValue>; 3],
+    method: Method,
+    uri: Uri,
+    version: Version,
+    referer: Option<HeaderValue>,
+    user_agent: Option<HeaderValue>,
+    host: Option<HeaderValue>,
     pub status: u16,
     pub bytes: usize,
     pub owner: Option<Arc<str>>,
@@ -58,14 +61,16 @@ pub struct Entry {
 
 impl Entry {
     pub fn begin(log: Arc<Log>, client: HeaderValue, head: &Parts, host: Option<HeaderValue>) -> Box<Entry> {
-        let said = [head.headers.get(REFERER).cloned(), head.headers.get(USER_AGENT).cloned(), host];
-        let line = (head.method.clone(), head.uri.clone(), head.version);
         Box::new(Entry {
             log,
             began: clock::now(),
             client,
-            line,
-            said,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            version: head.version,
+            referer: head.headers.get(REFERER).cloned(),
+            user_agent: head.headers.get(USER_AGENT).cloned(),
+            host,
             status: LEFT,
             bytes: 0,
             owner: None,
@@ -74,21 +79,26 @@ impl Entry {
     }
 }
 
+/// A header's value for the log, or `-` if it is absent.
+fn escaped(value: Option<&HeaderValue>) -> std::slice::EscapeAscii<'_> {
+    value.map_or(&b"-"[..], HeaderValue::as_bytes).escape_ascii()
+}
+
 impl Drop for Entry {
     fn drop(&mut self) {
-        let Entry { line: (method, uri, version), status, bytes, .. } = &*self;
-        let [referer, agent, host] = self
-            .said
-            .each_ref()
-            .map(|said| said.as_ref().map_or(&b"-"[..], HeaderValue::as_bytes).escape_ascii());
-
-        let [owner, endpoint] = [&self.owner, &self.endpoint].map(|name| name.as_deref().unwrap_or("-"));
+        let Entry { method, uri, version, status, bytes, .. } = &*self;
+        let referer = escaped(self.referer.as_ref());
+        let agent = escaped(self.user_agent.as_ref());
+        let host = escaped(self.host.as_ref());
+        let owner = self.owner.as_deref().unwrap_or("-");
+        let endpoint = self.endpoint.as_deref().unwrap_or("-");
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
-        let time = self.began.elapsed();
-        crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, time);
+
+        let elapsed = self.began.elapsed();
+        crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, elapsed);
 
         let mut rest = Vec::with_capacity(256);
-        let millis = time.as_millis() as u64;
+        let millis = elapsed.as_millis() as u64;
         let _ = writeln!(
             rest,
             r#""{method} {path} {version:?}" {status} {bytes} "{referer}" "{agent}" "{host}" {}.{:03} {owner} {endpoint}"#,
@@ -103,9 +113,9 @@ impl Drop for Entry {
         }
 
         if lines.len() < MOST_WAITING {
-            for part in [self.client.as_bytes(), time.as_bytes(), &rest].iter() {
-                lines.extend_from_slice(part);
-            }
+            lines.extend_from_slice(self.client.as_bytes());
+            lines.extend_from_slice(time.as_bytes());
+            lines.extend_from_slice(&rest);
         }
     }
 }

@@ -63,11 +63,14 @@ impl Origin {
 
         let port = first("x-forwarded-port").and_then(|port| port.parse().ok());
         let authority = first("x-forwarded-host").filter(|host| !host.is_empty());
+        // The connection's port applies only to the connection's scheme.
+        let connection_port = if is_https == self.is_https { self.port } else { None };
+
         Some(Origin {
             address,
             address_text: text(address),
             is_https,
-            port: port.or(self.port.filter(|_| is_https == self.is_https)),
+            port: port.or(connection_port),
             authority: authority.and_then(|host| host.parse().ok()).filter(target::is_authority),
         })
     }

@@ -33,10 +33,13 @@ impl Users {
     pub fn of(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
         let text = |key: &str| content(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let names = secret.0["data"].as_object().into_iter().flat_map(|data| data.keys());
-        let file = match is_map {
-            true => names.map(|name| text(name).map(|hash| format!("{name}:{hash}\n"))).collect(),
-            false => text("auth"),
-        }?;
+        let file = if is_map {
+            names
+                .map(|name| text(name).map(|hash| format!("{name}:{hash}\n")))
+                .collect::<Result<String, _>>()?
+        } else {
+            text("auth")?
+        };
         let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
 
         let known = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
@@ -64,34 +67,46 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
     /// Returns `Some` if the header has a valid username and password.
     pub async fn admit(&self, authorization: Option<&HeaderValue>) -> Option<()> {
         let (scheme, encoded) = authorization?.to_str().ok()?.split_once(' ')?;
-        let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-        let (name, rest) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
-        let (hash, proved) = self.known.get(name).filter(|_| rest.len() <= LONGEST_PASSWORD + 1)?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
 
-        let quick = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
-        if proved.get() == Some(&quick) {
+        let pair = STANDARD.decode(encoded.trim()).ok()?;
+        // `rest` is the password with its leading colon.
+        let (name, rest) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
+        if rest.len() > LONGEST_PASSWORD + 1 {
+            return None;
+        }
+
+        let (hash, verified) = self.known.get(name)?;
+        let fast_digest = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
+        if verified.get() == Some(&fast_digest) {
             return Some(());
         }
 
-        let turn = HASHING.acquire().await;
+        let permit = HASHING.acquire().await;
         let hash = hash.clone();
         let password = rest[1..].to_vec();
-        let (is_right, _) = clock::blocking(move || (fits(&password, &hash), turn)).await?;
+        let (is_valid, _) = clock::blocking(move || (fits(&password, &hash), permit)).await?;
+        if !is_valid {
+            return None;
+        }
 
-        is_right.then(|| drop(proved.set(quick)))
+        let _ = verified.set(fast_digest);
+        Some(())
     }
 }
 
 fn fits(password: &[u8], hash: &str) -> bool {
     // Compare digests first, so that the timing reveals nothing about the hash.
-    let same = |one: &str, other: &str| Md5::digest(one) == Md5::digest(other) && one == other;
+    let same = |a: &str, b: &str| Md5::digest(a) == Md5::digest(b) && a == b;
 
-    if let Some((salt, sum)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
-        return same(&apr1(password, salt.as_bytes()), sum);
+    if let Some((salt, expected)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
+        return same(&apr1(password, salt.as_bytes()), expected);
     }
 
     match hash.strip_prefix("{SHA}") {
-        Some(sum) => same(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), sum),
+        Some(expected) => same(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), expected),
         None => bcrypt::verify(password, hash).unwrap_or(false),
     }
 }
@@ -99,7 +114,6 @@ fn fits(password: &[u8], hash: &str) -> bool {
 /// Apache's variant of MD5-crypt, the default of `htpasswd`.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-
     /// The order of the digest's bytes in the encoded number, most significant first.
     const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
 
@@ -118,5 +132,5 @@ fn apr1(password: &[u8], salt: &[u8]) -> String {
     });
 
     let number = u128::from_be_bytes(ORDER.map(|at| sum[at]));
-    (0..22).map(|place| char::from(DIGITS[(number >> (6 * place)) as usize & 63])).collect()
+    (0..22).map(|digit| char::from(DIGITS[(number >> (6 * digit)) as usize & 63])).collect()
 }

@@ -94,7 +94,7 @@ impl Proxy {
     /// Closes backend connections that have been idle for too long.
     pub fn sweep(&self) {
         let endpoints = self.table_mut().live_endpoints();
-        for endpoint in endpoints.iter() {
+        for endpoint in &endpoints {
             endpoint.sweep();
         }
     }
@@ -132,7 +132,7 @@ impl Proxy {
                 own(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
             });
 
-        if let (true, Source::Own(text)) = (is_head, response.body_mut()) {
+        if is_head && let Source::Own(text) = response.body_mut() {
             text.clear();
         }
 
@@ -150,15 +150,18 @@ impl Proxy {
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
         let mut body = Upload::new(body, head.version == Version::HTTP_2);
-        let is_sound = !client.signs.is_broken.load(Relaxed) && head.method != Method::CONNECT;
-        let authority = authority.filter(|_| is_sound).ok_or(BAD)?;
-        let host = target::host(&authority);
+        if client.signs.is_broken.load(Relaxed) || head.method == Method::CONNECT {
+            return Err(BAD);
+        }
 
+        let authority = authority.ok_or(BAD)?;
+        let host = target::host(&authority);
         let path = target::canonical(head.uri.path()).ok_or(BAD)?;
+
         if let Some(token) = path.strip_prefix(CHALLENGES)
-            && let Some(proof) = (self.challenges)(token).await
+            && let Some(key_authorization) = (self.challenges)(token).await
         {
-            return Ok(Response::new(Source::Own(proof.into())));
+            return Ok(Response::new(Source::Own(key_authorization.into())));
         }
 
         let selected = self.table().select(&host);
@@ -172,10 +175,9 @@ impl Proxy {
 
         let wants_tls = !origin.is_https && settings.redirects.unwrap_or_else(|| selected.has_tls());
         let requested = origin.authority.as_ref().unwrap_or(&authority);
-
-        let secure = wants_tls.then(|| target::host(requested));
-        if let Some((status, place)) = redirection(settings, secure.as_deref(), &head.uri) {
-            return Ok(own(status, Some((LOCATION, place))));
+        let https_host = wants_tls.then(|| target::host(requested));
+        if let Some((status, location)) = redirection(settings, https_host.as_deref(), &head.uri) {
+            return Ok(own(status, Some((LOCATION, location))));
         }
 
         if let Some(users) = &settings.users
@@ -193,7 +195,9 @@ impl Proxy {
             let request = rewrite::Request { uri: &head.uri, authority: requested, scheme: origin.scheme() };
             match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD)? {
                 Rewritten::Forward(uri) => head.uri = uri,
-                Rewritten::Redirect(place) => return Ok(own(StatusCode::FOUND, Some((LOCATION, place)))),
+                Rewritten::Redirect(location) => {
+                    return Ok(own(StatusCode::FOUND, Some((LOCATION, location))));
+                }
             }
         }
 
@@ -209,11 +213,8 @@ impl Proxy {
         let (mut response, _lease) = pool.forward(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
-            clock::spawn(tunnel(
-                upgrade.ok_or(StatusCode::BAD_GATEWAY)?,
-                hyper::upgrade::on(&mut response),
-                client.clone(),
-            ));
+            let upgrade = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
+            clock::spawn(tunnel(upgrade, hyper::upgrade::on(&mut response), client.clone()));
         } else {
             let is_chunked = response.headers().contains_key(TRANSFER_ENCODING);
             headers::end_to_end(response.headers_mut(), |name| is_chunked && name == "content-length");
@@ -224,22 +225,24 @@ impl Proxy {
     }
 }
 
-/// The redirect for a request, if any. `secure` is the host if the request must be redirected to HTTPS.
-fn redirection(settings: &Settings, secure: Option<&str>, uri: &Uri) -> Option<(StatusCode, HeaderValue)> {
-    match (secure, &settings.moved) {
-        (Some(host), _) => Some((
-            StatusCode::PERMANENT_REDIRECT,
-            format!("https://{host}{}", uri.path_and_query()?).parse().ok()?,
-        )),
-        (_, Some(place)) => Some((
-            StatusCode::MOVED_PERMANENTLY,
-            place.replace(REQUEST_URI, uri.path_and_query()?.as_str()).parse().ok()?,
-        )),
-        _ => Some((
-            StatusCode::FOUND,
-            settings.app_root.clone().filter(|root| uri.path() == "/" && root != "/")?,
-        )),
+/// The redirect for a request, if any. `https_host` is set if the request must be redirected to HTTPS.
+fn redirection(
+    settings: &Settings,
+    https_host: Option<&str>,
+    uri: &Uri,
+) -> Option<(StatusCode, HeaderValue)> {
+    if let Some(host) = https_host {
+        let location = format!("https://{host}{}", uri.path_and_query()?);
+        return Some((StatusCode::PERMANENT_REDIRECT, location.parse().ok()?));
     }
+
+    if let Some(target) = &settings.moved {
+        let location = target.replace(REQUEST_URI, uri.path_and_query()?.as_str());
+        return Some((StatusCode::MOVED_PERMANENTLY, location.parse().ok()?));
+    }
+
+    let root = settings.app_root.as_ref()?;
+    (uri.path() == "/" && root != "/").then(|| (StatusCode::FOUND, root.clone()))
 }
 
 /// Converts the request to the backend's HTTP version.
@@ -258,10 +261,10 @@ fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<U
     Some(Request::from_parts(head, body))
 }
 
-/// Relays an upgraded connection. `_client` holds the client's connection slot until it ends.
-async fn tunnel(near: OnUpgrade, far: OnUpgrade, _client: Arc<Client>) {
-    if let (Ok(near), Ok(far)) = (near.await, far.await) {
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;
+/// Relays an upgraded connection. `_slot` holds the client's connection slot until it ends.
+async fn tunnel(client: OnUpgrade, backend: OnUpgrade, _slot: Arc<Client>) {
+    if let (Ok(client), Ok(backend)) = (client.await, backend.await) {
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
     }
 }
 

@@ -110,9 +110,12 @@ fn text_addresses(family: &str, fields: &[&str]) -> Option<Header> {
         "TCP6" => text.parse::<Ipv6Addr>().ok().map(|address| address.to_canonical()),
         _ => None,
     };
-
     let port = |text: &str| text.parse::<u16>().ok().filter(|_| !text.starts_with('+'));
-    address(destination).zip(port(source_port))?;
+
+    // These two are unused, but must be valid.
+    address(destination)?;
+    port(source_port)?;
+
     Some(Header { source: address(source)?, destination_port: port(destination_port)?, has_tls: false })
 }
 

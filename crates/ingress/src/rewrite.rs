@@ -32,8 +32,8 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
 
     // Groups keep the client's encoding, unless only the decoded path matches.
     let mut path = uri.path().to_owned();
-    let decoded = canonical(uri.path())?;
 
+    let decoded = canonical(uri.path())?;
     while path.contains("//") {
         path = path.replace("//", "/");
     }

@@ -89,27 +89,30 @@ impl Routes {
     pub fn hosts_of(ingress: &Object) -> Vec<String> {
         let tls = ingress.list("/spec/tls");
         let is_default =
-            ingress.list("/spec/rules").is_empty() || tls.iter().any(|one| one["hosts"][0].is_null());
-        let listed = tls.iter().filter_map(|one| one["hosts"].as_array()).flatten().map(key);
+            ingress.list("/spec/rules").is_empty() || tls.iter().any(|entry| entry["hosts"][0].is_null());
+        let listed = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(key);
         hosts(ingress).chain(listed).chain(is_default.then(String::new)).collect()
     }
 
     /// Adds an Ingress and returns messages about its problems. Ingresses must be added oldest first.
     pub fn add(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
-        let mut faults = self.add_certificates(ingress, secrets);
-        let settings = Settings::of(ingress, secrets)
-            .map_err(|why| faults.push(format!("The Ingress returns 503: {why}")))
-            .ok()
-            .map(Arc::new);
+        let mut problems = self.add_certificates(ingress, secrets);
+        let settings = match Settings::of(ingress, secrets) {
+            Ok(settings) => Some(Arc::new(settings)),
+            Err(why) => {
+                problems.push(format!("The Ingress returns 503: {why}"));
+                None
+            }
+        };
         let owner: Arc<str> = format!("{}/{}", ingress.namespace(), ingress.name()).into();
 
         let is_for_traefik = restrictions(ingress).any(|(name, ..)| name.starts_with("traefik."));
         for rule in ingress.list("/spec/rules") {
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
-                let destination = self.backend(ingress, &settings, &path["backend"], &mut faults);
+                let destination = self.backend(ingress, &settings, &path["backend"], &mut problems);
                 let host = key(&rule["host"]);
                 let is_pattern = is_pattern(ingress, text_of(path));
-                let mut route = Route::of(path, is_pattern, owner.clone(), destination, &mut faults);
+                let mut route = Route::of(path, is_pattern, owner.clone(), destination, &mut problems);
 
                 // Traefik matches prefixes of characters, or patterns. None of those requests may reach an open route.
                 if is_for_traefik && settings.is_none() && !is_pattern {
@@ -120,7 +123,9 @@ impl Routes {
                 let routes = self.paths.entry(host.clone()).or_default();
                 // As in ingress-nginx, one regular expression enables them for the host's other paths.
                 if is_pattern && self.regex_hosts.insert(host.clone()) {
-                    routes.iter_mut().for_each(Route::also_match_as_pattern);
+                    for other in routes.iter_mut() {
+                        other.also_match_as_pattern();
+                    }
                 } else if !is_pattern && self.regex_hosts.contains(&host) {
                     route.also_match_as_pattern();
                 }
@@ -130,7 +135,7 @@ impl Routes {
                     Some(other) => {
                         let [host, path] =
                             [&rule["host"], &path["path"]].map(|text| text.as_str().unwrap_or(""));
-                        faults.push(format!(
+                        problems.push(format!(
                             "{host}{path} already belongs to Ingress {}: choose another host or path",
                             other.owner
                         ));
@@ -143,73 +148,76 @@ impl Routes {
         }
 
         if let Some(backend) = ingress.0["spec"].get("defaultBackend") {
-            let destination = self.backend(ingress, &settings, backend, &mut faults);
+            let destination = self.backend(ingress, &settings, backend, &mut problems);
             for host in hosts(ingress).chain(ingress.list("/spec/rules").is_empty().then(String::new)) {
                 let root = serde_json::json!({"path": "/", "pathType": "Prefix"});
-                let mut route = Route::of(&root, false, owner.clone(), destination.clone(), &mut faults);
+                let mut route = Route::of(&root, false, owner.clone(), destination.clone(), &mut problems);
                 // ingress-nginx does not rewrite for an Ingress without rules.
-                route.rewrite.take_if(|_| ingress.list("/spec/rules").is_empty());
+                if ingress.list("/spec/rules").is_empty() {
+                    route.rewrite = None;
+                }
                 self.defaults.entry(host).or_insert(route);
             }
         }
 
-        faults
+        problems
     }
 
     /// The problems of an Ingress that do not depend on other objects.
     pub fn faults_of(mut ingress: Object) -> Vec<String> {
         ingress.set(&["spec", "tls"], Value::Null);
-
         ingress.set_annotation(&format!("{}auth-secret-type", api::ingress::NGINX), "");
         Routes::default().add(&ingress, &mut |_, _| Ok(Object(serde_json::json!({"data": {"auth": ""}}))))
     }
 
     fn add_certificates(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut problems = Vec::new();
         for tls in ingress.list("/spec/tls") {
-            let found = tls["secretName"].as_str().filter(|name| !name.is_empty()).and_then(|name| {
+            let certificate = tls["secretName"].as_str().filter(|name| !name.is_empty()).and_then(|name| {
                 let secret = secrets(ingress.namespace(), name);
-                let found = secret.and_then(|secret| {
+                let certificate = secret.and_then(|secret| {
                     certificates::of(&secret).map_err(|why| format!("Secret {name}: {why}"))
                 });
 
-                // A certificate from an issuer is reported by its own events.
-                let is_ordered = api::ingress::issuer(ingress).is_some();
-                found
-                    .map_err(|why| {
-                        faults.extend((!is_ordered).then(|| format!("The Ingress has no certificate: {why}")))
-                    })
-                    .ok()
+                match certificate {
+                    Ok(certificate) => Some(certificate),
+                    // A certificate from an issuer is reported by its own events.
+                    Err(_) if api::ingress::issuer(ingress).is_some() => None,
+                    Err(why) => {
+                        problems.push(format!("The Ingress has no certificate: {why}"));
+                        None
+                    }
+                }
             });
 
-            let mut named: Vec<String> = tls["hosts"].as_array().into_iter().flatten().map(key).collect();
-            if named.is_empty() {
-                named.extend(hosts(ingress).chain([String::new()]));
+            let mut tls_hosts: Vec<String> = tls["hosts"].as_array().into_iter().flatten().map(key).collect();
+            if tls_hosts.is_empty() {
+                tls_hosts.extend(hosts(ingress).chain([String::new()]));
             }
 
-            for host in named {
-                let shown = self.certificates.entry(host).or_default();
-                *shown = shown.take().or(found.clone());
+            for host in tls_hosts {
+                let current = self.certificates.entry(host).or_default();
+                *current = current.take().or(certificate.clone());
             }
         }
 
-        faults
+        problems
     }
 
     fn backend(
         &mut self,
         ingress: &Object,
         settings: &Option<Arc<Settings>>,
-        said: &Value,
-        faults: &mut Vec<String>,
+        backend: &Value,
+        problems: &mut Vec<String>,
     ) -> Option<(Arc<Settings>, usize)> {
-        let Some(service) = said["service"]["name"].as_str() else {
-            faults.push("Resource backends are not supported and return 503: use a service backend".into());
+        let Some(service) = backend["service"]["name"].as_str() else {
+            problems.push("Resource backends are not supported and return 503: use a service backend".into());
             return None;
         };
 
         let settings = settings.clone()?;
-        let port = &said["service"]["port"];
+        let port = &backend["service"]["port"];
         let port = port["name"]
             .as_str()
             .filter(|name| !name.is_empty())
@@ -257,19 +265,19 @@ fn compile(text: &str) -> Result<Regex, regex::Error> {
 
 impl Route {
     fn of(
-        said: &Value,
+        spec: &Value,
         is_pattern: bool,
         owner: Arc<str>,
         mut destination: Option<(Arc<Settings>, usize)>,
-        faults: &mut Vec<String>,
+        problems: &mut Vec<String>,
     ) -> Route {
-        let text = text_of(said);
+        let text = text_of(spec);
         let mut pattern = None;
 
-        let written = said["path"].as_str().unwrap_or("");
+        let written = spec["path"].as_str().unwrap_or("");
         let plain = canonical(written).unwrap_or(written.into());
-        let operator = text.find(OPERATORS).filter(|_| is_pattern);
-        let (path, by) = match (said["pathType"].as_str(), operator) {
+        let operator = if is_pattern { text.find(OPERATORS) } else { None };
+        let (path, kind) = match (spec["pathType"].as_str(), operator) {
             (Some("Exact"), None) => (&*plain, Match::Exact),
             (Some("Prefix"), None) => (plain.trim_end_matches('/'), Match::Prefix),
             (_, None) => (&*plain, Match::StringPrefix),
@@ -280,7 +288,7 @@ impl Route {
                 }
                 Err(error) => {
                     let why = error.to_string().lines().last().unwrap_or("").replace("error: ", "");
-                    faults.push(format!("The path {text:?} returns 503: {why}"));
+                    problems.push(format!("The path {text:?} returns 503: {why}"));
                     destination = None;
                     (text[..at].trim_end_matches('.'), Match::StringPrefix)
                 }
@@ -290,15 +298,15 @@ impl Route {
         let target = destination.as_ref().and_then(|(settings, _)| settings.rewrite.clone());
         let rewrite = target.filter(|target| target != text);
         let unknown = rewrite.as_ref().and_then(|target| rewrite::unknown_variable(target, pattern.as_ref()));
-        faults.extend(unknown.map(|variable| {
-            format!("{variable} in rewrite-target is neither a group of the path {text:?} nor a supported variable, and is sent unchanged")
-        }));
+        if let Some(variable) = unknown {
+            problems.push(format!("{variable} in rewrite-target is neither a group of the path {text:?} nor a supported variable, and is sent unchanged"));
+        }
 
-        let is_plain_pattern = is_pattern && operator.is_none() && !matches!(by, Match::Exact);
+        let is_plain_pattern = is_pattern && operator.is_none() && !matches!(kind, Match::Exact);
         Route {
             owner,
             path: path.into(),
-            by,
+            by: kind,
             text: text.into(),
             is_plain_pattern,
             pattern,

@@ -69,11 +69,12 @@ pub struct Settings {
 
 impl Settings {
     pub fn of(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
-        let said = Said(ingress);
-        let mut allowed =
-            Vec::from_iter(said.ranges("allowlist-source-range")?.or(said.ranges("whitelist-source-range")?));
-        let mut denied = Vec::from_iter(said.ranges("denylist-source-range")?);
-        let mut forced = said.flag("force-ssl-redirect")?.filter(|on| *on);
+        let annotations = Said(ingress);
+        let mut allowed = Vec::from_iter(
+            annotations.ranges("allowlist-source-range")?.or(annotations.ranges("whitelist-source-range")?),
+        );
+        let mut denied = Vec::from_iter(annotations.ranges("denylist-source-range")?);
+        let mut forced = annotations.flag("force-ssl-redirect")?.filter(|on| *on);
         for (name, value, restriction) in restrictions(ingress) {
             let listed = || {
                 Ranges::parse(value)
@@ -91,34 +92,37 @@ impl Settings {
             }
         }
 
-        let read = said.seconds("proxy-read-timeout")?;
-        let send = said.seconds("proxy-send-timeout")?;
+        let read = annotations.seconds("proxy-read-timeout")?;
+        let send = annotations.seconds("proxy-send-timeout")?;
         let path = |text: &str| {
-            (["/", "$", "http://", "https://"].iter().any(|start| text.starts_with(start))
-                && text.bytes().all(|byte| byte.is_ascii_graphic()))
-            .then(|| text.into())
+            let has_valid_start =
+                ["/", "$", "http://", "https://"].iter().any(|start| text.starts_with(start));
+            let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
+            (has_valid_start && is_printable).then(|| text.into())
         };
 
         Ok(Settings {
-            rewrite: said.read("rewrite-target", "a path such as /$2", path)?,
-            protocol: said.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
-            redirects: forced.or(said.flag("ssl-redirect")?.filter(|on| !on)),
-            app_root: said.header("app-root")?,
-            moved: said.read("permanent-redirect", "a URL, which may end with $request_uri", |text| {
-                path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$'))
-            })?,
-            host: said.header("upstream-vhost")?,
-            prefix: said.header("x-forwarded-prefix")?,
-            body_bytes: said
+            rewrite: annotations.read("rewrite-target", "a path such as /$2", path)?,
+            protocol: annotations.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
+            redirects: forced.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
+            app_root: annotations.header("app-root")?,
+            moved: annotations.read(
+                "permanent-redirect",
+                "a URL, which may end with $request_uri",
+                |text| path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$')),
+            )?,
+            host: annotations.header("upstream-vhost")?,
+            prefix: annotations.header("x-forwarded-prefix")?,
+            body_bytes: annotations
                 .read("proxy-body-size", "a size such as 8m", size)?
                 .filter(|size| *size > 0)
                 .unwrap_or(u64::MAX),
-            connect: said.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT),
+            connect: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT),
             answer: read.unwrap_or(ANSWER).max(send.unwrap_or_default()),
             silence: read,
             allowed,
             denied,
-            users: said.users(secrets)?,
+            users: annotations.users(secrets)?,
         })
     }
 
@@ -134,6 +138,7 @@ pub fn is_pattern(ingress: &Object, path: &str) -> bool {
         || Said(ingress).text("rewrite-target").is_some_and(|target| target != path)
 }
 
+/// An Ingress's ingress-nginx annotations, by their names without the prefix.
 struct Said<'a>(&'a Object);
 
 impl Said<'_> {
@@ -144,12 +149,12 @@ impl Said<'_> {
     fn read<T>(
         &self,
         name: &str,
-        form: &str,
+        expected: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, String> {
         let read = |text| {
             parse(text)
-                .ok_or_else(|| format!("{NGINX}{name} has the invalid value {text:?}: expected {form}"))
+                .ok_or_else(|| format!("{NGINX}{name} has the invalid value {text:?}: expected {expected}"))
         };
         self.text(name).map(read).transpose()
     }

@@ -135,9 +135,9 @@ pub fn current(
     authority: Option<&Credential>,
     secret: &Object,
 ) -> Option<Validity> {
-    let own = Credential::of(secret).ok()?;
-    let certificate = parse(&own.chain[0]).ok()?;
-    let signer = parse(&authority.unwrap_or(&own).chain[0]).ok()?;
+    let credential = Credential::of(secret).ok()?;
+    let certificate = parse(&credential.chain[0]).ok()?;
+    let signer = parse(&authority.unwrap_or(&credential).chain[0]).ok()?;
 
     let listed = certificate.subject_alternative_name().ok()?;
     let names = listed.iter().flat_map(|listed| &listed.value.general_names).filter_map(|name| match name {
@@ -154,19 +154,19 @@ pub fn current(
     let wanted = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
     let wanted: BTreeSet<String> = wanted.chain(addresses(spec).map(|address| address.to_string())).collect();
     let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let is_right = secret.annotation(SPEC_DIGEST).is_none_or(|digest| digest == spec_digest(spec))
+    let is_current = secret.annotation(SPEC_DIGEST).is_none_or(|digest| digest == spec_digest(spec))
         && names.collect::<BTreeSet<_>>() == wanted
         && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
         && certificate.is_ca() == spec.is_ca()
         && certificate.issuer().as_raw() == signer.subject().as_raw()
         && certificate.verify_signature(Some(signer.public_key())).is_ok()
-        && authority.is_none_or(|authority| authority.root_pem == own.root_pem);
+        && authority.is_none_or(|authority| authority.root_pem == credential.root_pem);
 
     let not_before = certificate.validity().not_before.timestamp();
     let not_after = certificate.validity().not_after.timestamp();
     let renews_at = not_after - renew_before_s(spec, not_after - not_before - BACKDATED_S);
 
-    is_right.then_some(Validity { not_before, not_after, renews_at })
+    is_current.then_some(Validity { not_before, not_after, renews_at })
 }
 
 fn addresses(spec: CertificateSpec<'_>) -> impl Iterator<Item = IpAddr> {
@@ -189,18 +189,19 @@ pub fn issue(
     };
 
     let keeps_key = key.rotation_policy() == "Never" || key.rotation_policy().is_empty() && spec.is_ca();
-    let fits = |old: &Credential| matches!(key.algorithm(), "" | "RSA") || old.algorithm == algorithm;
-    let (certificate, key_pem) =
-        match old.filter(|_| keeps_key).and_then(|old| Credential::of(old).ok()).filter(fits) {
-            Some(old) => (sign(&params, &old, authority)?, old.key_pem),
-            None => {
-                let key = KeyPair::generate_for(algorithm)?;
-                (sign(&params, &key, authority)?, key.serialize_pem().into())
-            }
-        };
+    let has_right_algorithm =
+        |old: &Credential| matches!(key.algorithm(), "" | "RSA") || old.algorithm == algorithm;
+    let old = if keeps_key { old.and_then(|old| Credential::of(old).ok()) } else { None };
+    let (certificate, key_pem) = match old.filter(has_right_algorithm) {
+        Some(old) => (sign(&params, &old, authority)?, old.key_pem),
+        None => {
+            let key = KeyPair::generate_for(algorithm)?;
+            (sign(&params, &key, authority)?, key.serialize_pem().into())
+        }
+    };
 
     let is_intermediate = |der: &&CertificateDer<'_>| {
-        parse(der).is_ok_and(|one| one.subject().as_raw() != one.issuer().as_raw())
+        parse(der).is_ok_and(|certificate| certificate.subject().as_raw() != certificate.issuer().as_raw())
     };
     let intermediates = authority.iter().flat_map(|authority| &authority.chain).filter(is_intermediate);
 
@@ -208,6 +209,7 @@ pub fn issue(
     let root = authority.map_or(certificate.as_bytes(), |authority| &authority.root_pem);
     let [chain, key_pem, root] = [chain.as_bytes(), &key_pem, root].map(|bytes| STANDARD.encode(bytes));
     let data = json!({"tls.crt": chain, "tls.key": key_pem, "ca.crt": root});
+
     match current(spec, authority, &Object(json!({"data": data}))) {
         Some(validity) if now < validity.renews_at => Ok(data),
         Some(_) => Err("the new certificate would already be due for renewal: renew it later".into()),

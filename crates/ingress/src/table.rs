@@ -46,31 +46,36 @@ impl Table {
 
     fn group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
         let old = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
-        let pools = backends.into_iter().enumerate().map(|(index, Endpoints { protocol, ready, lost })| {
-            let lost =
-                lost.into_iter().filter_map(|address| self.endpoints.get(&(address, protocol))?.upgrade());
-            for endpoint in lost {
-                endpoint.is_lost.store(true, Relaxed);
+
+        let mut pools = Vec::with_capacity(backends.len());
+        for (index, Endpoints { protocol, ready, lost }) in backends.into_iter().enumerate() {
+            for address in lost {
+                if let Some(endpoint) = self.endpoints.get(&(address, protocol)).and_then(Weak::upgrade) {
+                    endpoint.is_lost.store(true, Relaxed);
+                }
             }
 
-            let turn =
-                old.as_ref().and_then(|old| old.pools.get(index)).map_or(0, |pool| pool.turn.load(Relaxed));
-            Pool {
-                endpoints: ready.into_iter().map(|address| self.endpoint(address, protocol)).collect(),
-                turn: turn.into(),
-            }
-        });
+            // The round robin continues where the replaced pool left off.
+            let old_pool = old.as_ref().and_then(|old| old.pools.get(index));
+            let next_index = old_pool.map_or(0, |pool| pool.turn.load(Relaxed));
+            let endpoints = ready.into_iter().map(|address| self.endpoint(address, protocol)).collect();
+            pools.push(Pool { endpoints, turn: next_index.into() });
+        }
 
-        Group { pools: pools.collect(), routes }
+        Group { pools, routes }
     }
 
     fn endpoint(&mut self, address: Address, protocol: Protocol) -> Arc<Endpoint> {
         let known = self.endpoints.entry((address.clone(), protocol)).or_default();
-        known.upgrade().filter(|known| !known.is_lost.load(Relaxed)).unwrap_or_else(|| {
-            let new = Arc::new(Endpoint::new(address, protocol));
-            *known = Arc::downgrade(&new);
-            new
-        })
+        if let Some(endpoint) = known.upgrade()
+            && !endpoint.is_lost.load(Relaxed)
+        {
+            return endpoint;
+        }
+
+        let endpoint = Arc::new(Endpoint::new(address, protocol));
+        *known = Arc::downgrade(&endpoint);
+        endpoint
     }
 
     /// Forgets the endpoints that nothing uses, and returns the others.

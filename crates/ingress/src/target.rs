@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 /// The host and port as the client sent them. `None` if they are invalid, ambiguous, or missing where required.
 pub fn authority(head: &Parts) -> Option<HeaderValue> {
     let mut headers = head.headers.get_all(HOST).iter();
-    let said = match (head.uri.authority(), headers.next(), headers.next()) {
+    let authority = match (head.uri.authority(), headers.next(), headers.next()) {
         (None, Some(host), None) => host.clone(),
         (Some(named), host, None)
             if host.is_none_or(|host| host.as_bytes().eq_ignore_ascii_case(named.as_str().as_bytes())) =>
@@ -22,7 +22,7 @@ pub fn authority(head: &Parts) -> Option<HeaderValue> {
         _ => return None,
     };
 
-    is_authority(&said).then_some(said)
+    is_authority(&authority).then_some(authority)
 }
 
 pub fn is_authority(value: &HeaderValue) -> bool {
@@ -47,18 +47,24 @@ pub fn host_keys(host: &str) -> [Option<&str>; 3] {
 /// Normalizes a path for matching: decoded, without empty segments and `;parameters`. `None` if it is invalid
 /// or has a `.` or `..` segment.
 pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
-    path.strip_prefix('/')?;
-    let is_odd = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\'] | [b'/', b'/' | b'.']);
-    if !path.as_bytes().windows(2).any(is_odd) {
+    if !path.starts_with('/') {
+        return None;
+    }
+
+    let needs_normalizing = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\'] | [b'/', b'/' | b'.']);
+    if !path.as_bytes().windows(2).any(needs_normalizing) {
         return Some(path.into());
     }
 
-    let mut made = String::new();
+    let mut normalized = String::new();
     for segment in percent_decode_str(path).decode_utf8_lossy().split(['/', '\\']) {
         let name =
             segment.split(';').next().filter(|name| !matches!(*name, "." | "..") && !name.contains('\0'))?;
-        made.extend([if made.ends_with('/') { "" } else { "/" }, name]);
+        if !normalized.ends_with('/') {
+            normalized.push('/');
+        }
+        normalized.push_str(name);
     }
 
-    Some(made.into())
+    Some(normalized.into())
 }

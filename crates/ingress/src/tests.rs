@@ -89,7 +89,7 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
 
 #[test]
 fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
-    for (name, text, path, told) in [
+    for (name, text, path, expected) in [
         ("whitelist-source-range", "10.0.0/8", "/x", "expected CIDR ranges"),
         ("auth-url", "https://login.test", "/x", "auth-url is not supported"),
         ("auth-type", "digest", "/x", "expected basic"),
@@ -99,8 +99,11 @@ fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
     ] {
         let mut routes = Routes::default();
         add(&mut routes, &ingress(&[], &[" Prefix /"]));
-        let said = add(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
-        assert!(said.contains(told) && routes.find("", "/x").unwrap().destination.is_none(), "{said}");
+        let problems = add(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
+        assert!(
+            problems.contains(expected) && routes.find("", "/x").unwrap().destination.is_none(),
+            "{problems}"
+        );
     }
 }
 
@@ -198,15 +201,15 @@ impl Front {
 
     /// Sends `text`, and reads until the proxy closes the connection.
     async fn raw(&self, text: &str) -> String {
-        let mut answer = String::new();
-        self.send(text).await.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        self.send(text).await.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     async fn expect(&self, line: &str, rest: &str, part: &str) -> String {
-        let answer = self.raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
-        assert!(answer.contains(part), "{line} {rest:.200}: {answer}");
-        answer
+        let response = self.raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
+        assert!(response.contains(part), "{line} {rest:.200}: {response}");
+        response
     }
 }
 
@@ -247,26 +250,31 @@ async fn what_is_malformed_or_ambiguous_is_answered_400_and_closed() {
         .into_iter()
         .chain(heads.map(String::from))
     {
-        let answer = front.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
-        assert!(answer.starts_with("HTTP/1.1 400") && !answer.contains("smuggled"), "{request:?}: {answer}");
+        let response =
+            front.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
+        assert!(
+            response.starts_with("HTTP/1.1 400") && !response.contains("smuggled"),
+            "{request:?}: {response}"
+        );
     }
 
     let mut late =
         front.send("POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|Expect: 100-continue||").await;
-    let mut answer = String::new();
+    let mut response = String::new();
     late.read_u8().await.unwrap();
     late.write_all(b"1;a\nx").await.unwrap();
-    late.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains("HTTP/1.1 400"), "{answer}");
+    late.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("HTTP/1.1 400"), "{response}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
     #[test]
-    fn bodies_may_hold_anything_and_come_in_any_pieces(body in "[\r\n0a:;]{1,40}", piece in 1..50usize) {
+    fn framing_accepts_any_body_in_any_chunks(body in "[\r\n0a:;]{1,40}", piece in 1..50usize) {
         let size = body.len();
         let text = format!("PUT / HTTP/1.1|content-length: {size}||{body}|PUT / HTTP/1.1|Transfer-Encoding: Chunked||{size:x};a|{body}|0|A: 1||GET\n");
-        let (text, mut framing) = (text.replace('|', "\r\n"), Framing::default());
+        let text = text.replace('|', "\r\n");
+        let mut framing = Framing::default();
         prop_assert_eq!(text.as_bytes().chunks(piece).map(|piece| framing.take(piece)).sum::<usize>(), text.len() - 1);
     }
 }
@@ -274,11 +282,13 @@ proptest! {
 #[tokio::test]
 async fn a_backend_and_the_log_are_told_who_asks() {
     let front = Front::of(&[], "/").await;
-    let lies = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
-    let told = front.expect("GET /a%2Fb?c", lies, r#""x-forwarded-for": "127.0.0.1""#).await;
+    let forged = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
+    let response = front.expect("GET /a%2Fb?c", forged, r#""x-forwarded-for": "127.0.0.1""#).await;
     assert!(
-        told.contains("</a%2Fb?c>") && told.contains(r#""host": "a.test""#) && !told.contains("lie"),
-        "{told}"
+        response.contains("</a%2Fb?c>")
+            && response.contains(r#""host": "a.test""#)
+            && !response.contains("lie"),
+        "{response}"
     );
 
     let line = String::from_utf8(front.proxy.logged().await).unwrap();
@@ -339,9 +349,9 @@ async fn annotations_mean_what_they_mean_to_nginx() {
 #[tokio::test]
 async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
     let closed = TcpSocket::new_v4().unwrap();
+
     let good = backend().await;
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-
     let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
     let behind = async |first: &Address| {
         let front = Front::of(&[], "/").await;
@@ -351,7 +361,7 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
 
     behind(&refusing).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
     let (listener, failing) = listening().await;
-    let heard = async || {
+    let accept_request = async || {
         let mut stream = listener.accept().await.unwrap().0;
         stream.read_u8().await.unwrap();
         stream
@@ -359,12 +369,12 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
 
     for (line, status) in [("GET /", "200 OK"), ("POST /", "502 ")] {
         let front = behind(&failing).await;
-        tokio::join!(front.expect(line, "|", status), async { drop(heard().await) });
+        tokio::join!(front.expect(line, "|", status), async { drop(accept_request().await) });
     }
 
     let front = behind(&failing).await;
     let _ = tokio::join!(front.expect("GET /", "|", "200 OK"), async {
-        let silent = heard().await;
+        let silent = accept_request().await;
         front.lead(vec![good.clone()], vec![failing.clone()]);
         silent
     });
@@ -372,7 +382,7 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
     let front = behind(&failing).await;
     let ended = tokio::time::timeout(crate::upstream::IDLE / 2, front.expect("POST /", "|", "504 "));
     front.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
-    assert!(ended.await.is_ok(), "nothing waits for a dead machine");
+    assert!(ended.await.is_ok(), "no request waits for a dead node");
 }
 
 #[tokio::test]
@@ -403,16 +413,16 @@ async fn bodies_stream_both_ways_at_once_and_grpc_has_its_trailers() {
 
         let (mut sender, body) = Channel::<Bytes, Infallible>::new(1);
         let request = Request::post("http://a.test/echo").header("te", "trailers").body(body).unwrap();
-        let mut answer = client.send_request(request).await.unwrap().into_body();
+        let mut response = client.send_request(request).await.unwrap().into_body();
         for word in ["one", "two"] {
             sender.send_data(word.into()).await.unwrap();
-            assert_eq!(answer.frame().await.unwrap().unwrap().into_data().unwrap(), word);
+            assert_eq!(response.frame().await.unwrap().unwrap().into_data().unwrap(), word);
         }
 
         if protocol == "GRPC" {
             let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);
             sender.send_trailers(trailers.clone()).await.unwrap();
-            assert_eq!(answer.collect().await.unwrap().trailers(), Some(&trailers));
+            assert_eq!(response.collect().await.unwrap().trailers(), Some(&trailers));
         }
     }
 }

@@ -73,7 +73,7 @@ impl Dialer {
 
 enum Sender {
     One(http1::SendRequest<Upload>),
-    /// HTTP/2. The reference count tracks the requests that share the connection.
+    /// The reference count tracks the requests that share the connection.
     Two(Arc<http2::SendRequest<Upload>>),
 }
 
@@ -109,31 +109,33 @@ impl Endpoint {
             .is_ok_and(|address| dialer.dead.borrow().iter().any(|block| block.contains(address)))
     }
 
-    /// Closes the connections that have been idle for `IDLE`.
+    /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub fn sweep(&self) {
         self.kept().retain(|(_, used)| used.elapsed() < IDLE);
     }
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
     pub fn reuse(self: &Arc<Self>, within: Duration) -> Option<Lease> {
-        let mut kept = self.kept();
+        let mut pooled = self.kept();
         let now = clock::now();
-        for at in (0..kept.len()).rev() {
-            let sender = match &mut kept[at] {
-                (Sender::One(one), _) if one.is_closed() => None,
-                (Sender::Two(two), _) if two.is_closed() => None,
-                (Sender::One(one), used) if one.is_ready() && now - *used < within => Some(kept.remove(at).0),
-                (Sender::Two(two), used) if Arc::strong_count(two) <= STREAMS => {
+        for index in (0..pooled.len()).rev() {
+            let sender = match &mut pooled[index] {
+                (Sender::One(http1), _) if http1.is_closed() => None,
+                (Sender::Two(http2), _) if http2.is_closed() => None,
+                (Sender::One(http1), used) if http1.is_ready() && now - *used < within => {
+                    Some(pooled.remove(index).0)
+                }
+                (Sender::Two(http2), used) if Arc::strong_count(http2) <= STREAMS => {
                     *used = now;
-                    Some(Sender::Two(two.clone()))
+                    Some(Sender::Two(http2.clone()))
                 }
                 _ => continue,
             };
 
-            match sender {
-                Some(_) => return Some(Lease { sender, endpoint: self.clone() }),
-                None => drop(kept.remove(at)),
+            if sender.is_some() {
+                return Some(Lease { sender, endpoint: self.clone() });
             }
+            pooled.remove(index);
         }
 
         None
@@ -141,15 +143,15 @@ impl Endpoint {
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
         // Close idle connections first, because they would block a server that serves one connection at a time.
-        self.kept().retain(|(sender, _)| !matches!(sender, Sender::One(one) if one.is_ready()));
+        self.kept().retain(|(sender, _)| !matches!(sender, Sender::One(http1) if http1.is_ready()));
 
-        let place = dialer.places.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let slot = dialer.places.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
         let sender = if self.protocol.tls {
             let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
-            self.greet(dialer.tls[usize::from(self.protocol.http2)].connect(name, stream).await?, place).await
+            self.greet(dialer.tls[usize::from(self.protocol.http2)].connect(name, stream).await?, slot).await
         } else {
-            self.greet(stream, place).await
+            self.greet(stream, slot).await
         };
 
         Ok(Lease { sender: Some(sender.map_err(io::Error::other)?), endpoint: self.clone() })
@@ -157,13 +159,13 @@ impl Endpoint {
 
     async fn connect(&self) -> io::Result<TcpStream> {
         // Do not expose addresses that only this node can reach. Tests need loopback.
-        let is_open = |to: &SocketAddr| {
-            matches!(to, SocketAddr::V4(to) if !(to.ip().is_link_local() || to.ip().is_unspecified()))
-                && (cfg!(test) || !to.ip().is_loopback())
+        let is_allowed = |address: &SocketAddr| {
+            matches!(address, SocketAddr::V4(address) if !(address.ip().is_link_local() || address.ip().is_unspecified()))
+                && (cfg!(test) || !address.ip().is_loopback())
         };
-        let to = tokio::net::lookup_host(&*self.name)
+        let address = tokio::net::lookup_host(&*self.name)
             .await?
-            .find(is_open)
+            .find(is_allowed)
             .ok_or(io::ErrorKind::AddrNotAvailable)?;
 
         let socket = TcpSocket::new_v4()?;
@@ -171,17 +173,17 @@ impl Endpoint {
         SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
         SockRef::from(&socket).set_ttl_v4(PROXY_TTL)?;
 
-        socket.connect(to).await
+        socket.connect(address).await
     }
 
     async fn greet(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        place: OwnedSemaphorePermit,
+        slot: OwnedSemaphorePermit,
     ) -> hyper::Result<Sender> {
         if self.protocol.http2 {
             let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-            clock::spawn(async move { (connection.await, place) });
+            clock::spawn(async move { (connection.await, slot) });
             let sender = Arc::new(sender);
             self.kept().push((Sender::Two(sender.clone()), clock::now()));
             return Ok(Sender::Two(sender));
@@ -189,7 +191,7 @@ impl Endpoint {
 
         let (sender, connection) =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?;
-        clock::spawn(async move { (connection.with_upgrades().await, place) });
+        clock::spawn(async move { (connection.with_upgrades().await, slot) });
 
         Ok(Sender::One(sender))
     }
@@ -202,8 +204,8 @@ impl Lease {
         request: Request<Upload>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         match self.sender.as_mut().expect("the connection is present until the lease is dropped") {
-            Sender::One(one) => one.try_send_request(request).await,
-            Sender::Two(two) => (**two).clone().try_send_request(request).await,
+            Sender::One(http1) => http1.try_send_request(request).await,
+            Sender::Two(http2) => (**http2).clone().try_send_request(request).await,
         }
     }
 }

@@ -78,7 +78,8 @@ impl History {
         let delay = ORDER_BACK_OFF[self.failed_orders.min(ORDER_BACK_OFF.len() - 1)];
         let remaining = current.map(|current| current.not_after - now).filter(|remaining| *remaining > 0);
         self.delay(now, remaining.map_or(delay, |remaining| delay.min((remaining / 2).max(HOUR))));
-        self.failed_orders = self.failed_orders + 1;
+
+        self.failed_orders += 1;
         self.failed_setups = 0;
         self.reason = "the previous order was interrupted".into();
     }

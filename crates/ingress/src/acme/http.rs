@@ -61,7 +61,7 @@ impl Proxies {
         let host = url.host()?.trim_matches(['[', ']']);
         let is_local =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-        self.0.intercept(url).filter(|_| !is_local)
+        if is_local { None } else { self.0.intercept(url) }
     }
 }
 
@@ -121,9 +121,9 @@ impl Http {
         let is_secure = proxy.uri().scheme_str() == Some("https");
         let mut to_proxy = with_tls(if is_secure { tls("").await? } else { self.tls.clone() }, tcp);
         if url.scheme_str() == Some("http") {
-            request
-                .headers_mut()
-                .extend(proxy.basic_auth().map(|value| (PROXY_AUTHORIZATION, value.clone())));
+            if let Some(value) = proxy.basic_auth() {
+                request.headers_mut().append(PROXY_AUTHORIZATION, value.clone());
+            }
             *request.uri_mut() = url;
             return exchange(to_proxy.call(proxy.uri().clone()).await?, request).await;
         }
@@ -153,10 +153,11 @@ async fn exchange(
 
 async fn tls(bundle: &str) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(match bundle {
+    let certificates = match bundle {
         "" => clock::blocking(|| rustls_native_certs::load_native_certs().certs).await.unwrap_or_default(),
-        _ => CertificateDer::pem_slice_iter(&STANDARD.decode(bundle)?).collect::<Result<_, _>>()?,
-    });
+        _ => CertificateDer::pem_slice_iter(&STANDARD.decode(bundle)?).collect::<Result<Vec<_>, _>>()?,
+    };
+    roots.add_parsable_certificates(certificates);
 
     let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
@@ -165,6 +166,10 @@ async fn tls(bundle: &str) -> Result<ClientConfig, Failure> {
 /// The time that `Retry-After` specifies, in Unix seconds.
 pub(super) fn retry_after(response: &Response<Bytes>, now: i64) -> Option<i64> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let date = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
-    text.parse::<u32>().ok().map(|delay| now + i64::from(delay)).or_else(|| Some(date()?.as_second()))
+    if let Ok(delay) = text.parse::<u32>() {
+        return Some(now + i64::from(delay));
+    }
+
+    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+    Some(date.as_second())
 }

@@ -32,14 +32,19 @@ impl Certificate {
     pub fn of(secret: &Object, names: &BTreeSet<String>, server: &str) -> Option<Certificate> {
         // A certificate from a self-signed or CA issuer is treated as coming from another server.
         let issuer = secret.annotation(crate::signing::SPEC_DIGEST).or(secret.annotation(SERVER));
-        let pair = certificates::of(secret).ok().filter(|_| issuer.is_none_or(|issuer| issuer == server))?;
+        if issuer.is_some_and(|issuer| issuer != server) {
+            return None;
+        }
+
+        let pair = certificates::of(secret).ok()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(pair.cert.first()?).ok()?;
 
-        let listed = &certificate.subject_alternative_name().ok()??.value.general_names;
-        let has =
-            |name: &str| listed.iter().any(|one| matches!(one, GeneralName::DNSName(one) if *one == name));
+        let alt_names = &certificate.subject_alternative_name().ok()??.value.general_names;
+        let has_name = |name: &str| {
+            alt_names.iter().any(|entry| matches!(entry, GeneralName::DNSName(entry) if *entry == name))
+        };
         let covers = |name: &String| {
-            has(name) || name.split_once('.').is_some_and(|(_, domain)| has(&format!("*.{domain}")))
+            has_name(name) || name.split_once('.').is_some_and(|(_, domain)| has_name(&format!("*.{domain}")))
         };
 
         let key = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {

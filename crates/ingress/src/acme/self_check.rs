@@ -46,10 +46,12 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
                 return Ok(());
             }
 
-            let location = response.headers().get(LOCATION).filter(|_| status.is_redirection());
-            url = location.and_then(|location| follow(&url, location.to_str().ok()?, token)).ok_or_else(
-                || SelfCheckError::WrongResponse { name: name.into(), status: status.as_u16() },
-            )?;
+            let location = if status.is_redirection() { response.headers().get(LOCATION) } else { None };
+            let next = location.and_then(|location| follow(&url, location.to_str().ok()?, token));
+            url = next.ok_or_else(|| SelfCheckError::WrongResponse {
+                name: name.into(),
+                status: status.as_u16(),
+            })?;
         }
 
         Err(unreachable("too many redirects".into()))

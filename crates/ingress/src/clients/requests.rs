@@ -99,7 +99,7 @@ impl<B: Body + Unpin> Body for Tracked<B> {
     }
 }
 
-/// Runs HTTP/2 streams, and resets one whose [`Tracked`] body stays unread for `unread`. TCP timeouts miss such a
+/// Runs HTTP/2 streams, and resets one whose [`Tracked`] body stays unread for too long. TCP timeouts miss such a
 /// client, because it still acknowledges every packet.
 #[derive(Clone)]
 pub struct Streams {
@@ -140,8 +140,8 @@ mod tests {
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-            let Some(left) = self.0.checked_sub(1) else { return Poll::Pending };
-            self.0 = left;
+            let Some(remaining) = self.0.checked_sub(1) else { return Poll::Pending };
+            self.0 = remaining;
             Poll::Ready(Some(Ok(Frame::data(vec![0; 1 << 14].into()))))
         }
     }

@@ -58,21 +58,16 @@ impl Body for Download {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let frame = match &mut self.source {
             Source::Own(text) => Some(std::mem::take(text)).filter(|text| !text.is_empty()).map(Frame::data),
-            Source::Backend { body, silence, timer, .. } => {
-                match (Pin::new(body).poll_frame(cx)?, *silence) {
+            Source::Backend { body, silence: idle_timeout, timer, .. } => {
+                match (Pin::new(body).poll_frame(cx)?, *idle_timeout) {
                     (Poll::Ready(frame), _) => {
                         *timer = None;
                         frame
                     }
                     (Poll::Pending, None) => return Poll::Pending,
                     (Poll::Pending, Some(limit)) => {
-                        ready!(
-                            timer
-                                .get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)))
-                                .as_mut()
-                                .poll(cx)
-                        );
-
+                        let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
+                        ready!(timer.as_mut().poll(cx));
                         return Poll::Ready(Some(Err("the backend timed out".into())));
                     }
                 }

@@ -184,9 +184,9 @@ fn namespaces(input: &BundleInput) -> Vec<LinuxNamespace> {
 
     let joined = input.namespaces.iter().map(|(kind, path)| (*kind, Some(path.clone())));
     let is_joined = |kind| input.namespaces.iter().any(|(joined, _)| *joined == kind);
-    let own =
+    let created =
         [Pid, Mount, Cgroup].into_iter().filter(|kind| !(is_joined(*kind) || input.host_pid && *kind == Pid));
-    let all = joined.chain(own.map(|kind| (kind, None)));
+    let all = joined.chain(created.map(|kind| (kind, None)));
 
     all.map(|(kind, path)| LinuxNamespace::default().set_typ(kind).set_path(path).clone()).collect()
 }

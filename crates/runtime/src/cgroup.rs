@@ -73,6 +73,12 @@ struct Hierarchy {
     tracks: bool,
 }
 
+impl Hierarchy {
+    fn has_controller(&self, name: &str) -> bool {
+        self.controllers.iter().any(|controller| controller == name)
+    }
+}
+
 impl Cgroups {
     pub fn detect(parent: &str) -> Result<Self, CgroupError> {
         let version = CgroupVersion::of_host().ok_or(CgroupError::NotMounted)?;
@@ -97,33 +103,45 @@ impl Cgroups {
         Ok(Self { hierarchies, unified: version == CgroupVersion::V2, parent: parent.to_owned() })
     }
 
+    /// The hierarchy that provides a controller. On v2 there is only one.
+    fn hierarchy(&self, controller: &str) -> Option<&Hierarchy> {
+        self.hierarchies.iter().find(|hierarchy| self.unified || hierarchy.has_controller(controller))
+    }
+
+    fn pod(&self, uid: &PodUid) -> String {
+        format!("{}/pod{uid}", self.parent)
+    }
+
     /// A container's cgroup path, in the form of `linux.cgroupsPath`.
     pub fn container(&self, uid: &PodUid, name: &ContainerName) -> String {
-        format!("{}/pod{uid}/{name}", self.parent)
+        format!("{}/{name}", self.pod(uid))
     }
 
     /// The file that counts a container's OOM kills.
     pub fn oom_file(&self, uid: &PodUid, name: &ContainerName) -> Option<PathBuf> {
-        let (controller, file) =
-            if self.unified { ("", "memory.events") } else { ("memory", "memory.oom_control") };
-        let found = |h: &&Hierarchy| self.unified || h.controllers.iter().any(|c| c == controller);
-        let mount = &self.hierarchies.iter().find(found)?.mount;
+        let file = if self.unified { "memory.events" } else { "memory.oom_control" };
+        let mount = &self.hierarchy("memory")?.mount;
         Some(below(mount, &self.container(uid, name)).join(file))
     }
 
     /// Whether swap can be limited together with memory.
     pub fn swap_accounting(&self) -> bool {
-        let memory = self.hierarchies.iter().find(|h| h.controllers.iter().any(|c| c == "memory"));
+        let memory = self.hierarchy("memory");
         self.unified || memory.is_some_and(|h| h.mount.join("memory.memsw.limit_in_bytes").exists())
     }
 
     /// Limits the swap of a container with a memory limit on v2. libcgroups does not write a zero, and the
     /// file does not exist on a kernel without swap.
     pub fn limit_swap(&self, uid: &PodUid, name: &ContainerName, bytes: u64) -> Result<(), CgroupError> {
+        if !self.unified {
+            return Ok(());
+        }
+
         let limit = if bytes == u64::MAX { "max".into() } else { bytes.to_string() };
-        let path = self.container(uid, name);
-        let mut limited = self.directories(&path).filter(|_| self.unified);
-        limited.try_for_each(|directory| write(&directory.join("memory.swap.max"), &limit))
+        for directory in self.directories(&self.container(uid, name)) {
+            write(&directory.join("memory.swap.max"), &limit)?;
+        }
+        Ok(())
     }
 
     /// Makes the kernel kill all of a container's processes when it OOM-kills one. Cgroup v1 has no such setting.
@@ -139,14 +157,18 @@ impl Cgroups {
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
     pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
-        self.set_cpu_weight(&format!("{}/pod{uid}", self.parent), CpuWeight::of_pod(shares))
+        self.set_cpu_weight(&self.pod(uid), CpuWeight::of_pod(shares))
     }
 
     /// Limits the processes and threads of a pod. It has no effect without the `pids` controller.
     pub fn limit_pids(&self, uid: &PodUid, limit: u64) -> Result<(), CgroupError> {
-        let path = format!("{}/pod{uid}", self.parent);
-        let files = self.directories(&path).map(|directory| directory.join("pids.max"));
-        files.filter(|file| file.exists()).try_for_each(|file| write(&file, &limit.to_string()))
+        for directory in self.directories(&self.pod(uid)) {
+            let file = directory.join("pids.max");
+            if file.exists() {
+                write(&file, &limit.to_string())?;
+            }
+        }
+        Ok(())
     }
 
     /// On v1, the directories that a container sees, each with its controller's name. Empty on v2. A privileged
@@ -158,14 +180,15 @@ impl Cgroups {
         privileged: bool,
     ) -> Vec<(&'static str, PathBuf)> {
         let directory = |controller: &str, path: &str| {
-            let hierarchy =
-                self.hierarchies.iter().find(|h| h.controllers.iter().any(|c| c == controller))?;
+            let hierarchy = self.hierarchies.iter().find(|hierarchy| hierarchy.has_controller(controller))?;
             Some(below(&hierarchy.mount, path))
         };
 
-        let own = self.container(uid, name);
-        let controllers = LIMITS.into_iter().chain(OTHERS.into_iter().filter(|_| privileged));
-        let found = controllers.filter_map(|controller| Some((controller, directory(controller, &own)?)));
+        let container = self.container(uid, name);
+        let others = if privileged { &OTHERS[..] } else { &[] };
+        let controllers = LIMITS.iter().chain(others).copied();
+        let found =
+            controllers.filter_map(|controller| Some((controller, directory(controller, &container)?)));
 
         // In systemd's hierarchy, libcontainer leaves a container in the cgroup of its shim.
         let systemd = directory("name=systemd", &self.shim(uid)).filter(|path| privileged && path.exists());
@@ -183,9 +206,7 @@ impl Cgroups {
     }
 
     fn set_cpu_weight(&self, path: &str, weight: CpuWeight) -> Result<(), CgroupError> {
-        for hierarchy in
-            self.hierarchies.iter().filter(|h| self.unified || h.controllers.iter().any(|c| c == "cpu"))
-        {
+        for hierarchy in self.hierarchies.iter().filter(|h| self.unified || h.has_controller("cpu")) {
             let directory = below(&hierarchy.mount, path);
             let (file, value) = if self.unified {
                 ("cpu.weight", weight.v2_weight)
@@ -208,7 +229,7 @@ impl Cgroups {
         self.take(&self.shim(uid), pid)
     }
 
-    /// Moves the guard out of the agent's cgroup, like `take_shim`.
+    /// Moves the guard out of the agent's cgroup, like `move_shim`.
     pub fn take_guard(&self, pid: Pid) -> Result<(), CgroupError> {
         self.take(&self.guard(), pid)
     }
@@ -233,7 +254,7 @@ impl Cgroups {
 
     /// Kills every process of the pod and returns when none is left. Blocks.
     pub fn kill_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
-        self.kill(&format!("{}/pod{uid}", self.parent))
+        self.kill(&self.pod(uid))
     }
 
     /// Kills every process of one container. Blocks.
@@ -243,7 +264,7 @@ impl Cgroups {
 
     /// Removes the empty cgroups of a pod whose shim has exited. Blocks.
     pub fn remove_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
-        self.remove(&format!("{}/pod{uid}", self.parent))?;
+        self.remove(&self.pod(uid))?;
         self.remove(&self.shim(uid))
     }
 
@@ -256,7 +277,7 @@ impl Cgroups {
         for directory in self.directories(&self.container(uid, name)) {
             // `remove_container` handles those that are still in use.
             for nested in descendants(&directory).iter().rev() {
-                drop(fs::remove_dir(nested));
+                let _ = fs::remove_dir(nested);
             }
         }
     }
@@ -270,13 +291,13 @@ impl Cgroups {
     }
 
     pub fn can_freeze(&self) -> bool {
-        self.unified || self.hierarchies.iter().any(|h| h.controllers.iter().any(|c| c == "freezer"))
+        self.unified || self.hierarchy("freezer").is_some()
     }
 
     /// Freezes or thaws all containers of a pod, without waiting for the effect. It is independent of [`Cgroups::freeze`]: a
     /// container runs only if neither it nor its pod is frozen.
     pub fn freeze_pod(&self, uid: &PodUid, frozen: bool) -> Result<(), CgroupError> {
-        self.set_frozen(&format!("{}/pod{uid}", self.parent), frozen).map(drop)
+        self.set_frozen(&self.pod(uid), frozen).map(drop)
     }
 
     /// Freezes a container. It succeeds only once the kernel reports that all its processes have stopped.
@@ -286,13 +307,13 @@ impl Cgroups {
         }
 
         let path = self.container(uid, name);
-        let (state, still) =
+        let (state, frozen_state) =
             if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         for _ in 0..KILL_ROUNDS {
             let Some(directory) = self.set_frozen(&path, true)? else {
                 return Err(CgroupError::NoCgroup(path));
             };
-            if fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still)) {
+            if fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(frozen_state)) {
                 return Ok(());
             }
 
@@ -308,14 +329,16 @@ impl Cgroups {
 
     /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
     fn set_frozen(&self, path: &str, frozen: bool) -> Result<Option<PathBuf>, CgroupError> {
-        let (file, words) = if self.unified {
-            ("cgroup.freeze", ["0", "1"])
+        let (file, value) = if self.unified {
+            ("cgroup.freeze", if frozen { "1" } else { "0" })
         } else {
-            ("freezer.state", ["THAWED", "FROZEN"])
+            ("freezer.state", if frozen { "FROZEN" } else { "THAWED" })
         };
 
         let found = self.directories(path).find(|directory| directory.join(file).exists());
-        found.iter().try_for_each(|directory| write(&directory.join(file), words[usize::from(frozen)]))?;
+        if let Some(directory) = &found {
+            write(&directory.join(file), value)?;
+        }
         Ok(found)
     }
 
@@ -343,7 +366,7 @@ impl Cgroups {
             return Ok(());
         }
 
-        let freezer = self.hierarchies.iter().find(|h| h.controllers.iter().any(|c| c == "freezer"));
+        let freezer = self.hierarchy("freezer");
         let state = freezer.map(|h| below(&h.mount, path).join("freezer.state")).filter(|file| file.exists());
         if let Some(state) = &state {
             write(state, "FROZEN")?;

@@ -61,18 +61,17 @@ pub enum LogError {
 
 pub type LogReceiver = mpsc::Receiver<LogLine>;
 
-/// Starts reading the logs of these attempts, oldest first. `over` returns true once nothing more will be written.
+/// Starts reading the logs of these attempts, oldest first. `is_finished` returns true once nothing more will be written.
 pub(crate) fn read(
     mut paths: Vec<PathBuf>,
     options: LogOptions,
-    over: impl Fn() -> bool + Send + 'static,
+    is_finished: impl Fn() -> bool + Send + 'static,
 ) -> Result<LogReceiver, LogError> {
     let (sender, receiver) = mpsc::channel(CHANNEL);
     if let Some(path) = paths.pop() {
         let chain = Chain::open(&path).map_err(|source| LogError::Io { path, source })?;
-        start(
-            Reading { chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 }.run(over),
-        );
+        let reader = Reading { chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
+        start(reader.run(is_finished));
     }
 
     Ok(receiver)
@@ -84,10 +83,10 @@ pub(crate) fn last_words(path: &Path) -> io::Result<String> {
     let end = file.metadata()?.len();
     file.seek(SeekFrom::Start(end.saturating_sub(PIECE as u64)))?;
 
-    let mut piece = Vec::new();
-    file.take(PIECE as u64).read_to_end(&mut piece)?;
+    let mut chunk = Vec::new();
+    file.take(PIECE as u64).read_to_end(&mut chunk)?;
 
-    let lines: Vec<LogLine> = piece.split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
+    let lines: Vec<LogLine> = chunk.split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
     let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
     let text: Vec<u8> = last.iter().flat_map(|line| line.render(false)).collect();
 
@@ -133,8 +132,8 @@ impl Reading {
         }
     }
 
-    async fn run(mut self, over: impl Fn() -> bool) {
-        let mut last = VecDeque::new();
+    async fn run(mut self, is_finished: impl Fn() -> bool) {
+        let mut tail = VecDeque::new();
         while let Some(lines) = self.next() {
             // Yield, so that skipping most of a long log does not block the thread.
             tokio::task::yield_now().await;
@@ -145,30 +144,30 @@ impl Reading {
                         return;
                     }
                 } else if self.is_wanted(&line) {
-                    last.push_back(line);
-                    while last.len() > self.options.tail.unwrap_or(usize::MAX) {
-                        last.pop_front();
+                    tail.push_back(line);
+                    while tail.len() > self.options.tail.unwrap_or(usize::MAX) {
+                        tail.pop_front();
                     }
                 }
             }
         }
 
-        for line in last {
+        for line in tail {
             if !self.send(line).await {
                 return;
             }
         }
 
         if self.options.follow {
-            self.follow(over).await;
+            self.follow(is_finished).await;
         }
     }
 
-    async fn follow(&mut self, over: impl Fn() -> bool) {
+    async fn follow(&mut self, is_finished: impl Fn() -> bool) {
         loop {
             // Check before reading, so that everything written before the exit is still read.
             let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
-            let last = over() || self.sender.is_closed() || is_late;
+            let is_last_round = is_finished() || self.sender.is_closed() || is_late;
             self.chain.catch_up();
 
             while let Some(lines) = self.chain.next() {
@@ -179,7 +178,7 @@ impl Reading {
                 }
             }
 
-            if last {
+            if is_last_round {
                 return;
             }
 
@@ -194,13 +193,13 @@ impl Reading {
         }
 
         if let Some(limit) = self.options.limit_bytes {
-            let left = limit.saturating_sub(self.sent_bytes);
-            if left == 0 {
+            let remaining = limit.saturating_sub(self.sent_bytes);
+            if remaining == 0 {
                 return false;
             }
 
-            line.partial |= line.text.len() as u64 >= left;
-            line.text.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            line.partial |= line.text.len() as u64 >= remaining;
+            line.text.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
         }
 
         // The newline counts too.
@@ -240,12 +239,14 @@ impl Chain {
     fn next(&mut self) -> Option<Vec<LogLine>> {
         loop {
             let file = self.files.front_mut()?;
-            let mut piece = vec![0; PIECE];
-            match file.read(&mut piece) {
-                Ok(0) | Err(_) if self.files.len() > 1 => drop(self.files.pop_front()),
+            let mut chunk = vec![0; PIECE];
+            match file.read(&mut chunk) {
+                Ok(0) | Err(_) if self.files.len() > 1 => {
+                    self.files.pop_front();
+                }
                 Ok(0) | Err(_) => return None,
                 Ok(count) => {
-                    self.rest.extend_from_slice(&piece[..count]);
+                    self.rest.extend_from_slice(&chunk[..count]);
                     return Some(self.complete_lines());
                 }
             }
@@ -262,7 +263,9 @@ impl Chain {
     /// Adds the files that rotation has created since the newest open one.
     fn catch_up(&mut self) {
         let Some(current) = self.files.back().and_then(|file| file.metadata().ok()) else {
-            self.files.extend(open(&self.path));
+            if let Ok(file) = open(&self.path) {
+                self.files.push_back(file);
+            }
             return;
         };
 

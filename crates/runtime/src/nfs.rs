@@ -72,10 +72,11 @@ fn run(job: Job) -> Result<(), String> {
     match job {
         Job::Mount { export, point, sub_path } => {
             ensure_mounted(&export, &point)?;
-            sub_path.map_or(Ok(()), |(path, pin)| {
-                let pinned = jobs::pin_sub_path(&point, &path, &pin);
-                pinned.map_err(|error| format!("subPath {path:?}: {error}"))
-            })
+            if let Some((path, pin)) = sub_path {
+                jobs::pin_sub_path(&point, &path, &pin)
+                    .map_err(|error| format!("subPath {path:?}: {error}"))?;
+            }
+            Ok(())
         }
         Job::Fill(fill) => {
             let watched = fill.volume.clone();
@@ -91,8 +92,10 @@ fn run(job: Job) -> Result<(), String> {
             })
         }
         Job::Probe { points } => {
-            // An error is a response too.
-            points.iter().for_each(|point| _ = statfs(point));
+            for point in &points {
+                // An error is a response too.
+                let _ = statfs(point);
+            }
             Ok(())
         }
         Job::Abort { points, unmount } => abort(&points, unmount).map_err(|error| error.to_string()),
@@ -117,12 +120,13 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
     }
 
     fs::create_dir_all(point).map_err(local)?;
+
     let addresses = (export.server.as_str(), 0).to_socket_addrs().into_iter().flatten();
     let address = addresses.map(|socket| socket.ip()).min_by_key(IpAddr::is_ipv6);
-
     let address = address.ok_or(
         "the node cannot resolve the server's name: use an address, or for a Service its cluster IP",
     )?;
+
     let source = export.to_string();
     let flags = flags(&export.options);
     let mut reported = None;
@@ -178,9 +182,9 @@ fn flags(options: &[String]) -> MsFlags {
 
 /// `nosharecache` gives the mount its own request queue, so that aborting its requests affects no other pod.
 fn data(options: &[String], version: &str, address: IpAddr) -> String {
-    let own = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
-    let own: String = own.flat_map(|option| [",", option]).collect();
-    format!("vers={version},addr={address},nosharecache{own}")
+    let extra = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
+    let extra: String = extra.flat_map(|option| [",", option]).collect();
+    format!("vers={version},addr={address},nosharecache{extra}")
 }
 
 fn explain(errno: Errno, needs_rpcbind: bool) -> String {
@@ -210,7 +214,6 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     for point in points {
         let point = point.clone();
         let sender = sender.clone();
-
         // The timeout of a soft mount is not a response.
         spawn(move || {
             if !matches!(statfs(&point), Err(Errno::EIO | Errno::ETIMEDOUT)) {
@@ -222,18 +225,24 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     drop(sender);
     let answered: Vec<PathBuf> = std::iter::from_fn(|| answers.recv_timeout(PROBE).ok()).collect();
     let silent: Vec<&PathBuf> = points.iter().filter(|point| !answered.contains(point)).collect();
-    for _ in 0..if silent.is_empty() { 0 } else { ABORT_ROUNDS } {
-        for point in &silent {
-            let _ = umount2(*point, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+    if !silent.is_empty() {
+        for _ in 0..ABORT_ROUNDS {
+            for point in &silent {
+                let _ = umount2(*point, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+            }
+            std::thread::sleep(ABORT_PAUSE);
         }
-        std::thread::sleep(ABORT_PAUSE);
     }
 
-    points.iter().filter(|_| unmount).try_for_each(|point| {
-        // Unmounting what a container has mounted inside must not propagate.
-        let _ = mounts::make_private(point);
-        mounts::unmount(point)
-    })
+    if unmount {
+        for point in points {
+            // Unmounting what a container has mounted inside must not propagate.
+            let _ = mounts::make_private(point);
+            mounts::unmount(point)?;
+        }
+    }
+
+    Ok(())
 }
 
 #[cfg(test)]

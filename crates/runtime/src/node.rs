@@ -211,7 +211,8 @@ impl Runtime {
         let kept = kept.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
 
         let path = |attempt| paths.log(container, attempt);
-        let (latest, pod) = match (pod.as_ref().and_then(|pod| pod.container(container)), pod) {
+        let state = pod.as_ref().and_then(|pod| pod.container(container));
+        let (latest, pod) = match (state, pod) {
             (Some(state), Some(pod)) => (state.attempt, pod),
             _ if options.all_attempts => {
                 return crate::logs::read(kept.map(path).collect(), options, || true);
@@ -227,14 +228,14 @@ impl Runtime {
         let pod = Arc::downgrade(&pod);
 
         // Following stops once this attempt has exited or been replaced, or the pod is removed.
-        let over = move || {
+        let is_finished = move || {
             let state = pod.upgrade().and_then(|pod| pod.container(&name));
             state.is_none_or(|state| {
                 state.attempt != attempt || matches!(state.status, ContainerStatus::Exited(_))
             })
         };
 
-        crate::logs::read(all, options, over)
+        crate::logs::read(all, options, is_finished)
     }
 
     /// Collects the image store's garbage, keeping the images of local containers that may run again.
@@ -348,16 +349,16 @@ fn take_lock(paths: &Paths) -> Result<Flock<File>, OpenError> {
 fn host_facts(cgroups: &Cgroups, device_filter: &DeviceFilter) -> HostFacts {
     let score = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
     let capabilities = held_capabilities();
-    let may_protect = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
+    let has_sys_resource = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
     let online_cpus = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     HostFacts {
         unified_cgroups: cgroups.unified,
         filters_devices: !matches!(device_filter, DeviceFilter::Unavailable),
         swap_accounting: cgroups.swap_accounting(),
-        highest_rlimits: crate::bundle::highest_rlimits(may_protect),
+        highest_rlimits: crate::bundle::highest_rlimits(has_sys_resource),
         online_cpus: online_cpus.trim().into(),
         capabilities,
-        oom_score_adj_min: if may_protect { -1000 } else { score.trim().parse().unwrap_or(0) },
+        oom_score_adj_min: if has_sys_resource { -1000 } else { score.trim().parse().unwrap_or(0) },
     }
 }
 

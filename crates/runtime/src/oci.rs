@@ -250,7 +250,7 @@ fn chain(error: &dyn Error) -> String {
         source = cause.source();
     }
 
-    message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, own)| own).to_owned()
+    message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, detail)| detail).to_owned()
 }
 
 fn exit_code(message: &str) -> u8 {

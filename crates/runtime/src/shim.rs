@@ -56,10 +56,10 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
     let (dir, program) =
         parse(args).ok_or_else(|| io::Error::other("usage: --dir DIR --oci-runtime PROGRAM"))?;
     let listener = protocol::bind_in(&dir, SHIM_SOCKET)?;
-    let (ready, tell_ready) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+    let (ready, ready_sender) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
 
     if sys::fork_single_threaded()?.is_some() {
-        drop(tell_ready);
+        drop(ready_sender);
         return match nix::unistd::read(&ready, &mut [0])? {
             1 => Ok(()),
             _ => Err(io::Error::other(fs::read_to_string(dir.join(ERRORS))?)),
@@ -67,21 +67,21 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
     }
 
     drop(ready);
-    let ended = serve(&dir, program, listener, tell_ready);
-    if let Err(error) = &ended {
+    let result = serve(&dir, program, listener, ready_sender);
+    if let Err(error) = &result {
         // Stderr is detached by now, so write the error to a file for diagnosis.
         let _ = fs::write(dir.join(ERRORS), format!("{error}\n"));
     }
 
-    ended
+    result
 }
 
-fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, tell_ready: OwnedFd) -> io::Result<()> {
+fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, ready_sender: OwnedFd) -> io::Result<()> {
     let children = settle()?;
     // Listen only after the fork, because the agent identifies the shim by the PID that called `listen`.
     protocol::listen(&listener)?;
-    nix::unistd::write(&tell_ready, &[1])?;
-    drop(tell_ready);
+    nix::unistd::write(&ready_sender, &[1])?;
+    drop(ready_sender);
     server::Server::new(dir.to_owned(), program, listener, children).run()
 }
 

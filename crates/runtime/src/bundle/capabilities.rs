@@ -82,23 +82,24 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
     let mknod = (security.may_create_devices && host.filters_devices).then_some(Cap::Mknod);
     let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(held).collect();
     for name in &security.drop_capabilities {
-        match name.to_ascii_uppercase().as_str() {
-            "ALL" => set.clear(),
-            _ => drop(set.remove(&parse(name)?)),
+        if name.eq_ignore_ascii_case("ALL") {
+            set.clear();
+        } else {
+            set.remove(&parse(name)?);
         }
     }
 
     for name in &security.add_capabilities {
-        match name.to_ascii_uppercase().as_str() {
-            "ALL" => set.extend(ALL.into_iter().filter(held)),
-            _ => {
-                let capability = parse(name)?;
-                if !held(&capability) {
-                    return Err(BundleError::CapabilityNotHeld(capability));
-                }
-                set.insert(capability);
-            }
+        if name.eq_ignore_ascii_case("ALL") {
+            set.extend(ALL.into_iter().filter(held));
+            continue;
         }
+
+        let capability = parse(name)?;
+        if !held(&capability) {
+            return Err(BundleError::CapabilityNotHeld(capability));
+        }
+        set.insert(capability);
     }
 
     Ok(set)

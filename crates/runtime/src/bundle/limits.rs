@@ -38,7 +38,7 @@ pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
     let open_files =
         std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
     let highest = |resource| match (may_raise, resource, open_files) {
-        (true, Resource::RLIMIT_NOFILE, Some(most)) => most,
+        (true, Resource::RLIMIT_NOFILE, Some(max)) => max,
         (true, ..) if resource != Resource::RLIMIT_NOFILE => u64::MAX,
         _ => getrlimit(resource).map_or(1024, |(_, hard)| hard),
     };
@@ -53,22 +53,28 @@ impl HostFacts {
 
     /// Describes the limits that this host applies only in part.
     pub fn unmet_limits(&self, wanted: &Resources) -> Vec<String> {
-        let lowered = wanted.rlimits.iter().filter(|limit| limit.hard > self.highest(&limit.name));
-        let lowered = lowered.map(|limit| {
-            format!(
-                "The ulimit {} is lowered to {}, the most that this node allows",
-                limit.name,
-                self.highest(&limit.name)
-            )
-        });
+        let mut warnings = Vec::new();
 
-        let swap = (wanted.swap_bytes > 0 && !self.swap_accounting)
-            .then(|| "Swap is not limited, because this node's kernel does not account for it".into());
-        let reservation = (wanted.memory_reservation_bytes.is_some() && !self.unified_cgroups).then(|| {
-            "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into()
-        });
+        for limit in &wanted.rlimits {
+            let max = self.highest(&limit.name);
+            if limit.hard > max {
+                warnings.push(format!(
+                    "The ulimit {} is lowered to {max}, the most that this node allows",
+                    limit.name
+                ));
+            }
+        }
 
-        lowered.chain(swap).chain(reservation).collect()
+        if wanted.swap_bytes > 0 && !self.swap_accounting {
+            warnings.push("Swap is not limited, because this node's kernel does not account for it".into());
+        }
+        if wanted.memory_reservation_bytes.is_some() && !self.unified_cgroups {
+            warnings.push(
+                "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into(),
+            );
+        }
+
+        warnings
     }
 }
 
@@ -98,11 +104,10 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
         let swap = if host.unified_cgroups { 0 } else { wanted.swap_bytes };
         let total =
             wanted.memory_limit_bytes.map(|limit| i64::try_from(limit.saturating_add(swap)).unwrap_or(-1));
-        let mut memory = LinuxMemoryBuilder::default().build()?;
-        memory
-            .set_limit(wanted.memory_limit_bytes.map(signed))
-            .set_swap(total.filter(|_| host.swap_accounting));
 
+        let mut memory = LinuxMemoryBuilder::default().build()?;
+        memory.set_limit(wanted.memory_limit_bytes.map(signed));
+        memory.set_swap(if host.swap_accounting { total } else { None });
         memory.set_reservation(wanted.memory_reservation_bytes.map(signed));
         resources.set_memory(Some(memory));
     }

@@ -70,9 +70,9 @@ impl BindMount {
     }
 
     fn is_below(&self, other: &Self) -> bool {
-        let own = Path::new(&self.target);
+        let target = Path::new(&self.target);
         let other = Path::new(&other.target);
-        own != other && own.starts_with(other)
+        target != other && target.starts_with(other)
     }
 
     /// Whether libcontainer would write into it, or fail because of it.
@@ -102,10 +102,16 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
 
     for bind in binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
-        options.extend((!allows_devices(input, bind)).then_some("rnodev"));
-        options.extend(input.spec.nfs_at(&bind.target).filter(|nfs| nfs.has("noexec")).map(|_| "noexec"));
-        let tmpfs = input.spec.tmpfs.get(&bind.target).into_iter();
-        options.extend(tmpfs.flat_map(|tmpfs| &tmpfs.flags).map(String::as_str));
+        if !allows_devices(input, bind) {
+            options.push("rnodev");
+        }
+        if input.spec.nfs_at(&bind.target).is_some_and(|nfs| nfs.has("noexec")) {
+            options.push("noexec");
+        }
+        if let Some(tmpfs) = input.spec.tmpfs.get(&bind.target) {
+            options.extend(tmpfs.flags.iter().map(String::as_str));
+        }
+
         mounts.push(mount(&bind.target, "bind", &bind.source, &options));
     }
 
@@ -175,10 +181,11 @@ fn v1_cgroups(input: &BundleInput, mode: &str) -> Vec<Mount> {
 
     let root = mount(CGROUPS, "tmpfs", "tmpfs", &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]);
     let options = ["rbind", "rprivate", "nosuid", "noexec", "nodev", mode];
-    let own = input.v1_cgroups.iter();
-    let own = own.map(|(name, source)| mount(&format!("{CGROUPS}/{name}"), "bind", source, &options));
+    let controllers = input.v1_cgroups.iter();
+    let controllers =
+        controllers.map(|(name, source)| mount(&format!("{CGROUPS}/{name}"), "bind", source, &options));
 
-    [root].into_iter().chain(own).collect()
+    [root].into_iter().chain(controllers).collect()
 }
 
 fn mount(target: &str, kind: &str, source: impl Into<PathBuf>, options: &[&str]) -> Mount {

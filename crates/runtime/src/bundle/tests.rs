@@ -72,8 +72,11 @@ fn command_and_args_follow_kubernetes() {
         (words(&["x"]), words(&["y"]), vec!["x", "y"]),
         (None, words(&[]), vec!["entry"]),
     ] {
-        let config = config_of(|spec, _| (spec.command, spec.args) = (command, args)).unwrap();
-        assert_eq!(config["process"]["args"], json!(expected));
+        let config = config_of(|spec, _| {
+            spec.command = command;
+            spec.args = args;
+        });
+        assert_eq!(config.unwrap()["process"]["args"], json!(expected));
     }
 
     let empty = config_of(|spec, _| spec.command = words(&[]));
@@ -158,7 +161,8 @@ fn without_a_device_filter_only_privileged_containers_get_devices_in_host_paths(
         [(false, false, true), (false, true, false), (true, false, false)]
     {
         let config = config_of(|spec, host| {
-            (spec.security.privileged, host.filters_devices) = (privileged, filters_devices)
+            spec.security.privileged = privileged;
+            host.filters_devices = filters_devices;
         });
         assert_eq!(config.unwrap()["mounts"].to_string().contains("\"rnodev\""), is_nodev);
     }
@@ -167,8 +171,10 @@ fn without_a_device_filter_only_privileged_containers_get_devices_in_host_paths(
 #[test]
 fn a_non_root_container_gets_no_id_that_leaves_it_root() {
     for (user, is_refused) in [("0", true), ("4294967295", true), ("1000", false)] {
-        let config =
-            config_of(|spec, _| (spec.security.user, spec.security.non_root) = (Some(user.into()), true));
+        let config = config_of(|spec, _| {
+            spec.security.user = Some(user.into());
+            spec.security.non_root = true;
+        });
         assert_eq!(matches!(config, Err(BundleError::Root)), is_refused, "{user}");
     }
 }
@@ -253,7 +259,10 @@ fn privileged_document() -> Value {
 
 #[test]
 fn no_default_of_the_builders_reaches_the_configuration() {
-    let config = config_of(|spec, host| (spec.security.privileged, host.capabilities) = (true, 1));
+    let config = config_of(|spec, host| {
+        spec.security.privileged = true;
+        host.capabilities = 1;
+    });
     assert_eq!(config.unwrap(), privileged_document());
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     let user = if user.is_empty() { "0" } else { user };
     let entry = find_user(&database(root, "/etc/passwd")?, user);
-    let (uid, own_gid) = match (&entry, user.parse()) {
+    let (uid, primary_gid) = match (&entry, user.parse()) {
         (Some(entry), _) => (entry.uid, entry.gid),
         (None, Ok(uid)) => (uid, 0),
         (None, Err(_)) => return Err(UserError::NoUser(user.to_owned())),
@@ -51,26 +51,26 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
     let gid = match (security.group, group.filter(|group| !group.is_empty())) {
         (Some(gid), _) => gid,
         (None, Some(group)) => find_group(&groups, group)?,
-        (None, None) => own_gid,
+        (None, None) => primary_gid,
     };
 
     // Otherwise a setgid program would drop the primary group, and with it any access that the group is denied.
-    let mut all = vec![gid];
-    all.extend(&security.supplementary_groups);
+    let mut gids = vec![gid];
+    gids.extend(&security.supplementary_groups);
 
     for group in &security.added_groups {
-        all.push(find_group(&groups, group)?);
+        gids.push(find_group(&groups, group)?);
     }
 
     let mut home = "/".to_owned();
     if let Some(entry) = entry {
-        all.extend(memberships(&groups, &entry.name));
+        gids.extend(memberships(&groups, &entry.name));
         home = entry.home;
     }
 
-    all.sort_unstable();
-    all.dedup();
-    Ok(User { uid, gid, groups: all, home })
+    gids.sort_unstable();
+    gids.dedup();
+    Ok(User { uid, gid, groups: gids, home })
 }
 
 fn database(root: &OwnedFd, file: &'static str) -> Result<String, UserError> {

@@ -55,25 +55,21 @@ impl Cgroups {
         name: &ContainerName,
         granted: &[GrantedDevice],
     ) -> Result<(), CgroupError> {
-        let has = |controllers: &[String]| self.unified || controllers.iter().any(|name| name == "devices");
-        let Some(hierarchy) = self.hierarchies.iter().find(|hierarchy| has(&hierarchy.controllers)) else {
-            return Err(CgroupError::NotMounted);
-        };
+        let hierarchy = self.hierarchy("devices").ok_or(CgroupError::NotMounted)?;
 
         let path = below(&hierarchy.mount, &self.container(uid, name));
         let attach = |program: &OwnedFd| sys::attach_device_program(program, File::open(&path)?);
         let failed = |source| CgroupError::DeviceFilter { path: path.clone(), source };
+        let has_console =
+            granted.iter().any(|granted| (granted.device.major(), granted.device.minor()) == (5, 1));
+
         match filter {
-            DeviceFilter::Controller
-                if granted.iter().any(|one| (one.device.major(), one.device.minor()) == (5, 1)) =>
-            {
-                Ok(())
-            }
+            DeviceFilter::Controller if has_console => Ok(()),
             // libcontainer also allows the host's console.
             DeviceFilter::Controller => write(&path.join("devices.deny"), "c 5:1 rwm"),
             DeviceFilter::Program(standard) if granted.is_empty() => attach(standard).map_err(failed),
             DeviceFilter::Program(_) => {
-                sys::load_device_program(&program(granted)).and_then(|own| attach(&own)).map_err(failed)
+                sys::load_device_program(&program(granted)).and_then(|custom| attach(&custom)).map_err(failed)
             }
             DeviceFilter::Unavailable => Ok(()),
         }
@@ -86,24 +82,27 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const LOAD_WORD: u8 = 0x61;
     const SET: u8 = 0xb7;
     const AND: u8 = 0x57;
-
     const SHIFT_RIGHT: u8 = 0x77;
     const SKIP_IF_EQUAL: u8 = 0x15;
     const SKIP_UNLESS_EQUAL: u8 = 0x55;
     const SKIP_IF_ANY_BIT: u8 = 0x45;
+    const EXIT: u8 = 0x95;
+
     const ACCESS_MKNOD: i32 = 1;
     const TYPE_BLOCK: i32 = 1;
     const TYPE_CHARACTER: i32 = 2;
 
+    // Register numbers.
     let result = 0;
     let argument = 1;
     let access = 2;
     let kind = 3;
     let major = 4;
-
     let minor = 5;
+
     let load = |register: u8, offset| instruction(LOAD_WORD, argument << 4 | register, offset, 0);
-    let exit_with = |value| [instruction(SET, result, 0, value), instruction(0x95, 0, 0, 0)];
+    let exit_with = |value| [instruction(SET, result, 0, value), instruction(EXIT, 0, 0, 0)];
+
     let mut code = vec![load(access, 0), load(kind, 0), load(major, 4), load(minor, 8)];
     code.extend([instruction(SHIFT_RIGHT, access, 0, 16), instruction(AND, kind, 0, 0xffff)]);
 
@@ -112,24 +111,30 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     code.extend(exit_with(1));
 
     for GrantedDevice { device, permissions, .. } in granted {
-        let its_kind = if device.typ() == LinuxDeviceType::B { TYPE_BLOCK } else { TYPE_CHARACTER };
+        let device_kind = if device.typ() == LinuxDeviceType::B { TYPE_BLOCK } else { TYPE_CHARACTER };
         let denied = [('r', 2), ('w', 4)].into_iter().filter(|(letter, _)| !permissions.contains(*letter));
         code.extend([
-            instruction(SKIP_UNLESS_EQUAL, kind, 5, its_kind),
+            instruction(SKIP_UNLESS_EQUAL, kind, 5, device_kind),
             instruction(SKIP_UNLESS_EQUAL, major, 4, i32::try_from(device.major()).unwrap_or(-1)),
             instruction(SKIP_UNLESS_EQUAL, minor, 3, i32::try_from(device.minor()).unwrap_or(-1)),
             instruction(SKIP_IF_ANY_BIT, access, 2, denied.map(|(_, bit)| bit).sum()),
         ]);
-
         code.extend(exit_with(1));
     }
 
     code.push(instruction(SKIP_IF_EQUAL, kind, 2, TYPE_CHARACTER));
     code.extend(exit_with(0));
 
-    for (its_major, its_minor) in ALLOWED {
-        code.push(instruction(SKIP_UNLESS_EQUAL, major, 2 + i16::from(its_minor.is_some()), its_major));
-        code.extend(its_minor.map(|number| instruction(SKIP_UNLESS_EQUAL, minor, 2, number)));
+    for (allowed_major, allowed_minor) in ALLOWED {
+        code.push(instruction(
+            SKIP_UNLESS_EQUAL,
+            major,
+            2 + i16::from(allowed_minor.is_some()),
+            allowed_major,
+        ));
+        if let Some(number) = allowed_minor {
+            code.push(instruction(SKIP_UNLESS_EQUAL, minor, 2, number));
+        }
         code.extend(exit_with(1));
     }
 

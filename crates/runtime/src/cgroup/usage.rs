@@ -53,13 +53,11 @@ impl Cgroups {
     pub fn counters(&self, uid: &PodUid, name: &ContainerName) -> Counters {
         let path = self.container(uid, name);
         let read = |controller: &str, file: &str| {
-            let wanted =
-                |h: &&super::Hierarchy| self.unified || h.controllers.iter().any(|c| c == controller);
-            let directory = self.hierarchies.iter().find(wanted).map(|h| below(&h.mount, &path));
+            let directory = self.hierarchy(controller).map(|hierarchy| below(&hierarchy.mount, &path));
             directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default()
         };
 
-        let named = |v2, v1| if self.unified { v2 } else { v1 };
+        let by_version = |v2, v1| if self.unified { v2 } else { v1 };
         let cpu = read("cpu", "cpu.stat");
         let memory = read("memory", "memory.stat");
         let (cpu_ns, throttled_ns) = if self.unified {
@@ -68,8 +66,8 @@ impl Cgroups {
             (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time"))
         };
 
-        let memory_bytes = number(&read("memory", named("memory.current", "memory.usage_in_bytes")));
-        let limit = number(&read("memory", named("memory.max", "memory.limit_in_bytes")));
+        let memory_bytes = number(&read("memory", by_version("memory.current", "memory.usage_in_bytes")));
+        let limit = number(&read("memory", by_version("memory.max", "memory.limit_in_bytes")));
         Counters {
             cpu_ns,
             periods: field(&cpu, "nr_periods"),
@@ -77,11 +75,11 @@ impl Cgroups {
             throttled_ns,
             memory_bytes,
             working_set_bytes: memory_bytes
-                .saturating_sub(field(&memory, named("inactive_file", "total_inactive_file"))),
-            anonymous_bytes: field(&memory, named("anon", "total_rss")),
-            cache_bytes: field(&memory, named("file", "total_cache")),
+                .saturating_sub(field(&memory, by_version("inactive_file", "total_inactive_file"))),
+            anonymous_bytes: field(&memory, by_version("anon", "total_rss")),
+            cache_bytes: field(&memory, by_version("file", "total_cache")),
             memory_limit_bytes: Some(limit).filter(|limit| (1..NO_LIMIT).contains(limit)),
-            oom_kills: field(&read("memory", named("memory.events", "memory.oom_control")), "oom_kill"),
+            oom_kills: field(&read("memory", by_version("memory.events", "memory.oom_control")), "oom_kill"),
             threads: number(&read("pids", "pids.current")),
         }
     }
@@ -105,14 +103,14 @@ fn field(text: &str, name: &str) -> u64 {
 }
 
 fn process(pid: i32) -> Option<Process> {
-    let folder = PathBuf::from(format!("/proc/{pid}"));
-    let (parent, cpu_seconds, name) = parse_stat(&fs::read_to_string(folder.join("stat")).ok()?)?;
-    let words = fs::read(folder.join("cmdline")).ok()?;
-    let words = String::from_utf8_lossy(&words).trim_end_matches('\0').replace('\0', " ");
+    let directory = PathBuf::from(format!("/proc/{pid}"));
+    let (parent, cpu_seconds, name) = parse_stat(&fs::read_to_string(directory.join("stat")).ok()?)?;
+    let cmdline = fs::read(directory.join("cmdline")).ok()?;
+    let cmdline = String::from_utf8_lossy(&cmdline).trim_end_matches('\0').replace('\0', " ");
 
     // Kernel threads and zombies have an empty command line.
-    let command = if words.is_empty() { format!("[{name}]") } else { words };
-    Some(Process { pid, parent, uid: fs::metadata(&folder).ok()?.uid(), cpu_seconds, command })
+    let command = if cmdline.is_empty() { format!("[{name}]") } else { cmdline };
+    Some(Process { pid, parent, uid: fs::metadata(&directory).ok()?.uid(), cpu_seconds, command })
 }
 
 /// Returns the parent PID, CPU seconds and name. The name may contain any character, including parentheses.

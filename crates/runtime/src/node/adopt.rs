@@ -86,8 +86,8 @@ async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
     }
 
     let inner = Arc::clone(inner);
-    let uid_too = uid.clone();
-    if let Err(error) = blocking(move || sandbox::clear(&inner, &uid_too)).await {
+    let task_uid = uid.clone();
+    if let Err(error) = blocking(move || sandbox::clear(&inner, &task_uid)).await {
         tracing::error!(%uid, %error, "cannot clean up a pod's leftovers");
     }
 }
@@ -129,7 +129,7 @@ fn apply(pod: &Pod, reports: Vec<ContainerReport>) {
 pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::Result<()> {
     let weak = Arc::downgrade(inner);
     let uid = uid.clone();
-    let shim = Shim::connect(&pod.paths.run, move |news| handle_shim_event(&weak, &uid, news))?;
+    let shim = Shim::connect(&pod.paths.run, move |event| handle_shim_event(&weak, &uid, event))?;
     pod.set_shim(Some(Arc::new(shim)));
     Ok(())
 }
@@ -138,17 +138,17 @@ pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::R
 pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let Some(pid) = pod.shim().map(|shim| shim.pid) else { return };
     let inner = Arc::clone(inner);
-    let uid_too = uid.clone();
-    if let Err(error) = blocking(move || inner.cgroups.take_shim(&uid_too, pid)).await {
+    let task_uid = uid.clone();
+    if let Err(error) = blocking(move || inner.cgroups.take_shim(&task_uid, pid)).await {
         tracing::warn!(%uid, %error, "cannot move a shim out of the agent's cgroup: stopping the agent's systemd unit may kill its pod");
     }
 }
 
-fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, news: News) {
+fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, event: News) {
     let Some(inner) = inner.upgrade() else { return };
     let Some(pod) = inner.find(uid) else { return };
 
-    match news {
+    match event {
         News::Exited { name, attempt, exit } => {
             if pod.exited(&name, attempt, &exit) {
                 inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
@@ -163,18 +163,18 @@ fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, news: News) {
 /// would kill them.
 async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let spec = pod.spec();
-    let containers = pod
-        .state()
-        .containers
-        .into_iter()
-        .filter(|_| spec.shared_pid || spec.host_pid || spec.joined.pid.is_some());
+    let shares_pid_namespace = spec.shared_pid || spec.host_pid || spec.joined.pid.is_some();
+    if !shares_pid_namespace {
+        return;
+    }
 
-    for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
+    let containers = pod.state().containers.into_iter();
+    for exited in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
         let inner = Arc::clone(inner);
-        let uid_too = uid.clone();
-        let name = ended.name.clone();
-        if let Err(error) = blocking(move || inner.cgroups.kill_container(&uid_too, &name)).await {
-            tracing::warn!(%uid, container = %ended.name, %error, "cannot kill the remaining processes of an exited container");
+        let task_uid = uid.clone();
+        let name = exited.name.clone();
+        if let Err(error) = blocking(move || inner.cgroups.kill_container(&task_uid, &name)).await {
+            tracing::warn!(%uid, container = %exited.name, %error, "cannot kill the remaining processes of an exited container");
         }
     }
 }
@@ -216,7 +216,9 @@ fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
 /// Reports the exits that happened while the connection was down.
 fn report_missed_exits(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerReport>) {
     for ContainerReport { name, attempt, exit, .. } in reports {
-        if let Some(exit) = exit.filter(|exit| pod.exited(&name, attempt, exit)) {
+        if let Some(exit) = exit
+            && pod.exited(&name, attempt, &exit)
+        {
             inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }
     }
@@ -231,11 +233,11 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
     }
 
     pod.set_shim(None);
-    let inner_too = Arc::clone(inner);
-    let uid_too = uid.clone();
+    let task_inner = Arc::clone(inner);
+    let task_uid = uid.clone();
     let killed = blocking(move || {
-        inner_too.cgroups.kill_pod(&uid_too)?;
-        inner_too.cgroups.remove_pod(&uid_too)
+        task_inner.cgroups.kill_pod(&task_uid)?;
+        task_inner.cgroups.remove_pod(&task_uid)
     });
 
     if let Err(error) = killed.await {

@@ -69,17 +69,17 @@ pub(super) enum News {
 }
 
 impl Shim {
-    /// Connects to the shim that listens in `dir`. `hear` is called for each event.
-    pub(super) fn connect(dir: &Path, hear: impl Fn(News) + Send + 'static) -> io::Result<Self> {
+    /// Connects to the shim that listens in `dir`. `on_event` is called for each event.
+    pub(super) fn connect(dir: &Path, on_event: impl Fn(News) + Send + 'static) -> io::Result<Self> {
         let socket = protocol::dial(dir, SHIM_SOCKET)?;
         let pid = Pid::from_raw(getsockopt(&socket, PeerCredentials)?.pid());
         let pidfd = Arc::new(sys::register(sys::pidfd_open(pid)?)?);
         let socket = Arc::new(sys::register(socket)?);
-        let waiting = Arc::new(Waiting::default());
-        let reading = read(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&waiting), hear);
+        let pending = Arc::new(Waiting::default());
+        let reading = read(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&pending), on_event);
         let reader = start(reading);
 
-        Ok(Self { socket, pidfd, pid, next: AtomicU64::new(0), waiting, reader })
+        Ok(Self { socket, pidfd, pid, next: AtomicU64::new(0), waiting: pending, reader })
     }
 
     pub async fn call(&self, call: Call) -> Result<Answer, ShimError> {
@@ -90,15 +90,15 @@ impl Shim {
         let (sender, receiver) = oneshot::channel();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let limit = call.limit() + ANSWER_MARGIN;
-        lock(&self.waiting.answers).insert(id, sender);
+        self.waiting.answers.lock().insert(id, sender);
 
         if let Err(error) = self.send(&Request { id, call }, fds).await {
-            lock(&self.waiting.answers).remove(&id);
+            self.waiting.answers.lock().remove(&id);
             return Err(error);
         }
 
         let Ok(answer) = tokio::time::timeout(limit, receiver).await else {
-            lock(&self.waiting.answers).remove(&id);
+            self.waiting.answers.lock().remove(&id);
             return Err(ShimError::Silent(self.pid.as_raw()));
         };
 
@@ -109,12 +109,12 @@ impl Shim {
     pub fn session(&self) -> (u64, oneshot::Receiver<i32>) {
         let (sender, receiver) = oneshot::channel();
         let session = self.next.fetch_add(1, Ordering::Relaxed);
-        lock(&self.waiting.sessions).insert(session, sender);
+        self.waiting.sessions.lock().insert(session, sender);
         (session, receiver)
     }
 
     pub fn forget_session(&self, session: u64) {
-        lock(&self.waiting.sessions).remove(&session);
+        self.waiting.sessions.lock().remove(&session);
     }
 
     /// Sends a request without blocking or waiting for the response, for use in destructors.
@@ -165,33 +165,33 @@ fn start(reading: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
 async fn read(
     socket: Arc<AsyncFd<OwnedFd>>,
     pidfd: Arc<AsyncFd<OwnedFd>>,
-    waiting: Arc<Waiting>,
-    hear: impl Fn(News),
+    pending: Arc<Waiting>,
+    on_event: impl Fn(News),
 ) {
     let mut buffer = vec![0; MESSAGE_MAX];
     while let Some((message, fds)) = next(&socket, &mut buffer).await {
         match message {
             Message::Reply { id, answer } => {
-                if let Some(sender) = lock(&waiting.answers).remove(&id) {
+                if let Some(sender) = pending.answers.lock().remove(&id) {
                     // The caller may have timed out or been cancelled.
                     let _ = sender.send(answer.map(|answer| (answer, fds)));
                 }
             }
             Message::SessionExited { session, code } => {
-                if let Some(sender) = lock(&waiting.sessions).remove(&session) {
+                if let Some(sender) = pending.sessions.lock().remove(&session) {
                     let _ = sender.send(code);
                 }
             }
-            Message::Exited { name, attempt, exit } => hear(News::Exited { name, attempt, exit }),
+            Message::Exited { name, attempt, exit } => on_event(News::Exited { name, attempt, exit }),
         }
     }
 
     // Dropping the senders wakes all waiting callers.
-    lock(&waiting.answers).clear();
-    lock(&waiting.sessions).clear();
+    pending.answers.lock().clear();
+    pending.sessions.lock().clear();
 
-    let dying = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
-    hear(if dying.is_ok() { News::Died } else { News::Disconnected });
+    let exited = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
+    on_event(if exited.is_ok() { News::Died } else { News::Disconnected });
 }
 
 async fn next(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, Vec<OwnedFd>)> {
@@ -207,8 +207,4 @@ async fn next(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, 
             Ok(Err(_)) => return None,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
-    mutex.lock()
 }

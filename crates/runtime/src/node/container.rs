@@ -128,9 +128,10 @@ impl Runtime {
         let uid = uid.clone();
         blocking(move || {
             inner.cgroups.weigh_pod(&uid, shares)?;
-            containers
-                .iter()
-                .try_for_each(|(name, shares)| inner.cgroups.weigh_container(&uid, name, *shares))
+            for (name, shares) in &containers {
+                inner.cgroups.weigh_container(&uid, name, *shares)?;
+            }
+            Ok(())
         })
         .await
     }
@@ -167,36 +168,36 @@ impl Runtime {
         grace: Duration,
     ) -> Result<(), StopError> {
         let pod = self.inner.find(uid).ok_or(StopError::Unknown)?;
-        let mut left = running(&pod, names)?;
-        for (last, wait) in [(false, grace), (true, KILL_WAIT)] {
-            if wait.is_zero() {
+        let mut remaining = running(&pod, names)?;
+        for (is_kill, timeout) in [(false, grace), (true, KILL_WAIT)] {
+            if timeout.is_zero() {
                 continue;
             }
 
-            for (name, stop_signal) in &left {
-                let signal = if last { libc::SIGKILL } else { *stop_signal };
+            for (name, stop_signal) in &remaining {
+                let signal = if is_kill { libc::SIGKILL } else { *stop_signal };
                 match self.signal(uid, name, signal).await {
                     Ok(()) | Err(StopError::NotRunning) => {}
                     Err(error) => return Err(error),
                 }
             }
 
-            if tokio::time::timeout(wait, ends(&pod, &left)).await.is_ok() {
+            if tokio::time::timeout(timeout, ends(&pod, &remaining)).await.is_ok() {
                 return Ok(());
             }
 
-            left = running(&pod, names)?;
+            remaining = running(&pod, names)?;
         }
 
         // Some main processes survived SIGKILL. Kill everything else in their cgroups, and wait once more.
-        for (name, _) in &left {
+        for (name, _) in &remaining {
             let inner = Arc::clone(&self.inner);
             let uid = uid.clone();
             let name = name.clone();
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
         }
 
-        tokio::time::timeout(KILL_WAIT, ends(&pod, &left)).await.map_err(|_| StopError::Unkillable)
+        tokio::time::timeout(KILL_WAIT, ends(&pod, &remaining)).await.map_err(|_| StopError::Unkillable)
     }
 
     /// Kills the container if it is running and removes it, except for its logs and kept files. Idempotent.
@@ -248,16 +249,16 @@ async fn run(
     let mut spec = spec.clone();
     pod_spec.apply_defaults(&mut spec);
 
-    let inner_too = Arc::clone(inner);
-    let spec_too = spec.clone();
-
-    let beside = spec.beside.as_ref().and_then(|name| pod.container(name));
-    let beside = match beside.map(|state| state.status) {
+    let target = spec.beside.as_ref().and_then(|name| pod.container(name));
+    let target_pid = match target.map(|state| state.status) {
         Some(ContainerStatus::Running(started)) => Some(started.pid),
         _ => None,
     };
+
+    let task_inner = Arc::clone(inner);
+    let task_spec = spec.clone();
     let prepare::Prepared { late, devices } =
-        blocking(move || prepare::prepare(&inner_too, &pod_spec, &spec_too, beside)).await?;
+        blocking(move || prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)).await?;
     let shim = pod.shim().ok_or(StartError::NoSandbox)?;
 
     let paths = pod.paths.container(&spec.name, spec.attempt);
@@ -293,6 +294,7 @@ async fn run(
     }
 
     late_mounts::attach(inner, uid, late, pid).await?;
+
     if spec.resources.memory_limit_bytes.is_some() {
         inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
     }
@@ -302,7 +304,6 @@ async fn run(
     if let Some(shares) = pod.spec().cpu_shares {
         inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;
     }
-
     if let Some(limit) = pod.spec().pids_limit {
         inner.cgroups.limit_pids(uid, limit).map_err(PrepareError::from)?;
     }
@@ -349,12 +350,12 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
 /// Maps a runtime failure to 127, 126 or 128. The built-in runtime reports the cause in its exit code, but
 /// crun and runc only in the message.
 pub(super) fn run_code(code: i32, message: &str) -> i32 {
-    let says = |words: &[&str]| words.iter().any(|word| message.contains(word));
+    let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
     if code == i32::from(oci::NOT_FOUND)
-        || says(&["not found in $PATH", "executable file", "o such file or directory"])
+        || mentions(&["not found in $PATH", "executable file", "o such file or directory"])
     {
         127
-    } else if code == i32::from(oci::NOT_EXECUTABLE) || says(&["ermission denied"]) {
+    } else if code == i32::from(oci::NOT_EXECUTABLE) || mentions(&["ermission denied"]) {
         126
     } else {
         128
@@ -370,10 +371,10 @@ async fn discard(
     keeps_files: bool,
 ) -> Result<(), PrepareError> {
     if let Some(shim) = pod.shim() {
-        let inner_too = Arc::clone(inner);
+        let task_inner = Arc::clone(inner);
         let uid = pod.spec().uid;
-        let name_too = name.clone();
-        blocking(move || inner_too.cgroups.remove_nested(&uid, &name_too)).await;
+        let task_name = name.clone();
+        blocking(move || task_inner.cgroups.remove_nested(&uid, &task_name)).await;
 
         let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
         match shim.call(call).await {

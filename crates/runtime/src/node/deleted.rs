@@ -87,20 +87,20 @@ fn take_excess(
     pods.sort_by_key(|pod| Reverse(pod.removed_at));
     let mut bytes = 0u64;
     let mut count = 0;
-    let mut stays = |pod: &DeletedPod| {
+    let mut is_kept = |pod: &DeletedPod| {
         // A time in the future, after the clock was corrected, must not keep logs forever.
         let age = Duration::from_nanos(now.nanos().abs_diff(pod.removed_at.nanos()));
         let total = bytes.saturating_add(pod.bytes);
-        let stays = is_wanted(pod) && age < limits.age && count < limits.pods && total <= limits.bytes;
-        if stays {
+        let is_kept = is_wanted(pod) && age < limits.age && count < limits.pods && total <= limits.bytes;
+        if is_kept {
             bytes = total;
-            count = count + 1;
+            count += 1;
         }
 
-        stays
+        is_kept
     };
 
-    pods.extract_if(.., |pod| !stays(pod)).collect()
+    pods.extract_if(.., |pod| !is_kept(pod)).collect()
 }
 
 impl Runtime {
@@ -210,7 +210,7 @@ fn trim(directory: &Path, last: u32) -> io::Result<u64> {
 }
 
 fn erase(paths: &Paths, pods: &[DeletedPod]) {
-    for pod in pods.iter() {
+    for pod in pods {
         remove(&paths.deleted_pod(&pod.uid));
     }
 }

@@ -29,8 +29,9 @@ impl Runtime {
 
 /// Tries IPv4 and then IPv6, because some programs listen on only one of them.
 fn connect(port: u16) -> io::Result<std::net::TcpStream> {
-    let [v4, v6] =
-        [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), SocketAddr::from((Ipv6Addr::LOCALHOST, port))];
+    let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
+
     let refused = match std::net::TcpStream::connect_timeout(&v4, PATIENCE) {
         Ok(stream) => return Ok(stream),
         Err(error) => error,

@@ -80,9 +80,9 @@ impl Runtime {
             clippy::disallowed_methods,
             reason = "the task is awaited here, unless the caller is cancelled"
         )]
-        let begun = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
+        let starting = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
 
-        begun.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
+        starting.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
     }
 }
 
@@ -110,16 +110,16 @@ impl Inner {
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
         let process = paths.bundle.join(format!("exec-{session}.json"));
         let wants_input = exec.stdin;
-        let write_to = process.clone();
+        let destination = process.clone();
         let (ours, theirs) = open_pipes(wants_input && !tty)?;
-        blocking(move || write_process(&paths, &write_to, &exec)).await?;
+        blocking(move || write_process(&paths, &destination, &exec)).await?;
 
         let limit_ms = self.limit_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty };
-        let asked = shim.call_with(call, &theirs).await;
+        let response = shim.call_with(call, &theirs).await;
         files::remove_file(&process)?;
 
-        let fds = match asked {
+        let fds = match response {
             Ok((_, fds)) => fds,
             Err(ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer)) => {
                 return Err(ExecError::NotRunning);
@@ -140,7 +140,7 @@ impl Inner {
             Err(error) => return Err(error.into()),
         };
 
-        let (mut stdin, mut stdout, stderr) = ours;
+        let AgentPipes { mut stdin, mut stdout, stderr } = ours;
         let terminal = fds.into_iter().next().map(Terminal);
         if let Some(terminal) = &terminal {
             stdout = terminal.output()?;
@@ -218,14 +218,11 @@ pub(super) fn write_process(
     let (Some(mut process), Some(root)) = (config.process().clone(), config.root()) else {
         return Err(ExecError::Unknown);
     };
+
     if let Some(user) = &exec.user {
         let groups = files::read_json::<Record>(&paths.record())?.map(|record| record.added_groups);
-        bundle::exec_as(
-            &mut process,
-            &std::fs::File::open(root.path())?.into(),
-            user,
-            groups.unwrap_or_default(),
-        )?;
+        let root = std::fs::File::open(root.path())?.into();
+        bundle::exec_as(&mut process, &root, user, groups.unwrap_or_default())?;
     }
 
     let profile = apparmor::profile_for_exec(process.apparmor_profile().as_deref())?;
@@ -234,9 +231,15 @@ pub(super) fn write_process(
     Ok(files::write_json(destination, &bundle::exec_process(process, exec)?)?)
 }
 
-type Ours = (Option<pipe::Sender>, pipe::Receiver, pipe::Receiver);
+/// The agent's ends of a process's standard streams.
+struct AgentPipes {
+    stdin: Option<pipe::Sender>,
+    stdout: pipe::Receiver,
+    stderr: pipe::Receiver,
+}
 
-fn open_pipes(stdin: bool) -> io::Result<(Ours, [OwnedFd; 3])> {
+/// Also returns the process's ends, in the order of their descriptor numbers.
+fn open_pipes(stdin: bool) -> io::Result<(AgentPipes, [OwnedFd; 3])> {
     let (stdout, their_stdout) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     let (stderr, their_stderr) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
 
@@ -249,5 +252,5 @@ fn open_pipes(stdin: bool) -> io::Result<(Ours, [OwnedFd; 3])> {
 
     let stdout = pipe::Receiver::from_owned_fd(stdout)?;
     let stderr = pipe::Receiver::from_owned_fd(stderr)?;
-    Ok(((stdin, stdout, stderr), [their_stdin, their_stdout, their_stderr]))
+    Ok((AgentPipes { stdin, stdout, stderr }, [their_stdin, their_stdout, their_stderr]))
 }

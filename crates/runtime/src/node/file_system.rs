@@ -174,6 +174,7 @@ fn running(
     if inner.is_frozen(uid) {
         return Err(FileSystemError::Frozen);
     }
+
     let (main, attempt) = main_process(inner, pod, uid, name)?;
     // A helper that waits for a dead server would keep its mount alive.
     nfs::probe(inner, uid).map_err(at("open the container's volumes"))?;

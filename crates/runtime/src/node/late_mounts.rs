@@ -95,8 +95,8 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
     // These come first: once a shared mount is attached, a symlink could lead them to the host's mounts.
     for (target, recursive) in &late.private {
         let flags = MsFlags::MS_PRIVATE | if *recursive { MsFlags::MS_REC } else { MsFlags::empty() };
-        let made = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
-        made.map_err(io::Error::from).map_err(at(target))?;
+        let changed = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
+        changed.map_err(io::Error::from).map_err(at(target))?;
     }
 
     for LateBind { bind, .. } in late.binds.iter().filter(|late| late.replaces) {
@@ -121,7 +121,11 @@ fn cover_dev(tree: &OwnedFd, has_console: bool) -> io::Result<()> {
     let clones = kept.iter().map(|(source, _)| sys::clone_mount(Path::new(source), false));
     let clones: Vec<OwnedFd> = clones.collect::<io::Result<_>>()?;
     sys::attach_mount(tree, Path::new("/dev"))?;
-    clones.iter().zip(kept).try_for_each(|(clone, (_, target))| attach_if_possible(clone, target))
+
+    for (clone, (_, target)) in clones.iter().zip(kept) {
+        attach_if_possible(clone, target)?;
+    }
+    Ok(())
 }
 
 /// Does nothing if there is no mount point.

@@ -119,8 +119,10 @@ impl Runtime {
     ) -> Result<(), ExecError> {
         let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
-        let shim = pod.shim().filter(|_| matches!(state.status, ContainerStatus::Running(_)));
-        let shim = shim.ok_or(ExecError::NotRunning)?;
+        if !matches!(state.status, ContainerStatus::Running(_)) {
+            return Err(ExecError::NotRunning);
+        }
+        let shim = pod.shim().ok_or(ExecError::NotRunning)?;
 
         if pod.is_paused(name) {
             return Err(ExecError::Paused);

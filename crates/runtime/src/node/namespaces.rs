@@ -97,13 +97,13 @@ fn is_pinned(path: &Path) -> bool {
 
 /// Runs on a dedicated thread, so the namespace changes end when the thread exits.
 fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
-    for (is_hosts, other, file, flag) in [
+    for (uses_host, joined_pod, file, flag) in [
         (spec.host_network, &spec.joined.network, "net", CloneFlags::CLONE_NEWNET),
         (spec.host_ipc, &spec.joined.ipc, "ipc", CloneFlags::CLONE_NEWIPC),
     ] {
-        match other {
-            _ if is_hosts => {}
-            Some(other) => setns(File::open(paths.namespace(file, other))?, flag)?,
+        match joined_pod {
+            _ if uses_host => {}
+            Some(joined_pod) => setns(File::open(paths.namespace(file, joined_pod))?, flag)?,
             None => unshare(flag)?,
         }
     }

@@ -133,10 +133,10 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
 
 /// Reads the helper's output up to its last line.
 fn listen(mut output: ChildStdout) -> Result<(), String> {
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     let mut chunk = [0; 512];
-    let cut_short = loop {
-        if said.ends_with(b"\n.\n") {
+    let interruption = loop {
+        if received.ends_with(b"\n.\n") {
             break None;
         }
 
@@ -152,12 +152,13 @@ fn listen(mut output: ChildStdout) -> Result<(), String> {
         }
 
         match output.read(&mut chunk) {
-            Ok(count @ 1..) => said.extend(&chunk[..count]),
+            Ok(count @ 1..) => received.extend(&chunk[..count]),
             _ => break Some("the NFS helper exited unexpectedly".into()),
         }
     };
 
-    let said = String::from_utf8_lossy(&said);
-    let failure = said.lines().rev().find_map(|line| line.strip_prefix('!')).filter(|text| !text.is_empty());
-    failure.map(String::from).or(cut_short).map_or(Ok(()), Err)
+    let received = String::from_utf8_lossy(&received);
+    let failure =
+        received.lines().rev().find_map(|line| line.strip_prefix('!')).filter(|text| !text.is_empty());
+    failure.map(String::from).or(interruption).map_or(Ok(()), Err)
 }

@@ -33,24 +33,24 @@ struct Known {
 
 impl Pod {
     pub fn new(spec: PodSpec, paths: PodPaths) -> Self {
-        let known = Known { spec, shim: None, released: false, containers: BTreeMap::new() };
+        let current = Known { spec, shim: None, released: false, containers: BTreeMap::new() };
         let changing = tokio::sync::Mutex::default();
         Self {
             paths,
             changing,
             copies: Copies::default(),
-            known: Mutex::new(known),
+            known: Mutex::new(current),
             version: watch::Sender::new(0),
         }
     }
 
     pub fn state(&self) -> PodState {
-        let known = self.known();
-        let containers = known.containers.values().cloned().collect();
+        let current = self.known();
+        let containers = current.containers.values().cloned().collect();
         PodState {
-            spec: known.spec.clone(),
-            sandboxed: known.shim.is_some(),
-            released: known.released,
+            spec: current.spec.clone(),
+            sandboxed: current.shim.is_some(),
+            released: current.released,
             containers,
         }
     }
@@ -104,8 +104,8 @@ impl Pod {
 
     /// Records an attempt's exit. Returns `false` if it was already recorded or the attempt is not the current one.
     pub fn exited(&self, name: &ContainerName, attempt: u32, exit: &Exit) -> bool {
-        let mut known = self.known();
-        let Some(state) = known.containers.get_mut(name).filter(|state| state.attempt == attempt) else {
+        let mut current = self.known();
+        let Some(state) = current.containers.get_mut(name).filter(|state| state.attempt == attempt) else {
             return false;
         };
         if matches!(state.status, ContainerStatus::Exited(_)) {
@@ -113,7 +113,7 @@ impl Pod {
         }
 
         state.status = ContainerStatus::Exited(exit.clone());
-        drop(known);
+        drop(current);
         self.changed();
 
         true

@@ -77,12 +77,12 @@ pub(super) struct Prepared {
     pub devices: Vec<GrantedDevice>,
 }
 
-/// `beside` is the process whose PID namespace is joined.
+/// `target_pid` is the process whose PID namespace is joined.
 pub(super) fn prepare(
     inner: &Inner,
     pod: &PodSpec,
     spec: &ContainerSpec,
-    beside: Option<i32>,
+    target_pid: Option<i32>,
 ) -> Result<Prepared, PrepareError> {
     let pod_paths = inner.paths.pod(&pod.uid);
     let paths = pod_paths.container(&spec.name, spec.attempt);
@@ -93,12 +93,12 @@ pub(super) fn prepare(
     }
 
     make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
+
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let image_name = spec.image_name.clone();
     let attempt = spec.attempt;
-
     let targets =
-        spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|one| &one.target));
+        spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|device| &device.target));
     let mounts = targets.chain(&spec.message_path).cloned().collect();
     let added_groups = spec.security.added_groups.clone();
     let keeps_files = spec.keeps_files;
@@ -135,13 +135,16 @@ pub(super) fn prepare(
 
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
     let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
-    let processes = match joined.or(beside) {
+    let pid_namespace = match joined.or(target_pid) {
         _ if pod.host_pid => None,
         _ if pod.shared_pid => Some(pod_paths.shared_pid()),
         pid => pid.map(|pid| format!("/proc/{pid}/ns/pid").into()),
     };
 
-    namespaces.extend(processes.map(|path| (LinuxNamespaceType::Pid, path)));
+    if let Some(path) = pid_namespace {
+        namespaces.push((LinuxNamespaceType::Pid, path));
+    }
+
     let privileged = spec.security.privileged;
     let input = BundleInput {
         spec,

@@ -32,9 +32,9 @@ pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) ->
     end_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
 
-    let inner_too = Arc::clone(inner);
-    let uid_too = uid.clone();
-    blocking(move || give_back(&inner_too, &uid_too)).await?;
+    let task_inner = Arc::clone(inner);
+    let task_uid = uid.clone();
+    blocking(move || give_back(&task_inner, &task_uid)).await?;
     pod.set_released(true);
 
     Ok(())
@@ -61,15 +61,15 @@ fn strip_containers(paths: &PodPaths) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the subdirectories of `directory`, except those in `but`. Files are kept.
-fn remove_directories(directory: &std::path::Path, but: &[&str]) -> io::Result<()> {
+/// Removes the subdirectories of `directory`, except those in `except`. Files are kept.
+fn remove_directories(directory: &std::path::Path, except: &[&str]) -> io::Result<()> {
     if !directory.is_dir() {
         return Ok(());
     }
 
     for name in files::names(directory)? {
         let path = directory.join(&name);
-        if !but.contains(&name.as_str()) && path.symlink_metadata()?.is_dir() {
+        if !except.contains(&name.as_str()) && path.symlink_metadata()?.is_dir() {
             files::remove_tree(&path)?;
         }
     }

@@ -20,7 +20,7 @@ use crate::shim::protocol::Call;
 use crate::spec::PodSpec;
 use images::{durable, files};
 
-/// With `QUIT_PAUSE`, how long a shim may take to accept `Quit` once its containers are killed.
+/// With `QUIT_RETRY_DELAY`, how long a shim may take to accept `Quit` once its containers are killed.
 const QUIT_ROUNDS: u32 = 100;
 const QUIT_PAUSE: Duration = Duration::from_millis(10);
 const SHM_BYTES: u64 = 64 << 20;
@@ -65,11 +65,11 @@ impl Runtime {
         let _changing = pod.changing.lock().await;
 
         if pod.shim().is_none() {
-            let spec_too = spec.clone().with_defaults_of(&pod.spec());
-            pod.set_spec(spec_too.clone());
+            let task_spec = spec.clone().with_defaults_of(&pod.spec());
+            pod.set_spec(task_spec.clone());
 
-            let inner_too = Arc::clone(inner);
-            blocking(move || make(&inner_too, &spec_too)).await?;
+            let task_inner = Arc::clone(inner);
+            blocking(move || make(&task_inner, &task_spec)).await?;
             pod.set_released(false);
             adopt::connect(inner, &pod, &spec.uid).map_err(at(&spec.uid, "connect to its shim"))?;
             adopt::move_shim_to_own_cgroup(inner, &pod, &spec.uid).await;
@@ -83,9 +83,12 @@ impl Runtime {
     /// Rewrites a pod's /etc/hosts after its addresses have changed, in place, since its containers have mounted it.
     pub async fn update_hosts(&self, spec: &PodSpec) -> Result<(), SandboxError> {
         let path = self.inner.paths.pod(&spec.uid).etc("hosts");
-        let own = spec.clone();
+        let task_spec = spec.clone();
         let write = move || {
-            std::fs::write(path, hosts(&own, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()))
+            std::fs::write(
+                path,
+                hosts(&task_spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()),
+            )
         };
         blocking(write).await.map_err(at(&spec.uid, "update /etc/hosts"))
     }
@@ -108,9 +111,9 @@ impl Runtime {
             blocking(move || deleted::keep(&inner, state)).await;
         }
 
-        let inner_too = Arc::clone(inner);
-        let uid_too = uid.clone();
-        blocking(move || clear(&inner_too, &uid_too)).await?;
+        let task_inner = Arc::clone(inner);
+        let task_uid = uid.clone();
+        blocking(move || clear(&task_inner, &task_uid)).await?;
         inner.forget(uid);
 
         Ok(())
@@ -129,12 +132,15 @@ fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
 
     let shm = inner.paths.pod(uid).shm();
     // After a lost shim, remount it to discard what the old containers left in it.
-    mounts::unmount(&shm)
-        .and_then(|()| match &spec.joined.ipc {
-            Some(other) => mounts::bind(&mounts::handle(&inner.paths.pod(other).shm())?, &shm),
-            None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
-        })
-        .map_err(at(uid, "mount /dev/shm"))?;
+    mounts::unmount(&shm).map_err(at(uid, "mount /dev/shm"))?;
+
+    let mounted = match &spec.joined.ipc {
+        Some(other) => {
+            mounts::handle(&inner.paths.pod(other).shm()).and_then(|source| mounts::bind(&source, &shm))
+        }
+        None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
+    };
+    mounted.map_err(at(uid, "mount /dev/shm"))?;
 
     spawn_shim(inner, uid)
 }
@@ -149,17 +155,17 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     files::remove_file(&paths.released())?;
     files::open_dir(&paths.data.join("etc"))?;
 
-    let machines = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     files::replace(&paths.etc("hostname"), format!("{}\n", spec.hostname).as_bytes(), 0o644)?;
-    files::replace(&paths.etc("hosts"), hosts(spec, &machines).as_bytes(), 0o644)?;
+    files::replace(&paths.etc("hosts"), hosts(spec, &node_hosts).as_bytes(), 0o644)?;
 
     files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)
 }
 
 /// A pod on the host's network gets the node's entries first. Programs recognize a generated file by its first line.
-fn hosts(spec: &PodSpec, machines: &str) -> String {
+fn hosts(spec: &PodSpec, node_hosts: &str) -> String {
     let mut text = if spec.host_network {
-        format!("# Kubernetes-managed hosts file (host network).\n{}\n", machines.trim_end())
+        format!("# Kubernetes-managed hosts file (host network).\n{}\n", node_hosts.trim_end())
     } else {
         "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
             .into()
@@ -224,10 +230,10 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
         }
     }
 
-    let inner_too = Arc::clone(inner);
-    let uid_too = uid.clone();
+    let task_inner = Arc::clone(inner);
+    let task_uid = uid.clone();
     blocking(move || {
-        nfs::despite_dead_servers(&inner_too, &uid_too, || inner_too.cgroups.kill_pod(&uid_too))
+        nfs::despite_dead_servers(&task_inner, &task_uid, || task_inner.cgroups.kill_pod(&task_uid))
     })
     .await?;
 
@@ -288,13 +294,13 @@ mod tests {
     fn a_pod_on_the_hosts_network_has_the_machines_hosts_and_its_own_behind() {
         let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
         spec.hosts.push(([10, 0, 0, 9].into(), vec!["alias".into()]));
-        let machines = "127.0.0.1 localhost\n10.0.0.1 here";
-        assert!(!hosts(&spec, machines).contains("here"));
+        let node_hosts = "127.0.0.1 localhost\n10.0.0.1 here";
+        assert!(!hosts(&spec, node_hosts).contains("here"));
 
         spec.host_network = true;
         assert_eq!(
-            hosts(&spec, machines),
-            format!("# Kubernetes-managed hosts file (host network).\n{machines}\n10.0.0.9\talias\n")
+            hosts(&spec, node_hosts),
+            format!("# Kubernetes-managed hosts file (host network).\n{node_hosts}\n10.0.0.9\talias\n")
         );
     }
 }

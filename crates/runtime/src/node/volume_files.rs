@@ -61,7 +61,10 @@ pub(super) fn write(
     fs::rename(&new, volume.join(DATA))?;
     name_files(volume, contents)?;
 
-    current.map_or(Ok(()), |current| files::remove_tree(&volume.join(current)))
+    if let Some(current) = current {
+        files::remove_tree(&volume.join(current))?;
+    }
+    Ok(())
 }
 
 fn holds(directory: &Path, contents: &BTreeMap<String, VolumeFile>) -> bool {

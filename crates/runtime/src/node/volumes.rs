@@ -150,8 +150,8 @@ fn split_pins(mut points: Vec<PathBuf>) -> (BTreeSet<PathBuf>, Vec<PathBuf>) {
     (pins, points)
 }
 
-fn sub_path(wish: &Mount) -> Option<&str> {
-    wish.sub_path.as_deref().filter(|path| !path.is_empty())
+fn sub_path(mount: &Mount) -> Option<&str> {
+    mount.sub_path.as_deref().filter(|path| !path.is_empty())
 }
 
 /// The volume of the mount with this index. For NFS, its subPath is resolved too.
@@ -162,19 +162,19 @@ fn source(
     spec: &ContainerSpec,
     index: usize,
 ) -> Result<PathBuf, VolumeError> {
-    let wish = &spec.mounts[index];
+    let mount = &spec.mounts[index];
     let group = spec.volume_group;
-    let io = |source| VolumeError::Io { target: wish.target.clone(), source };
-    match &wish.source {
+    let io = |source| VolumeError::Io { target: mount.target.clone(), source };
+    match &mount.source {
         MountSource::HostPath { path, .. } => Ok(path.clone()),
         MountSource::Nfs { name, export } => {
-            nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(wish))
+            nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(mount))
         }
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
             empty_dir(&path, *memory, *size_bytes, group).map_err(io)?;
 
-            if let Some(options) = spec.tmpfs.get(&wish.target) {
+            if let Some(options) = spec.tmpfs.get(&mount.target) {
                 set_access(&path, options).map_err(io)?;
             }
             Ok(path)
@@ -252,7 +252,10 @@ fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u
 
 fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
     chown(path, options.uid, options.gid)?;
-    options.mode.map_or(Ok(()), |mode| fs::set_permissions(path, Permissions::from_mode(mode)))
+    if let Some(mode) = options.mode {
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {

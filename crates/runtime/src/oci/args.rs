@@ -44,8 +44,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation
     let options = read_options(args)?;
     let mut words = options.words.into_iter();
     let command = words.next().ok_or("a command is required: create, start, exec, kill, delete or state")?;
-
     let id = words.next().ok_or_else(|| format!("{command}: a container ID is required"))?;
+
     let command = match command.as_str() {
         "create" => Command::Create {
             id,

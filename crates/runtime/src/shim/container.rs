@@ -90,8 +90,10 @@ impl Container {
             }
         }
 
-        let input = self.input.as_ref().filter(|_| stdin || self.create.tty);
-        input.map(OwnedFd::try_clone).transpose()
+        match &self.input {
+            Some(input) if stdin || self.create.tty => input.try_clone().map(Some),
+            _ => Ok(None),
+        }
     }
 
     /// Handles the end of an attached client's input.
@@ -189,9 +191,9 @@ impl Output {
         }
     }
 
-    fn read(&mut self, index: usize, buffer: &mut [u8], turns: usize, viewers: &mut Viewers) {
+    fn read(&mut self, index: usize, buffer: &mut [u8], max_reads: usize, viewers: &mut Viewers) {
         let mut lines = Vec::new();
-        for _ in 0..turns {
+        for _ in 0..max_reads {
             let Some(pipe) = &mut self.pipes[index] else { return };
             match pipe.read(buffer) {
                 Ok(0) => return self.close(index, viewers),

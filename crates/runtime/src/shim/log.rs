@@ -52,9 +52,9 @@ impl LogFile {
     pub fn append(&mut self, mut lines: &[u8]) {
         while !lines.is_empty() {
             // As many lines as a file can hold, but at least one.
-            let most = usize::try_from(self.max_bytes).unwrap_or(usize::MAX).min(lines.len());
+            let limit = usize::try_from(self.max_bytes).unwrap_or(usize::MAX).min(lines.len());
             let is_end = |byte: &u8| *byte == b'\n';
-            let end = lines[..most].iter().rposition(is_end).or_else(|| lines.iter().position(is_end));
+            let end = lines[..limit].iter().rposition(is_end).or_else(|| lines.iter().position(is_end));
             let (part, rest) = lines.split_at(end.map_or(lines.len(), |end| end + 1));
             self.write(part);
             lines = rest;
@@ -104,8 +104,8 @@ pub(crate) fn numbered(path: &Path, number: u32) -> PathBuf {
 
 impl Lines {
     /// Converts a chunk of output to log lines, and buffers a trailing incomplete line.
-    pub fn feed(&mut self, stream: Stream, now: Timestamp, piece: &[u8], out: &mut Vec<u8>) {
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
+    pub fn feed(&mut self, stream: Stream, now: Timestamp, chunk: &[u8], out: &mut Vec<u8>) {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             let mut rest = part;
             while self.partial.len() + rest.len() > LINE_MAX {
                 let (fits, more) = rest.split_at(LINE_MAX - self.partial.len());
@@ -145,13 +145,13 @@ impl Lines {
 mod tests {
     use super::*;
 
-    fn lines(pieces: &[&[u8]]) -> String {
+    fn lines(chunks: &[&[u8]]) -> String {
         let mut lines = Lines::default();
         let mut out = Vec::new();
         let now = Timestamp::from_nanos(0);
 
-        for piece in pieces {
-            lines.feed(Stream::Stdout, now, piece, &mut out);
+        for chunk in chunks {
+            lines.feed(Stream::Stdout, now, chunk, &mut out);
         }
 
         lines.end(Stream::Stdout, now, &mut out);
@@ -173,7 +173,7 @@ mod tests {
         assert!(cut.starts_with("P xxx") && cut.ends_with("x\nF y\n"));
 
         let whole: Vec<u8> = long.iter().chain(b"y\n").copied().collect();
-        assert_eq!(lines(&[&whole]), cut, "independent of how the pieces came");
+        assert_eq!(lines(&[&whole]), cut, "independent of how the input is split");
     }
 
     #[test]

@@ -39,11 +39,17 @@ impl Kind {
     }
 }
 
+/// The request that a response belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caller {
+    pub connection: u64,
+    pub request: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Operation {
     pub kind: Kind,
-    /// The connection and request IDs to respond to.
-    pub asker: (u64, u64),
+    pub caller: Caller,
     pub deadline: Instant,
     limit_ms: u64,
     timed_out: bool,
@@ -69,9 +75,9 @@ pub(super) fn spawn(
     dir: &Path,
     program: Option<&Path>,
     plan: Plan,
-    asker: (u64, u64),
+    caller: Caller,
 ) -> io::Result<(Pid, Operation)> {
-    let files = format!("{}-{}-{}", plan.id, asker.0, asker.1);
+    let files = format!("{}-{}-{}", plan.id, caller.connection, caller.request);
     let log = dir.join(format!("oci-{files}.log"));
     let pid_file = dir.join(format!("oci-{files}.pid"));
 
@@ -90,7 +96,9 @@ pub(super) fn spawn(
         (Kind::Exec { .. }, Some(process)) => {
             command.arg("--detach").arg("--process").arg(process).arg("--pid-file").arg(&pid_file);
         }
-        (Kind::Delete { .. }, _) => drop(command.arg("--force")),
+        (Kind::Delete { .. }, _) => {
+            command.arg("--force");
+        }
         _ => {}
     }
 
@@ -108,7 +116,9 @@ pub(super) fn spawn(
         Some([stdin, stdout, stderr]) => {
             command.stdin(Stdio::from(stdin)).stdout(Stdio::from(stdout)).stderr(Stdio::from(stderr));
         }
-        None => drop(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null())),
+        None => {
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        }
     }
 
     let child = command.spawn()?;
@@ -117,7 +127,7 @@ pub(super) fn spawn(
     let kind = plan.kind;
     let limit_ms = plan.limit_ms;
 
-    Ok((pid, Operation { kind, asker, deadline, limit_ms, timed_out: false, log, pid_file, console }))
+    Ok((pid, Operation { kind, caller, deadline, limit_ms, timed_out: false, log, pid_file, console }))
 }
 
 impl Operation {

@@ -18,7 +18,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 use super::container::Container;
-use super::operation::{self, Kind, Operation, Plan};
+use super::operation::{self, Caller, Kind, Operation, Plan};
 use super::pause::Pause;
 use super::protocol::{self, Answer, Call, Create, MESSAGE_MAX, Message, Refusal, Request};
 use crate::clock;
@@ -133,25 +133,25 @@ impl Server {
     }
 
     fn wait(&self) -> io::Result<Vec<Ready>> {
-        let mut what = vec![Ready::Children, Ready::Listener];
+        let mut sources = vec![Ready::Children, Ready::Listener];
         let mut fds = vec![
             PollFd::new(self.children.as_fd(), PollFlags::POLLIN),
             PollFd::new(self.listener.as_fd(), PollFlags::POLLIN),
         ];
 
         for (id, connection) in &self.connections {
-            what.push(Ready::Connection(*id));
+            sources.push(Ready::Connection(*id));
             fds.push(PollFd::new(connection.as_fd(), PollFlags::POLLIN));
         }
 
         for (name, container) in &self.containers {
             for (index, pipe) in container.pipes() {
-                what.push(Ready::Pipe(name.clone(), index));
+                sources.push(Ready::Pipe(name.clone(), index));
                 fds.push(PollFd::new(pipe, PollFlags::POLLIN));
             }
 
             for (flags, viewer) in container.viewers_polled() {
-                what.push(Ready::Viewer(name.clone()));
+                sources.push(Ready::Viewer(name.clone()));
                 fds.push(PollFd::new(viewer, flags));
             }
         }
@@ -168,12 +168,12 @@ impl Server {
             Err(error) => return Err(error.into()),
         }
 
-        let ready = what.into_iter().zip(&fds).filter(|(_, fd)| fd.any() == Some(true));
-        let ready = ready.map(|(what, fd)| match what {
+        let ready = sources.into_iter().zip(&fds).filter(|(_, fd)| fd.any() == Some(true));
+        let ready = ready.map(|(source, fd)| match source {
             Ready::Viewer(name) if fd.revents().is_some_and(|events| events.contains(PollFlags::POLLERR)) => {
                 Ready::ViewerGone(name, fd.as_fd().as_raw_fd())
             }
-            what => what,
+            source => source,
         });
 
         Ok(ready.collect())
@@ -184,9 +184,9 @@ impl Server {
             return PollTimeout::try_from(IDLE_TIME).unwrap_or(PollTimeout::MAX);
         };
 
-        let left = next.saturating_duration_since(clock::monotonic());
+        let remaining = next.saturating_duration_since(clock::monotonic());
         // A call that was killed on timeout is reaped soon. Do not busy-wait until then.
-        PollTimeout::try_from(left.max(Duration::from_millis(20))).unwrap_or(PollTimeout::MAX)
+        PollTimeout::try_from(remaining.max(Duration::from_millis(20))).unwrap_or(PollTimeout::MAX)
     }
 
     fn accept(&mut self) {
@@ -201,12 +201,12 @@ impl Server {
         let Some(socket) = self.connections.get(&connection) else { return };
         match protocol::receive::<Request>(socket, &mut self.buffer) {
             Ok(Some((request, fds))) => {
-                let asker = (connection, request.id);
-                match self.call(asker, request.call, fds) {
+                let caller = Caller { connection, request: request.id };
+                match self.call(caller, request.call, fds) {
                     // The response is sent when the runtime call finishes.
                     Ok(None) => {}
-                    Ok(Some(answer)) => self.reply(asker, Ok(answer)),
-                    Err(refusal) => self.reply(asker, Err(refusal)),
+                    Ok(Some(answer)) => self.reply(caller, Ok(answer)),
+                    Err(refusal) => self.reply(caller, Err(refusal)),
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -217,28 +217,23 @@ impl Server {
     /// Handles an agent's disconnect, after which nobody reads the output of its exec processes.
     fn hang_up(&mut self, connection: u64) {
         self.connections.remove(&connection);
-        for (pid, _) in self.sessions.iter().filter(|(_, session)| {
-            session.connection == connection && session.session != protocol::DETACHED_SESSION
-        }) {
-            let _ = kill(*pid, Signal::SIGKILL);
+        for (pid, session) in &self.sessions {
+            if session.connection == connection && session.session != protocol::DETACHED_SESSION {
+                let _ = kill(*pid, Signal::SIGKILL);
+            }
         }
     }
 
-    fn call(
-        &mut self,
-        asker: (u64, u64),
-        call: Call,
-        fds: Vec<OwnedFd>,
-    ) -> Result<Option<Response>, Refusal> {
+    fn call(&mut self, caller: Caller, call: Call, fds: Vec<OwnedFd>) -> Result<Option<Response>, Refusal> {
         match call {
-            Call::Create(create) => self.create(asker, create),
+            Call::Create(create) => self.create(caller, create),
             Call::Start { name, limit_ms } => {
                 let container = self.container(&name)?;
                 container.started_at = Some(clock::wall());
                 let id = container.id();
                 let kind = Kind::Start { name };
                 let plan = Plan { kind, id, input: None, stdio: None, tty: false, limit_ms };
-                self.spawn(asker, plan)
+                self.spawn(caller, plan)
             }
             Call::Exec { name, session, process, limit_ms, tty } => {
                 let container = self.container(&name)?;
@@ -250,7 +245,10 @@ impl Server {
                 let stdio = fds.try_into().map_err(|_| Refusal::Io("exec needs three descriptors".into()))?;
                 let kind = Kind::Exec { session };
 
-                self.spawn(asker, Plan { kind, id, input: Some(&process), stdio: Some(stdio), tty, limit_ms })
+                self.spawn(
+                    caller,
+                    Plan { kind, id, input: Some(&process), stdio: Some(stdio), tty, limit_ms },
+                )
             }
             Call::Attach { name, stdin } => {
                 let container = self.container(&name)?;
@@ -268,7 +266,11 @@ impl Server {
             }
             Call::Signal { name, signal } => {
                 let container = self.container(&name)?;
-                let pid = container.pid.filter(|_| container.exit.is_none()).ok_or(Refusal::NotRunning)?;
+                if container.exit.is_some() {
+                    return Err(Refusal::NotRunning);
+                }
+
+                let pid = container.pid.ok_or(Refusal::NotRunning)?;
                 send_signal(pid, signal)
             }
             Call::SignalSession { session, signal } => {
@@ -286,7 +288,7 @@ impl Server {
                 let id = self.container(&name)?.id();
                 let kind = Kind::Delete { name };
                 let plan = Plan { kind, id, input: None, stdio: None, tty: false, limit_ms };
-                self.spawn(asker, plan)
+                self.spawn(caller, plan)
             }
             Call::Status => {
                 let containers = self.containers.values().map(Container::report);
@@ -304,7 +306,7 @@ impl Server {
         self.containers.get_mut(name).ok_or(Refusal::UnknownContainer)
     }
 
-    fn create(&mut self, asker: (u64, u64), create: Create) -> Result<Option<Response>, Refusal> {
+    fn create(&mut self, caller: Caller, create: Create) -> Result<Option<Response>, Refusal> {
         if self.containers.contains_key(&create.name) {
             return Err(Refusal::Exists);
         }
@@ -323,14 +325,14 @@ impl Server {
         let kind = Kind::Create { name: name.clone() };
         let id = container.id();
         let stdio = Some(stdio);
-        let spawned = self.spawn(asker, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
+        let spawned = self.spawn(caller, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
         self.containers.insert(name, container);
 
         spawned
     }
 
-    fn spawn(&mut self, asker: (u64, u64), plan: Plan) -> Result<Option<Response>, Refusal> {
-        let spawned = operation::spawn(&self.dir, self.program.as_deref(), plan, asker);
+    fn spawn(&mut self, caller: Caller, plan: Plan) -> Result<Option<Response>, Refusal> {
+        let spawned = operation::spawn(&self.dir, self.program.as_deref(), plan, caller);
         let (pid, operation) = spawned.map_err(|error| Refusal::Io(error.to_string()))?;
         self.operations.insert(pid, operation);
         Ok(None)
@@ -386,7 +388,7 @@ impl Server {
         }
 
         // Respond before sending the exit event, because the process may already have exited.
-        self.reply(operation.asker, answer);
+        self.reply(operation.caller, answer);
 
         if let Some(pid) = pid {
             self.handle_early_exit(pid);
@@ -402,7 +404,7 @@ impl Server {
                 Answer::Pid(pid.as_raw())
             }
             (Kind::Exec { session }, Some(pid)) => {
-                let connection = operation.asker.0;
+                let connection = operation.caller.connection;
                 let session = *session;
                 self.sessions.insert(pid, Session { connection, session });
 
@@ -458,13 +460,13 @@ impl Server {
         }
     }
 
-    fn reply(&mut self, asker: (u64, u64), response: Result<Response, Refusal>) {
+    fn reply(&mut self, caller: Caller, response: Result<Response, Refusal>) {
         let (answer, fd) = match response {
             Ok(Response { answer, fd }) => (Ok(answer), fd),
             Err(refusal) => (Err(refusal), None),
         };
         let fds: Vec<BorrowedFd> = fd.iter().map(AsFd::as_fd).collect();
-        self.send_message_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
+        self.send_message_with(caller.connection, &Message::Reply { id: caller.request, answer }, &fds);
     }
 
     /// Sends a message. An agent that does not read is disconnected, and resynchronizes with `Status`.

@@ -21,7 +21,7 @@ struct Viewer {
     stream: usize,
     pipe: File,
     waiting: Vec<u8>,
-    /// Whether the stream has ended, so that the pipe is closed once `waiting` is written.
+    /// Whether the stream has ended, so that the pipe is closed once `pending` is written.
     last: bool,
 }
 
@@ -43,8 +43,8 @@ impl Viewers {
     /// Writes the held output to these pipes, and then closes them.
     pub fn hand_over(&mut self, pipes: [OwnedFd; 2]) {
         let held = self.held.take().unwrap_or_default();
-        for (stream, (pipe, waiting)) in pipes.into_iter().zip(held).enumerate() {
-            self.all.push(Viewer { stream, pipe: pipe.into(), waiting, last: true });
+        for (stream, (pipe, pending)) in pipes.into_iter().zip(held).enumerate() {
+            self.all.push(Viewer { stream, pipe: pipe.into(), waiting: pending, last: true });
         }
         self.flush();
     }
@@ -94,7 +94,9 @@ impl Viewer {
     fn write(&mut self) -> io::Result<()> {
         while !self.waiting.is_empty() {
             match self.pipe.write(&self.waiting) {
-                Ok(count) => drop(self.waiting.drain(..count)),
+                Ok(count) => {
+                    self.waiting.drain(..count);
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),

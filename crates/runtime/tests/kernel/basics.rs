@@ -16,11 +16,11 @@ fn a_container_runs_to_its_end_with_code_and_output() {
         assert_eq!((exit.code, exit.reason, exit.signal), (7, ExitReason::Error, None));
         assert_eq!(log, "out\nerr\n");
 
-        let Event::ContainerExited { container, attempt, exit: told, .. } = host.event().await else {
+        let Event::ContainerExited { container, attempt, exit: reported, .. } = host.event().await else {
             panic!("no exit event");
         };
 
-        assert_eq!((container.as_str(), attempt, told), ("main", 0, exit));
+        assert_eq!((container.as_str(), attempt, reported), ("main", 0, exit));
     });
 }
 
@@ -108,7 +108,7 @@ fn stopping_is_graceful_and_then_is_not() {
 
         let exit = stop("deaf", 200).await;
         assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), false));
-        assert_eq!(stop("deaf", 200).await, exit, "stopping what has ended gives its end");
+        assert_eq!(stop("deaf", 200).await, exit, "stopping an exited container returns its exit");
     });
 }
 

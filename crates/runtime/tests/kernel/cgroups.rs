@@ -13,13 +13,15 @@ fn a_container_sees_its_limit_and_only_a_privileged_one_creates_cgroups() {
     on_host(async |host| {
         let script = "exec 2>&1; cd /sys/fs/cgroup; [ -d memory ] && cd memory; \
             cat memory.max memory.limit_in_bytes 2>/dev/null; mkdir nested && echo created";
-        for (pod, privileged, said) in [("p1", false, "Read-only file system\n"), ("p2", true, "created\n")] {
+        for (pod, privileged, expected) in
+            [("p1", false, "Read-only file system\n"), ("p2", true, "created\n")]
+        {
             let change = |spec: &mut ContainerSpec| {
                 spec.security.privileged = privileged;
                 spec.resources.memory_limit_bytes = Some(64 << 20);
             };
             let (log, _) = host.output(pod, change, script).await;
-            assert!(log.starts_with("67108864\n") && log.ends_with(said), "{log}");
+            assert!(log.starts_with("67108864\n") && log.ends_with(expected), "{log}");
         }
     });
 }

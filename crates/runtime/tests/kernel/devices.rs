@@ -113,7 +113,7 @@ fn a_volume_at_dev_shows_new_devices_keeps_terminals_and_is_not_changed() {
         host.share_mounts();
         let (_, disk) = disk(host);
         let dev = dev(host, &disk);
-        for (pod, privileged, said) in [("p1", false, "not permitted"), ("p2", true, "secret")] {
+        for (pod, privileged, expected) in [("p1", false, "not permitted"), ("p2", true, "secret")] {
             let uid = host.pod(pod).await;
             let before = snapshot(&dev);
             let mut spec =
@@ -132,7 +132,7 @@ fn a_volume_at_dev_shows_new_devices_keeps_terminals_and_is_not_changed() {
 
             fs::hard_link(dev.join("disk"), dev.join("later")).unwrap();
             let output = host.exec(&uid, "main", |exec| exec.tty = true, "tty; head -c 6 /dev/later").await;
-            assert!(output.starts_with("/dev/pts/1") && output.contains(said), "{output}");
+            assert!(output.starts_with("/dev/pts/1") && output.contains(expected), "{output}");
 
             fs::remove_file(dev.join("later")).unwrap();
             assert_eq!(snapshot(&dev), before);

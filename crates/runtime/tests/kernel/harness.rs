@@ -62,14 +62,14 @@ fn enter_namespace() {
 fn run_test(test: impl AsyncFnOnce(&mut Host)) {
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let name = format!("rt-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    let clean =
+    let cleanup =
         Clean { dir: Path::new(BASE).join(format!("skein-{name}")), cgroup: format!("/skein-test/{name}") };
     tokio.block_on(async {
-        let mut host = Host::new(&clean).await;
+        let mut host = Host::new(&cleanup).await;
         test(&mut host).await;
         host.remove_pods().await;
         let _ = umount2(&host.dir.join("host"), MntFlags::MNT_DETACH);
-        host.check_clean(&clean.cgroup);
+        host.check_clean(&cleanup.cgroup);
     });
 }
 
@@ -113,7 +113,9 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
         }
 
         // This succeeds for the last test that uses the common parent cgroup.
-        let _ = cgroup.parent().map(fs::remove_dir);
+        if let Some(parent) = cgroup.parent() {
+            let _ = fs::remove_dir(parent);
+        }
     }
 
     let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
@@ -155,18 +157,18 @@ pub fn shims(dir: &Path) -> Vec<i32> {
     pids.filter(is_ours).collect()
 }
 
-/// Polls until `answer` returns a value. Panics after 10 seconds, or later on a slow machine.
-pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) -> T {
-    let asked = async {
+/// Polls until `check` returns a value. Panics after 10 seconds, or later on a slow machine.
+pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let polling = async {
         loop {
-            match answer().await {
-                Some(answer) => return answer,
+            match check().await {
+                Some(value) => return value,
                 None => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         }
     };
 
-    tokio::time::timeout(stretch(Duration::from_secs(10)), asked)
+    tokio::time::timeout(stretch(Duration::from_secs(10)), polling)
         .await
         .unwrap_or_else(|_| panic!("timed out: {what}"))
 }
@@ -203,15 +205,15 @@ fn remove_cgroup(cgroup: &Path) {
 }
 
 impl Host {
-    async fn new(clean: &Clean) -> Self {
-        let dir = clean.dir.clone();
+    async fn new(cleanup: &Clean) -> Self {
+        let dir = cleanup.dir.clone();
         fs::create_dir_all(dir.join("run")).unwrap();
         mount(Some("tmpfs"), &dir.join("run"), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
 
         let config = Config {
             data: dir.join("data"),
             run: dir.join("run"),
-            cgroup_parent: clean.cgroup.clone(),
+            cgroup_parent: cleanup.cgroup.clone(),
             executable: executable(),
             ..Config::default()
         };
@@ -355,13 +357,18 @@ impl Host {
 
     /// Mounts a tmpfs that belongs to the host, not to a pod.
     pub fn tmpfs(&self, name: &str) -> PathBuf {
-        let parent = self.dir.join("host");
-        let path = self.dir.join("host").join(name);
-        for path in (!parent.exists()).then_some(&parent).into_iter().chain([&path]) {
+        let mount_tmpfs = |path: &Path| {
             fs::create_dir_all(path).unwrap();
             mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        };
+
+        let parent = self.dir.join("host");
+        if !parent.exists() {
+            mount_tmpfs(&parent);
         }
 
+        let path = parent.join(name);
+        mount_tmpfs(&path);
         path
     }
 
@@ -380,9 +387,9 @@ impl Host {
         assert_eq!(shims(&self.dir), Vec::<i32>::new(), "shims");
         for controller in hierarchies() {
             let parent = controller.join(cgroup.trim_start_matches('/'));
-            let left: Vec<_> =
+            let leftover: Vec<_> =
                 fs::read_dir(&parent).into_iter().flatten().flatten().map(|e| e.path()).collect();
-            assert!(!left.iter().any(|path| path.is_dir()), "cgroups {left:?}");
+            assert!(!leftover.iter().any(|path| path.is_dir()), "cgroups {leftover:?}");
         }
 
         let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
@@ -390,10 +397,10 @@ impl Host {
             table.lines().filter(|line| line.contains(&*self.dir.to_string_lossy())).collect();
         assert_eq!(mounts.len(), 1, "mounts {mounts:?}");
 
-        for left in ["data/pods", "run/pods", "run/netns", "run/utsns", "run/ipcns", "data/staging"] {
-            let left = self.dir.join(left);
+        for leftover in ["data/pods", "run/pods", "run/netns", "run/utsns", "run/ipcns", "data/staging"] {
+            let leftover = self.dir.join(leftover);
             let names: Vec<_> =
-                fs::read_dir(&left).into_iter().flatten().flatten().map(|e| e.path()).collect();
+                fs::read_dir(&leftover).into_iter().flatten().flatten().map(|e| e.path()).collect();
             assert!(names.is_empty(), "files {names:?}");
         }
     }

@@ -115,14 +115,14 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
     };
 
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
-    let packed: Vec<Value> = layers
+    let compressed: Vec<Value> = layers
         .iter()
         .enumerate()
         .map(|(index, layer)| match index {
             0 => blob(gzip(layer), "application/vnd.oci.image.layer.v1.tar+gzip"),
             1 => {
-                let packed = zstd::encode_all(layer.as_slice(), 1).unwrap();
-                blob(packed, "application/vnd.oci.image.layer.v1.tar+zstd")
+                let compressed = zstd::encode_all(layer.as_slice(), 1).unwrap();
+                blob(compressed, "application/vnd.oci.image.layer.v1.tar+zstd")
             }
             _ => blob(layer.clone(), "application/vnd.oci.image.layer.v1.tar"),
         })
@@ -140,7 +140,7 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": config,
-        "layers": packed,
+        "layers": compressed,
     });
 
     let mut descriptor =
@@ -148,7 +148,7 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
     descriptor["annotations"] = json!({ "org.opencontainers.image.ref.name": "box:1" });
 
     let manifest: Digest = serde_json::from_value(descriptor["digest"].clone()).unwrap();
-    let layers = packed.iter().map(|l| serde_json::from_value(l["digest"].clone()).unwrap()).collect();
+    let layers = compressed.iter().map(|l| serde_json::from_value(l["digest"].clone()).unwrap()).collect();
     let index = json!({ "schemaVersion": 2, "manifests": [descriptor] });
     files.push(("index.json".to_owned(), index.to_string().into_bytes()));
 

@@ -83,12 +83,12 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
         };
         let at_start = weight();
         host.runtime().weigh(&uid, 512, vec![(crate::harness::container("main"), 512)]).await.unwrap();
-        assert_eq!(weight(), at_start, "an adopted container weighs as much as a new one");
+        assert_eq!(weight(), at_start, "an adopted container has the same weight as a new one");
 
         let score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", started.pid)).unwrap();
         let own = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap();
         let lowest = if has_sys_resource() { "-999" } else { own.trim() };
-        assert_eq!(score.trim(), lowest, "as low as we may, no lower");
+        assert_eq!(score.trim(), lowest, "the score is clamped to the lowest allowed");
     });
 }
 

@@ -20,8 +20,8 @@ fn who_fails_without_a_message_is_told_by_the_end_of_its_output() {
         assert!(long.message.len() == 2048 && long.message.ends_with("101000x"), "{long:?}");
 
         let (_, done) = host.output("p3", from_log, "echo fine").await;
-        let (_, told) = host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
-        assert_eq!((done.message.as_str(), told.message.as_str()), ("", "why"));
+        let (_, explicit) = host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
+        assert_eq!((done.message.as_str(), explicit.message.as_str()), ("", "why"));
     });
 }
 
@@ -47,8 +47,8 @@ fn following_loses_nothing_across_rotations_and_ends_with_the_container() {
             std::fs::read_dir(dir).unwrap().flatten().map(|entry| entry.metadata().unwrap().len()).collect();
         assert!(sizes.len() == 3 && sizes.iter().all(|size| *size <= 20_000), "{sizes:?}");
 
-        let left = host.log(&uid, "main").await;
-        assert!(left.ends_with("line 2999\nline 3000\n") && left.len() < expected.len());
+        let retained = host.log(&uid, "main").await;
+        assert!(retained.ends_with("line 2999\nline 3000\n") && retained.len() < expected.len());
 
         let tail = LogOptions { tail: Some(2), ..LogOptions::default() };
         assert_eq!(host.log_with(&uid, "main", tail).await, "line 2999\nline 3000\n");

@@ -36,15 +36,18 @@ fn containers_of_a_pod_share_network_name_ipc_and_volumes() {
         host.run(&uid, first.clone()).await;
         host.run(&uid, second).await;
 
-        let one = host.log(&uid, "first").await;
-        let two = host.log(&uid, "second").await;
-        let shared = one.lines().take(9).collect::<Vec<_>>();
-        assert_eq!(shared, two.lines().take(9).collect::<Vec<_>>());
-        assert!(one.contains("web-0\n") && one.contains("LOOPBACK,UP"), "{one}");
+        let first_log = host.log(&uid, "first").await;
+        let second_log = host.log(&uid, "second").await;
+        let shared = first_log.lines().take(9).collect::<Vec<_>>();
+        assert_eq!(shared, second_log.lines().take(9).collect::<Vec<_>>());
+        assert!(first_log.contains("web-0\n") && first_log.contains("LOOPBACK,UP"), "{first_log}");
 
-        let own = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
-        assert_ne!(one.lines().next().unwrap(), own.to_str().unwrap());
-        assert!(two.lines().last().unwrap().trim().parse::<u32>().unwrap() <= 5, "own pid namespace: {two}");
+        let host_network = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
+        assert_ne!(first_log.lines().next().unwrap(), host_network.to_str().unwrap());
+        assert!(
+            second_log.lines().last().unwrap().trim().parse::<u32>().unwrap() <= 5,
+            "own pid namespace: {second_log}"
+        );
 
         // Kept across a restart of the container.
         first.attempt = 1;
@@ -63,19 +66,20 @@ fn containers_may_share_their_processes() {
         let uid = pod.uid.clone();
         host.runtime().create_pod(pod).await.unwrap();
 
-        let waits = "sleep 7777 & trap 'echo told; exit 3' HUP; echo up; while :; do usleep 20000; done";
-        let mut first = host.shell("first", waits);
+        let wait_script =
+            "sleep 7777 & trap 'echo told; exit 3' HUP; echo up; while :; do usleep 20000; done";
+        let mut first = host.shell("first", wait_script);
         host.runtime().start_container(&uid, first.clone()).await.unwrap();
         until("it listens", async || host.log(&uid, "first").await.contains("up").then_some(())).await;
 
         // Even a container that may trace PID 1 gains nothing from it.
-        let looks = "ps; ls -A /proc/1/root/ | wc -l; grep CapPrm /proc/1/status; exec sleep 8888";
-        let mut second = host.shell("second", looks);
+        let inspect_script = "ps; ls -A /proc/1/root/ | wc -l; grep CapPrm /proc/1/status; exec sleep 8888";
+        let mut second = host.shell("second", inspect_script);
         second.security.add_capabilities = vec!["SYS_PTRACE".to_owned()];
 
         let started = host.runtime().start_container(&uid, second.clone()).await.unwrap();
-        let is_told = async || host.log(&uid, "second").await.contains("CapPrm:\t").then_some(());
-        until("it has looked", is_told).await;
+        let has_reported = async || host.log(&uid, "second").await.contains("CapPrm:\t").then_some(());
+        until("it has listed the processes", has_reported).await;
         let seen = host.log(&uid, "second").await;
         assert!(seen.contains("sleep 7777") && seen.contains("\n0\nCapPrm:\t0000000000000000"), "{seen}");
 
@@ -91,8 +95,11 @@ fn containers_may_share_their_processes() {
         first.command.as_mut().unwrap()[2] = "ps".to_owned();
         host.run(&uid, first).await;
 
-        let left = host.log(&uid, "first").await;
-        assert!(left.contains("sleep 8888") && !left.contains("sleep 7777"), "its own end with it: {left}");
+        let processes = host.log(&uid, "first").await;
+        assert!(
+            processes.contains("sleep 8888") && !processes.contains("sleep 7777"),
+            "a container's processes exit with it: {processes}"
+        );
         assert_eq!(host.status(&uid, &second.name).await, ContainerStatus::Running(started));
         assert!(!is_gone(pause));
 
@@ -201,17 +208,17 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
 fn many_pods_leave_nothing() {
     on_host(async |host| {
         let count = std::env::var("SKEIN_TEST_PODS").map_or(20, |text| text.parse().unwrap());
-        let mut pods = Vec::new();
-        let mut took = Vec::new();
+        let mut sandbox_times = Vec::new();
+        let mut start_times = Vec::new();
         for round in 0..count {
-            let begun = runtime::clock::monotonic();
+            let started = runtime::clock::monotonic();
             let uid = host.pod(&format!("p{round}")).await;
-            pods.push(begun.elapsed());
+            sandbox_times.push(started.elapsed());
 
             let mut spec = host.shell("main", "exec sleep 1000");
             spec.resources.memory_limit_bytes = Some(64 << 20);
             host.runtime().start_container(&uid, spec).await.unwrap();
-            took.push(begun.elapsed());
+            start_times.push(started.elapsed());
 
             if round % 2 == 0 {
                 host.runtime().remove_container(&uid, &container("main")).await.unwrap();
@@ -224,14 +231,17 @@ fn many_pods_leave_nothing() {
             }
         }
 
-        pods.sort();
-        took.sort();
+        sandbox_times.sort();
+        start_times.sort();
 
-        let middle = took.len() / 2;
-        println!("create_pod: p50 {:?}; with start_container: p50 {:?}", pods[middle], took[middle]);
-        println!("the slowest: {:?}", took[took.len() - 1]);
+        let middle = start_times.len() / 2;
+        println!(
+            "create_pod: p50 {:?}; with start_container: p50 {:?}",
+            sandbox_times[middle], start_times[middle]
+        );
+        println!("the slowest: {:?}", start_times[start_times.len() - 1]);
         println!("shim PSS: {:?} KiB", shims(&host.dir).into_iter().map(pss).collect::<Vec<_>>());
-        assert!(took[middle] < stretch(Duration::from_millis(500)));
+        assert!(start_times[middle] < stretch(Duration::from_millis(500)));
     });
 }
 

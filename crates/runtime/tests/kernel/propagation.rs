@@ -71,7 +71,7 @@ fn removing_a_pod_leaves_the_hosts_mounts_and_files_alone() {
         mounter.security.privileged = true;
         assert_eq!(host.run(&uid, mounter).await.code, 0);
 
-        for file in files.iter() {
+        for file in &files {
             fs::write(file, "").unwrap();
         }
 

@@ -1,5 +1,6 @@
 //! Tests of container confinement.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use ::images::UnpackError;
@@ -72,13 +73,13 @@ fn who_is_not_root_writes_to_the_log_by_its_file_and_listens_at_low_ports() {
 fn privileges_can_be_given_and_taken() {
     on_host(async |host| {
         let status = "grep -E '^(Seccomp|NoNewPrivs|CapEff):' /proc/self/status";
-        let all_gone = |spec: &mut ContainerSpec| {
+        let drop_all = |spec: &mut ContainerSpec| {
             spec.security.drop_capabilities = vec!["ALL".into()];
             spec.security.add_capabilities = vec!["NET_BIND_SERVICE".into()];
             spec.security.read_only_root = true;
         };
 
-        let (log, _) = host.output("p1", all_gone, &format!("{status}; touch /x")).await;
+        let (log, _) = host.output("p1", drop_all, &format!("{status}; touch /x")).await;
         assert!(log.contains("CapEff:\t0000000000000400\n") && log.contains("Read-only"), "{log}");
 
         let may_gain = |spec: &mut ContainerSpec| spec.security.no_new_privileges = false;
@@ -187,7 +188,9 @@ fn ping_works_unless_net_raw_is_dropped() {
         let mut spec = with_privileged_programs(host);
         for (pod, is_dropped) in [("p1", false), ("p2", true)] {
             let uid = host.pod(pod).await;
-            spec.security.drop_capabilities.extend(is_dropped.then(|| "NET_RAW".into()));
+            if is_dropped {
+                spec.security.drop_capabilities.push("NET_RAW".into());
+            }
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
 
             for (user, program) in [("root", "ping"), ("root", "iputils-ping"), ("web", "iputils-ping")] {
@@ -285,8 +288,6 @@ fn layers_cannot_write_outside() {
                 std::fs::read_dir(&canary).unwrap().flatten().map(|e| e.file_name()).collect();
             assert_eq!(names, ["secret"], "{case:?}");
             assert_eq!(std::fs::read_to_string(&secret).unwrap(), "secret", "{case:?}");
-
-            use std::os::unix::fs::MetadataExt;
 
             assert_eq!(std::fs::metadata(&secret).unwrap().nlink(), 1, "{case:?}");
         }

@@ -54,8 +54,8 @@ fn a_loaded_image_is_complete_and_named() {
         assert_eq!(loaded[0].blobs.len(), 3);
     }
 
-    let packed = images::gzip(&archive.tar());
-    let named = store.load_archive(packed.as_slice(), Some("mine:2")).unwrap();
+    let compressed = images::gzip(&archive.tar());
+    let named = store.load_archive(compressed.as_slice(), Some("mine:2")).unwrap();
     assert_eq!(named[0].name.as_deref(), Some("mine:2"));
     assert_eq!(store.references(&archive.manifest).unwrap().len(), 3);
     assert_eq!(store.missing(&archive.manifest).unwrap(), []);
@@ -112,9 +112,9 @@ fn wrong_archives_are_refused_with_the_reason() {
     assert!(matches!(index, ArchiveError::WrongSize { .. }), "{index}");
 
     let json = refuse(&|archive| {
-        for f in archive.files.iter_mut() {
-            if f.0 == "index.json" {
-                f.1.pop();
+        for (path, bytes) in &mut archive.files {
+            if path == "index.json" {
+                bytes.pop();
             }
         }
     });
@@ -171,13 +171,13 @@ fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place()
         assert!(store.has(&digest) && !store.is_damaged(&digest) && store.verify(&digest));
     }
 
-    assert_eq!(dir.files("blobs/sha256"), 3, "what was put aside is gone");
+    assert_eq!(dir.files("blobs/sha256"), 3, "the quarantined copies are removed");
     store.unpacked(&archive.manifest).unwrap();
     std::fs::write(dir.0.join("blobs/sha256").join(archive.layers[0].hex()), "bad").unwrap();
     assert!(!store.verify(&archive.layers[0]));
 
     store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
-    assert_eq!(dir.files("blobs/sha256"), 0, "nor does it outlive its image");
+    assert_eq!(dir.files("blobs/sha256"), 0, "a quarantined blob does not outlive its image");
 }
 
 #[test]
@@ -194,7 +194,6 @@ fn an_archive_whose_name_is_refused_leaves_nothing() {
             .to_string()
     };
     assert_eq!(refused(None), "not Some(\"box:1\")");
-
     assert_eq!(refused(Some("mine")), "not Some(\"mine\")");
     assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
 }
@@ -215,7 +214,7 @@ fn leftovers_of_a_crash_are_cleared_and_garbage_is_collected() {
 
     let live = BTreeSet::from([archive.manifest]);
     let young = store.collect_garbage(&BTreeSet::new(), Duration::from_secs(60), wall().seconds()).unwrap();
-    assert_eq!(young, Default::default(), "what is young may be about to be used");
+    assert_eq!(young, Default::default(), "recent blobs may be about to be used");
     assert_eq!(
         store.collect_garbage(&live, Duration::ZERO, wall().seconds()).unwrap().blobs,
         [Digest::of(b"stray")]

@@ -71,16 +71,18 @@ fn shims_have_cgroups_of_their_own() {
     on_host(async |host| {
         host.pod("p1").await;
         let shim = shims(&host.dir)[0];
-        let apart = root.join(host.config.cgroup_parent.trim_start_matches('/')).join("shimp1/cgroup.procs");
-        let is_apart = || std::fs::read_to_string(&apart).unwrap_or_default() == format!("{shim}\n");
-        assert!(is_apart());
+        let shim_procs =
+            root.join(host.config.cgroup_parent.trim_start_matches('/')).join("shimp1/cgroup.procs");
+        let is_in_own_cgroup =
+            || std::fs::read_to_string(&shim_procs).unwrap_or_default() == format!("{shim}\n");
+        assert!(is_in_own_cgroup());
 
         host.kill_agent();
         std::fs::write(root.join("cgroup.procs"), shim.to_string()).unwrap();
-        assert!(!is_apart());
+        assert!(!is_in_own_cgroup());
 
         host.open().await.unwrap();
-        assert!(is_apart());
+        assert!(is_in_own_cgroup());
     });
 }
 
@@ -201,8 +203,8 @@ fn removals_and_creations_that_were_cut_off_are_finished() {
 #[test]
 fn another_oci_runtime_takes_the_place_of_ours() {
     // Debian's runc, or that of Docker's containerd.io.
-    let places = ["/usr/sbin/runc", "/usr/bin/runc"].map(std::path::Path::new);
-    let Some(runc) = places.into_iter().find(|path| path.exists()) else {
+    let candidates = ["/usr/sbin/runc", "/usr/bin/runc"].map(std::path::Path::new);
+    let Some(runc) = candidates.into_iter().find(|path| path.exists()) else {
         eprintln!("skipped: install runc to run this test");
         return;
     };

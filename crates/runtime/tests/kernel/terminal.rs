@@ -7,15 +7,15 @@ use crate::harness::{container, on_host};
 
 /// Reads until the output contains the text.
 async fn until_said(output: &mut (impl AsyncRead + Unpin), text: &str) -> String {
-    let mut said = String::new();
-    while !said.contains(text) {
+    let mut received = String::new();
+    while !received.contains(text) {
         let mut buffer = [0; 1024];
         let count = output.read(&mut buffer).await.unwrap_or(0);
-        assert!(count > 0, "ended before {text:?}: {said:?}");
-        said.push_str(&String::from_utf8_lossy(&buffer[..count]));
+        assert!(count > 0, "ended before {text:?}: {received:?}");
+        received.push_str(&String::from_utf8_lossy(&buffer[..count]));
     }
 
-    said
+    received
 }
 
 #[test]
@@ -34,8 +34,8 @@ fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
         };
 
         let mut session = host.runtime().exec(&uid, &container("main"), spec).await.unwrap();
-        let said = until_said(&mut session.stdout, "xterm").await;
-        assert!(said.starts_with("/dev/pts/"), "{said:?}");
+        let received = until_said(&mut session.stdout, "xterm").await;
+        assert!(received.starts_with("/dev/pts/"), "{received:?}");
 
         session.terminal.as_ref().unwrap().resize(123, 45).unwrap();
         let stdin = session.stdin.as_mut().unwrap();
@@ -119,7 +119,10 @@ fn a_user_without_capabilities_can_reopen_its_terminal() {
         host.until_logged(&uid, "main", "reopened").await;
 
         for user in [None, Some("101"), Some("root")] {
-            let change = |exec: &mut ExecSpec| (exec.tty, exec.user) = (true, user.map(String::from));
+            let change = |exec: &mut ExecSpec| {
+                exec.tty = true;
+                exec.user = user.map(String::from);
+            };
             let output = host.exec(&uid, "main", change, "grep CapPrm /proc/self/status > /dev/stderr").await;
             assert_eq!(output, "CapPrm:\t0000000000000000\r\n", "{user:?}");
         }

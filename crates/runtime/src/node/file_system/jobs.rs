@@ -232,7 +232,8 @@ impl Files {
             open_in_root(&self.root, &directory.join(first), OFlag::O_PATH | OFlag::O_NOFOLLOW).is_ok()
         };
         let root = Path::new("/");
-        if !has_first(&self.working_dir) && has_first(root) { root } else { &self.working_dir }.join(path)
+        let base = if !has_first(&self.working_dir) && has_first(root) { root } else { &self.working_dir };
+        base.join(path)
     }
 
     /// A symlink at the end of the path is followed only before `/` or `/.`, which require a directory.

@@ -9,28 +9,28 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Looks every `pause` until there is an answer; none when `limit` has passed.
-pub fn poll<T>(limit: Duration, pause: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = now() + limit;
+/// Calls `check` every `interval` until it returns a value. Returns `None` once `limit` has passed.
+pub fn poll<T>(limit: Duration, interval: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = now() + limit;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return Some(found);
         }
-        if now() >= end {
+        if now() >= deadline {
             return None;
         }
 
-        std::thread::sleep(pause);
+        std::thread::sleep(interval);
     }
 }
 
-/// Starts a thread that ends with what it reads from or writes to.
+/// Spawns a thread, which must exit when the stream that it serves is closed.
 #[expect(clippy::disallowed_methods, reason = "the one place that starts threads")]
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// Threads that have ended when this returns.
+/// Runs scoped threads, which are joined before this returns.
 #[expect(clippy::disallowed_methods, reason = "the one place that starts threads")]
 pub fn threads<'env, T>(work: impl for<'scope> FnOnce(&'scope Scope<'scope, 'env>) -> T) -> T {
     std::thread::scope(work)

@@ -76,8 +76,12 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
                 open.push(if list { Level::List(0) } else { Level::Map(None) });
                 continue;
             }
-            Event::Scalar { .. } | Event::Alias { .. } => drop(lines.entry(path(&open)).or_insert(line)),
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => drop(open.pop()),
+            Event::Scalar { .. } | Event::Alias { .. } => {
+                lines.entry(path(&open)).or_insert(line);
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+                open.pop();
+            }
             _ => continue,
         }
 
@@ -144,7 +148,7 @@ impl<'d> Field<'d> {
         let Some(list) = self.get(key).filter(|list| !list.value.is_null()) else { return Vec::new() };
         match list.value.as_array() {
             Some(items) => {
-                items.iter().enumerate().map(|(at, item)| list.child(&at.to_string(), item)).collect()
+                items.iter().enumerate().map(|(index, item)| list.child(&index.to_string(), item)).collect()
             }
             None => vec![list],
         }
@@ -166,7 +170,12 @@ impl<'d> Field<'d> {
 
 /// Reads `0`, `500ms`, `1.5s`, `2m` or `1m30s`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    // jiff requires a unit.
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+
     let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
-    let parsed = parsed.or((text == "0").then_some(Duration::ZERO)).filter(|duration| *duration <= LONGEST);
+    let parsed = parsed.filter(|duration| *duration <= LONGEST);
     parsed.ok_or_else(|| format!("invalid duration '{text}': write it like 500ms, 5s or 1m30s, up to 168h"))
 }

@@ -149,23 +149,26 @@ impl Fault {
 
         let command = Line::command().mut_subcommands(|fault| fault.mut_args(with_names));
         let matches = command.try_get_matches_from(text.split_whitespace());
-        let Line { fault } =
-            matches.and_then(|matches| Line::from_arg_matches(&matches)).map_err(|error| {
-                use clap::error::ErrorKind::{DisplayHelpOnMissingArgumentOrSubcommand, InvalidSubcommand};
-
-                if matches!(error.kind(), InvalidSubcommand | DisplayHelpOnMissingArgumentOrSubcommand) {
-                    let line = Line::command();
-                    let names: Vec<&str> = line.get_subcommands().map(clap::Command::get_name).collect();
-                    return format!("unknown fault '{text}': use one of {}", names.join(", "));
-                }
-
-                let message = error.to_string();
-                let first = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-                first.split_whitespace().collect::<Vec<_>>().join(" ")
-            })?;
+        let parsed = matches.and_then(|matches| Line::from_arg_matches(&matches));
+        let Line { fault } = parsed.map_err(|error| describe_error(&error, text))?;
 
         fault.validate().map(|()| fault)
     }
+}
+
+/// Shortens clap's message about `text` to one line.
+fn describe_error(error: &clap::Error, text: &str) -> String {
+    use clap::error::ErrorKind::{DisplayHelpOnMissingArgumentOrSubcommand, InvalidSubcommand};
+
+    if matches!(error.kind(), InvalidSubcommand | DisplayHelpOnMissingArgumentOrSubcommand) {
+        let line = Line::command();
+        let names: Vec<&str> = line.get_subcommands().map(clap::Command::get_name).collect();
+        return format!("unknown fault '{text}': use one of {}", names.join(", "));
+    }
+
+    let message = error.to_string();
+    let first = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+    first.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 impl FromStr for Fault {
@@ -190,8 +193,14 @@ impl fmt::Display for Fault {
             Fault::Partition { groups, pair, one_way, port } => {
                 let flag = |is_set: &bool, flag| if *is_set { flag } else { "" };
                 write!(f, "partition{}{}", flag(pair, " --pair"), flag(one_way, " --one-way"))?;
-                port.iter().try_for_each(|port| write!(f, " --port {port}"))?;
-                groups.iter().try_for_each(|group| write!(f, " {group}"))
+
+                if let Some(port) = port {
+                    write!(f, " --port {port}")?;
+                }
+                for group in groups {
+                    write!(f, " {group}")?;
+                }
+                Ok(())
             }
             Fault::Loss { target, share } => write!(f, "loss {target} {share}"),
             Fault::Delay { target, time } => write!(f, "delay {target} {time}"),
@@ -328,7 +337,10 @@ impl FromStr for Port {
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.number)?;
-        self.protocol.iter().try_for_each(|protocol| write!(f, "/{protocol}"))
+        if let Some(protocol) = self.protocol {
+            write!(f, "/{protocol}")?;
+        }
+        Ok(())
     }
 }
 

@@ -92,21 +92,21 @@ impl Scenario {
         root.only(&KEYS)?;
 
         let nodes = node_count(&root, site)?;
-        let first = |field: &Field<'_>, action| Step { line: field.line(), at: Duration::ZERO, action };
+        let setup_step = |field: &Field<'_>, action| Step { line: field.line(), at: Duration::ZERO, action };
 
         let mut setup = Vec::new();
         for field in root.list("setup") {
             if !field.text()?.starts_with("skein ") {
                 return Err(field.error("setup takes only skein commands: start the line with 'skein', or move it to the timeline"));
             }
-            setup.push(first(&field, action(&field, base, site, nodes)?));
+            setup.push(setup_step(&field, action(&field, base, site, nodes)?));
         }
 
         for field in root.list("manifests") {
-            setup.push(first(&field, manifest(&field, base, &field.text()?)?));
+            setup.push(setup_step(&field, manifest(&field, base, &field.text()?)?));
         }
 
-        let (timeline, most_nodes) = timeline(&root, base, site, nodes)?;
+        let (timeline, max_nodes) = timeline(&root, base, site, nodes)?;
         let last = timeline.last().map_or(Duration::ZERO, |step| step.at);
         let duration = root.optional("duration", |field| match field.duration()? {
             duration if duration > last => Ok(duration),
@@ -119,7 +119,7 @@ impl Scenario {
             nodes,
             images: root.list("images").iter().map(image).collect::<Result<_, YamlError>>()?,
             setup,
-            probes: probes(&root, base, site, most_nodes)?,
+            probes: probes(&root, base, site, max_nodes)?,
             timeline,
             duration: duration.unwrap_or(last + TAIL),
         })
@@ -202,15 +202,14 @@ fn timeline(
         })?;
 
         let at = field.required("at")?;
-        let what = field.required("do")?;
-
+        let command = field.required("do")?;
         let time = at.duration()?;
         if steps.last().is_some_and(|previous| previous.at > time) {
             return Err(at.error("this step is earlier than the one before it: times count from the start"));
         }
 
-        steps.push(Step { line: what.line(), at: time, action: action(&what, base, site, nodes)? });
-        nodes += usize::from(what.text()? == "add");
+        steps.push(Step { line: command.line(), at: time, action: action(&command, base, site, nodes)? });
+        nodes += usize::from(command.text()? == "add");
     }
 
     Ok((steps, nodes))
@@ -229,7 +228,8 @@ fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<A
         return Err(field.error(format!("unknown command 'skein {}': see 'skein help'", words[0])));
     }
 
-    if matches!(&action, Action::Skein(words) if words.iter().take_while(|word| *word != "--").any(|word| word == "|"))
+    if let Action::Skein(words) = &action
+        && words.iter().take_while(|word| *word != "--").any(|word| word == "|")
     {
         return Err(field.error("a skein step does not run in a shell: use a command probe for a pipeline"));
     }
@@ -279,8 +279,8 @@ fn probes(
     site: &Site,
     nodes: usize,
 ) -> Result<Vec<(Probe, Budget)>, YamlError> {
-    let none = Budget { total: Some(Duration::ZERO), longest: None };
-    let default = root.optional("budget", budget)?.unwrap_or(none);
+    let no_outage = Budget { total: Some(Duration::ZERO), longest: None };
+    let default = root.optional("budget", budget)?.unwrap_or(no_outage);
     let mut probes: Vec<(Probe, Budget)> = Vec::new();
     for field in root.list("probes") {
         let probe = probe(&field, base, site, nodes)?;
@@ -291,10 +291,8 @@ fn probes(
     }
 
     if probes.is_empty() {
-        return Err(root
-            .get("probes")
-            .unwrap_or(root.clone())
-            .error("a scenario needs at least one entry in 'probes'"));
+        let field = root.get("probes").unwrap_or(root.clone());
+        return Err(field.error("a scenario needs at least one entry in 'probes'"));
     }
 
     Ok(probes)
@@ -317,7 +315,7 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
     };
 
     for (key, applies) in [("host", kind == "http"), ("expect", kind != "tcp")] {
-        if let Some(stray) = field.get(key).filter(|_| !applies) {
+        if !applies && let Some(stray) = field.get(key) {
             return Err(stray.error(format!("'{key}' does not apply to a {kind} probe")));
         }
     }
@@ -394,10 +392,11 @@ fn address(field: &Field<'_>, text: &str, default_port: Option<u16>) -> Result<(
         text.split_once(':').map_or((text, default_port), |(host, port)| (host, port.parse().ok()));
     let valid = host.starts_with(|c: char| c.is_ascii_alphanumeric())
         && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-    let port = port.filter(|port| valid && *port > 0);
 
-    port.map(|port| (host.to_owned(), port))
-        .ok_or_else(|| field.error(format!("invalid address '{text}': expected HOST:PORT")))
+    match port {
+        Some(port) if valid && port > 0 => Ok((host.to_owned(), port)),
+        _ => Err(field.error(format!("invalid address '{text}': expected HOST:PORT"))),
+    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::clock;
 use crate::probe::Prober;
 use crate::report::{EventKind, terminal};
-use crate::session::{Session, is_ready, items, lock, repeat, text};
+use crate::session::{Session, is_ready, items, repeat, text};
 
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 const PODS_PAUSE: Duration = Duration::from_millis(400);
@@ -75,9 +75,15 @@ impl Moves {
         let serves = |old: &Pod| pods.iter().any(|pod| pod.uid == old.uid && pod.ready);
         self.unreplaced.sort_by_key(serves);
 
-        for new in pods.iter().filter(|pod| pod.ready && self.seen.insert(pod.uid.clone())) {
+        for new in pods {
+            if !new.ready || !self.seen.insert(new.uid.clone()) {
+                continue;
+            }
+
             let lost = self.unreplaced.iter().rposition(|old| old.workload == new.workload && !serves(old));
-            moves.extend(lost.map(|at| (self.unreplaced.remove(at), new.clone())));
+            if let Some(index) = lost {
+                moves.push((self.unreplaced.remove(index), new.clone()));
+            }
             self.unreplaced.push(new.clone());
         }
 
@@ -94,7 +100,7 @@ impl Moves {
 impl Observer {
     /// The pods as last seen.
     pub fn pods(&self) -> Vec<Pod> {
-        lock(&self.pods).clone()
+        self.pods.lock().clone()
     }
 
     pub fn run(&self, session: &Session, probers: &[Prober], stop: &AtomicBool) {
@@ -112,7 +118,7 @@ impl Observer {
 
     fn look_at_leader(&self, session: &Session) {
         let leader = session.cluster.leader();
-        if std::mem::replace(&mut *lock(&self.leader), leader.clone()) != leader {
+        if std::mem::replace(&mut *self.leader.lock(), leader.clone()) != leader {
             let text = match &leader {
                 Some(node) => format!("{node} is the leader"),
                 None if session.cluster.is_observable() => "no leader".to_owned(),
@@ -123,7 +129,7 @@ impl Observer {
     }
 
     fn look_at_pods(&self, session: &Session, moves: &mut Moves) {
-        let Some(leader) = lock(&self.leader).clone() else { return };
+        let Some(leader) = self.leader.lock().clone() else { return };
         let Ok(list) = session.cluster.pods(&leader, PODS_LIMIT) else { return };
 
         let pods = Pod::list(&list);
@@ -132,7 +138,7 @@ impl Observer {
             session.record(session.now_ms(), EventKind::PodMove, text, vec![old.node, new.node]);
         }
 
-        *lock(&self.pods) = pods;
+        *self.pods.lock() = pods;
     }
 }
 
@@ -143,7 +149,9 @@ fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
     repeat(stop, Duration::from_millis(100), || {
         let now_ms = session.now_ms();
         let error = prober.next_failure(&mut seen);
-        if let Some(error) = error.as_ref().filter(|_| last_failure_ms.is_none()) {
+        if last_failure_ms.is_none()
+            && let Some(error) = &error
+        {
             terminal::progress(now_ms, terminal::RED, "probe", &format!("{name} fails: {error}"));
         }
 

@@ -65,7 +65,9 @@ pub fn timeline(
         let mut play = || {
             for step in &scenario.timeline {
                 session.sleep(step.at.saturating_sub(Duration::from_millis(session.now_ms())))?;
-                failures.extend(execute(&step.action).err().map(|e| step::failed(session, &e)));
+                if let Err(error) = execute(&step.action) {
+                    failures.push(step::failed(session, &error));
+                }
                 executed += 1;
 
                 if on_failure == OnFailure::Stop && !failures.is_empty() {
@@ -118,7 +120,9 @@ pub fn report(
 
     let json = serde_json::to_string_pretty(&report).map_err(io::Error::other)?;
     let contents = [json + "\n", html::render(&report), histories.to_string()];
-    RESULTS.iter().zip(contents).try_for_each(|(name, content)| fs::write(directory.join(name), content))?;
+    for (name, content) in RESULTS.iter().zip(contents) {
+        fs::write(directory.join(name), content)?;
+    }
     terminal::print(&format!("report: {}", directory.join("report.html").display()));
 
     Ok(report.passed)

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::cluster::{Cluster, NodeState};
 use crate::process::Output;
 use crate::report::Sample;
-use crate::session::{Session, lock};
+use crate::session::Session;
 
 /// A host name that stands for each node in turn, like a load balancer with health checks.
 pub const ANY_NODE: &str = "any-node";
@@ -97,15 +97,15 @@ impl Probe {
     }
 
     fn outside(&self, cluster: &dyn Cluster, host: &str) -> io::Result<String> {
-        let end = clock::now() + self.timeout;
+        let deadline = clock::now() + self.timeout;
         let connect = |port: u16| {
             // Nodes have IPv4 addresses, so a name's IPv4 address comes first.
             let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
-            cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, left(end)?)
+            cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, left(deadline)?)
         };
 
         match &self.request {
-            Request::Http { port, path, header, .. } => get(connect(*port)?, header, path, end),
+            Request::Http { port, path, header, .. } => get(connect(*port)?, header, path, deadline),
             Request::Tcp { port, .. } => connect(*port).map(|_| String::new()),
             Request::Dns { .. } => Err(io::Error::other("cluster DNS is not reachable from outside")),
             Request::Command { line, directory } => {
@@ -149,21 +149,21 @@ const LOOKUP: &str = "for domain in '' .$1.svc.cluster.local .svc.cluster.local;
     case $0$domain in *.cluster.local | *.) ;; *) continue ;; esac; \
     nslookup -type=a \"$0$domain\" | sed -n '/^Name:/,$s/^Address: *//p' | grep . && exit; done; echo no address >&2; exit 1";
 
-fn left(end: Instant) -> io::Result<Duration> {
-    let left = end.checked_duration_since(clock::now()).filter(|left| !left.is_zero());
-    Ok(left.ok_or(io::ErrorKind::TimedOut)?)
+fn left(deadline: Instant) -> io::Result<Duration> {
+    let remaining = deadline.checked_duration_since(clock::now()).filter(|remaining| !remaining.is_zero());
+    Ok(remaining.ok_or(io::ErrorKind::TimedOut)?)
 }
 
 /// The body of a response with a status below 400. HTTP/1.0 keeps the body free of chunk markers.
-fn get(mut stream: TcpStream, host: &str, path: &str, end: Instant) -> io::Result<String> {
-    stream.set_write_timeout(Some(left(end)?))?;
+fn get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::Result<String> {
+    stream.set_write_timeout(Some(left(deadline)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
 
     let mut response = Vec::new();
     let mut buffer = [0; 4096];
     while response.len() < LONGEST_RESPONSE {
-        stream.set_read_timeout(Some(left(end)?))?;
+        stream.set_read_timeout(Some(left(deadline)?))?;
         match stream.read(&mut buffer)? {
             0 => break,
             length => response.extend_from_slice(&buffer[..length]),
@@ -196,27 +196,32 @@ pub struct Prober {
 
 impl Prober {
     pub fn new(probe: Probe, avoided: Option<String>) -> Prober {
-        let (samples, in_service, last_sent_ms) = Default::default();
-        Prober { probe, avoided, samples, in_service, in_flight: AtomicUsize::new(0), last_sent_ms }
+        Prober {
+            probe,
+            avoided,
+            samples: Mutex::default(),
+            in_service: Mutex::default(),
+            in_flight: AtomicUsize::new(0),
+            last_sent_ms: Mutex::default(),
+        }
     }
 
     pub fn samples(&self) -> Vec<Sample> {
-        lock(&self.samples).clone()
+        self.samples.lock().clone()
     }
 
     /// The error of the newest finished attempt, if it failed.
     pub fn failing(&self) -> Option<String> {
-        let samples = lock(&self.samples);
+        let samples = self.samples.lock();
         let newest = samples.iter().rev().take(MOST_IN_FLIGHT).max_by_key(|sample| sample.at_ms);
         newest.and_then(|sample| sample.result.clone().err())
     }
 
     /// An error among the samples from `seen` on, which is then moved past them.
     pub fn next_failure(&self, seen: &mut usize) -> Option<String> {
-        let samples = lock(&self.samples);
-        samples[std::mem::replace(seen, samples.len())..]
-            .iter()
-            .find_map(|sample| sample.result.clone().err())
+        let samples = self.samples.lock();
+        let start = std::mem::replace(seen, samples.len());
+        samples[start..].iter().find_map(|sample| sample.result.clone().err())
     }
 
     /// Waits until no attempt is in progress and the next is still some time off. Any load balancer loses a
@@ -224,7 +229,7 @@ impl Prober {
     pub fn wait_for_gap(&self, session: &Session) {
         clock::poll(Duration::from_secs(2), Duration::from_millis(1), || {
             let half = self.probe.every.as_millis() as u64 / 2;
-            let early = lock(&self.last_sent_ms).is_some_and(|sent| session.now_ms() < sent + half);
+            let early = self.last_sent_ms.lock().is_some_and(|sent| session.now_ms() < sent + half);
             (early && self.in_flight.load(Ordering::Acquire) == 0).then_some(())
         });
     }
@@ -232,13 +237,15 @@ impl Prober {
     /// Succeeds if the probe does, through every node that it can use.
     pub fn check(&self, session: &Session) -> Result<(), String> {
         let mut nodes = self.usable(session);
-        nodes.truncate(if self.probe.needs_node() { nodes.len() } else { 1 });
+        if !self.probe.needs_node() {
+            nodes.truncate(1);
+        }
 
         for node in nodes {
             self.probe
                 .attempt(session, &node)
                 .map_err(|error| format!("probe {}: {error}", self.probe.name))?;
-            lock(&self.in_service).insert(node);
+            self.in_service.lock().insert(node);
         }
 
         Ok(())
@@ -251,10 +258,10 @@ impl Prober {
             for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 if self.in_flight.load(Ordering::Acquire) < MOST_IN_FLIGHT {
                     self.in_flight.fetch_add(1, Ordering::AcqRel);
-                    *lock(&self.last_sent_ms) = Some(session.now_ms());
+                    *self.last_sent_ms.lock() = Some(session.now_ms());
                     scope.spawn(move || {
                         let sample = self.sample(session, turn);
-                        lock(&self.samples).extend(sample);
+                        self.samples.lock().extend(sample);
                         self.in_flight.fetch_sub(1, Ordering::AcqRel);
                     });
                 }
@@ -269,12 +276,12 @@ impl Prober {
         });
     }
 
-    /// The nodes that are up. The others lose their place in service.
+    /// The nodes that are up. The others are no longer in service.
     fn usable(&self, session: &Session) -> Vec<String> {
         let mut nodes = session.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         nodes.retain(|node| Some(node) != self.avoided.as_ref());
         nodes.retain(|node| self.probe.from == Origin::Outside || session.cluster.can_run_inside(node));
-        lock(&self.in_service).retain(|node| nodes.contains(node));
+        self.in_service.lock().retain(|node| nodes.contains(node));
         nodes
     }
 
@@ -282,8 +289,8 @@ impl Prober {
     fn sample(&self, session: &Session, turn: usize) -> Option<Sample> {
         let at_ms = session.now_ms();
         let nodes = self.usable(session);
-        let node = nodes.get(turn % nodes.len().max(1)).filter(|_| self.probe.needs_node()).cloned();
-        let was_in_service = node.as_ref().is_some_and(|node| lock(&self.in_service).contains(node));
+        let node = if self.probe.needs_node() { nodes.get(turn % nodes.len().max(1)).cloned() } else { None };
+        let was_in_service = node.as_ref().is_some_and(|node| self.in_service.lock().contains(node));
 
         let result = match &node {
             None if self.probe.needs_node() => Err("no node is up".to_owned()),
@@ -293,7 +300,7 @@ impl Prober {
 
         if let Some(node) = &node {
             let up = self.usable(session).contains(node);
-            let mut in_service = lock(&self.in_service);
+            let mut in_service = self.in_service.lock();
             if result.is_ok() && up {
                 in_service.insert(node.clone());
             } else if result.is_err()

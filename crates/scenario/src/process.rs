@@ -33,11 +33,11 @@ pub struct Output {
     pub stdout: String,
     pub stderr: String,
     pub took: Duration,
-    /// It was killed because its time was up.
+    /// It was killed at its timeout.
     pub timed_out: bool,
 }
 
-/// A command ended, but not well.
+/// A command failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("`{command}` {how}{detail}")]
 pub struct CommandFailed {
@@ -64,8 +64,8 @@ impl Output {
 
         let how =
             if self.timed_out { format!("was killed after {:.1?}", self.took) } else { self.end.to_string() };
-        let said = if self.stderr.trim().is_empty() { self.stdout.trim() } else { self.stderr.trim() };
-        let detail = if said.is_empty() { String::new() } else { format!(":\n{said}") };
+        let message = if self.stderr.trim().is_empty() { self.stdout.trim() } else { self.stderr.trim() };
+        let detail = if message.is_empty() { String::new() } else { format!(":\n{message}") };
 
         Err(CommandFailed { command: self.command, how, detail })
     }
@@ -80,7 +80,7 @@ impl fmt::Display for End {
     }
 }
 
-/// Runs a command of the machine to its end, or kills it at the timeout. `name` describes it in errors.
+/// Runs a local command to completion, or kills it at the timeout. `name` describes it in errors.
 pub fn run(command: Command, name: String, input: &[u8], timeout: Duration) -> io::Result<Output> {
     run_until(command, name, input, timeout, || false)
 }
@@ -97,7 +97,7 @@ pub fn run_until(
     let (err, stderr) = Collector::pipe()?;
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);
 
-    let begun = clock::now();
+    let started = clock::now();
     let mut child = command.spawn()?;
 
     // It holds the write ends of the pipes.
@@ -107,15 +107,15 @@ pub fn run_until(
         feed(pipe, input.to_vec())?;
     }
 
-    let look = || child.try_wait().ok().flatten().map(|_| false).or(is_cancelled().then_some(true));
-    let timed_out = clock::poll(timeout, Duration::from_millis(2), look).unwrap_or(true);
+    let check = || child.try_wait().ok().flatten().map(|_| false).or(is_cancelled().then_some(true));
+    let timed_out = clock::poll(timeout, Duration::from_millis(2), check).unwrap_or(true);
     if timed_out {
         child.kill()?;
     }
 
     let status = child.wait()?;
     let end = status.code().map(End::Code).or(status.signal().map(End::Signal)).unwrap_or(End::Code(-1));
-    let took = begun.elapsed();
+    let took = started.elapsed();
 
     Ok(Output { command: name, end, stdout: stdout.finish(), stderr: stderr.finish(), took, timed_out })
 }
@@ -143,7 +143,7 @@ impl Collector {
         Ok(Collector { bytes, thread })
     }
 
-    /// What has come until now.
+    /// The output so far.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes.lock()).into_owned()
     }
@@ -172,6 +172,9 @@ fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
 
 /// Feeds a command's standard input without waiting for it to read.
 pub fn feed(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
-    // A command may end without reading all of it; its exit code tells.
-    clock::thread("input", move || drop(input.write_all(&bytes))).map(drop)
+    clock::thread("input", move || {
+        // A command may exit without reading all its input. Its exit code reports any failure.
+        let _ = input.write_all(&bytes);
+    })?;
+    Ok(())
 }

@@ -156,7 +156,11 @@ impl ProbeResult {
         let mut open = None::<Outage>;
         for sample in ordered {
             match &sample.result {
-                Ok(_) => outages.extend(open.take().map(|outage| Outage { to_ms: sample.at_ms, ..outage })),
+                Ok(_) => {
+                    if let Some(outage) = open.take() {
+                        outages.push(Outage { to_ms: sample.at_ms, ..outage });
+                    }
+                }
                 Err(error) => {
                     let to_ms = end_ms.max(sample.at_ms);
                     open.get_or_insert_with(|| Outage { from_ms: sample.at_ms, to_ms, error: error.clone() });

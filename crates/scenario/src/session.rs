@@ -84,11 +84,11 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Calls `work` with a pause in between until `stop` is set.
-pub fn repeat(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
+/// Calls `work`, with `interval` between the calls, until `stop` is set.
+pub fn repeat(stop: &AtomicBool, interval: Duration, mut work: impl FnMut()) {
     while !stop.load(Ordering::Relaxed) {
         work();
-        clock::poll(pause, PAUSE, || stop.load(Ordering::Relaxed).then_some(()));
+        clock::poll(interval, PAUSE, || stop.load(Ordering::Relaxed).then_some(()));
     }
 }
 
@@ -103,7 +103,7 @@ impl<C: Cluster + ?Sized> Session<C> {
     pub fn begin(&mut self) {
         terminal::print("The timeline starts.");
         self.begun = clock::now();
-        lock(&self.events).clear();
+        self.events.lock().clear();
     }
 
     pub fn now_ms(&self) -> u64 {
@@ -117,7 +117,7 @@ impl<C: Cluster + ?Sized> Session<C> {
     pub fn record(&self, at_ms: u64, kind: EventKind, text: String, nodes: Vec<String>) {
         let event = Event { at_ms, kind, text, nodes };
         terminal::event(&event);
-        lock(&self.events).push(event);
+        self.events.lock().push(event);
     }
 
     pub fn note(&self, text: String) {
@@ -125,7 +125,7 @@ impl<C: Cluster + ?Sized> Session<C> {
     }
 
     pub fn events(&self) -> Vec<Event> {
-        lock(&self.events).clone()
+        self.events.lock().clone()
     }
 
     pub fn sleep(&self, duration: Duration) -> Result<(), RunError> {
@@ -133,27 +133,27 @@ impl<C: Cluster + ?Sized> Session<C> {
         interrupted.map_or(Ok(()), |()| Err(RunError::Interrupted))
     }
 
-    /// Polls until `look` succeeds. On a timeout, the error holds what `look` saw last.
+    /// Polls until `check` succeeds. On a timeout, the error holds its last result.
     pub fn wait<T>(
         &self,
         expected: &str,
         limit: Duration,
-        mut look: impl FnMut() -> Result<Result<T, String>, RunError>,
+        mut check: impl FnMut() -> Result<Result<T, String>, RunError>,
     ) -> Result<T, RunError> {
-        let begun = clock::now();
+        let started = clock::now();
         let limit = self.cluster.scaled(limit);
         loop {
-            let seen = match look() {
+            let seen = match check() {
                 Ok(Ok(found)) => return Ok(found),
                 Ok(Err(seen)) => seen,
                 Err(error) => error.to_string(),
             };
 
-            if begun.elapsed() >= limit {
+            if started.elapsed() >= limit {
                 return Err(RunError::expected(format!("{expected} within {limit:?}"), seen));
             }
 
-            self.sleep((begun.elapsed() / 10).clamp(PAUSE, PAUSE * 10))?;
+            self.sleep((started.elapsed() / 10).clamp(PAUSE, PAUSE * 10))?;
         }
     }
 

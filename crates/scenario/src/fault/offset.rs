@@ -12,7 +12,7 @@ const UNITS: [(char, i64); 4] = [('d', DAY_S), ('h', 3600), ('m', 60), ('s', 1)]
 /// Less than the time since 1970, before which no clock can be set.
 const MOST_DAYS: i64 = 20_000;
 
-/// How wrong a clock is.
+/// The error of a node's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offset {
     /// Ahead, or behind if negative.

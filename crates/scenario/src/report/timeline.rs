@@ -137,14 +137,14 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
 }
 
 fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
-    let (offset, height, least) = match mark.class {
+    let (offset, height, min_width) = match mark.class {
         "leader" => (22, 3, 1.0),
         "move" => (15, 7, 4.0),
         "outage" => (0, 25, 1.5),
         _ => (0, 15, 7.0),
     };
 
-    let width = (to - from).max(least);
+    let width = (to - from).max(min_width);
     let mut svg = format!(
         "<rect class='{}' x='{from:.1}' y='{}' width='{width:.1}' height='{height}'><title>{} {}</title></rect>",
         mark.class,
@@ -155,8 +155,8 @@ fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
 
     let first_word = mark.text.split(' ').next().unwrap_or_default();
     let fits = |label: &&str| label.chars().count() as f64 * CHARACTER + 4.0 < width;
-    if let Some(label) =
-        [mark.text.as_str(), first_word].into_iter().find(fits).filter(|_| mark.class == "fault")
+    if mark.class == "fault"
+        && let Some(label) = [mark.text.as_str(), first_word].into_iter().find(fits)
     {
         svg += &format!("<text x='{:.1}' y='{}'>{}</text>", from + 3.0, top + 11, escape(label));
     }

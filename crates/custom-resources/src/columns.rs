@@ -34,7 +34,7 @@ impl Columns {
 
             let costly =
                 path.matches('?').count() + path.matches('(').count() / 2 + 3 * path.matches("..").count();
-            let query = api::jsonpath::query(path).filter(|_| costly <= MAX_COSTLY_STEPS);
+            let query = if costly <= MAX_COSTLY_STEPS { api::jsonpath::query(path) } else { None };
             columns.paths.push(query.and_then(|query| JsonPath::parse(&query).ok()));
         }
 
@@ -74,7 +74,7 @@ mod tests {
             "metadata": {"name": "a", "labels": {"a.test/b-c": "label"}}, "spec": {"size": 2.5, "hosts": ["h"]},
             "status": {"conditions": [{"type": "Old"}, {"type": "Ready", "status": "True", "at": "1970-01-01T00:00:00Z"}]},
         }));
-        for (path, of, cell) in [
+        for (path, column_type, cell) in [
             (r#".status.conditions[?(@.type=="Ready")].status"#, "string", json!("True")),
             (".status.conditions[?(@.type == 'Ready')].at", "date", json!("30s")),
             (r".metadata.labels.a\.test/b-c", "string", json!("label")),
@@ -85,7 +85,8 @@ mod tests {
             (".spec[", "string", Value::Null),
             (&format!(".spec{}{}", "[?@".repeat(200), "]".repeat(200)), "string", Value::Null),
         ] {
-            let version = json!({"additionalPrinterColumns": [{"name": "X", "type": of, "jsonPath": path}]});
+            let version =
+                json!({"additionalPrinterColumns": [{"name": "X", "type": column_type, "jsonPath": path}]});
             let columns = Columns::of(CustomResourceDefinitionVersion::new(&version));
             assert_eq!(
                 columns.cells(&object, Timestamp::from_second(30).unwrap()),

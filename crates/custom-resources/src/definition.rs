@@ -68,14 +68,14 @@ fn check_group(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) 
     let same_kind = api::kinds::builtin().find(|kind| (kind.group, kind.kind) == (group, names.kind()));
 
     // cert-manager's definitions take over the stored objects, so they must describe the same kinds.
-    let fits = group == CERT_MANAGER
+    let is_compatible = group == CERT_MANAGER
         && same_resource == same_kind
         && same_kind.is_some_and(|kind| kind.namespaced == (spec.scope() == "Namespaced"));
     let problem = match names::problem(NameForm::Subdomain, group) {
         Some(problem) => problem,
         None if !group.contains('.') => "should be a domain with at least one dot",
         None if !definitions::may_define(group, names.plural())
-            || (same_resource.or(same_kind).is_some() && !fits) =>
+            || (same_resource.or(same_kind).is_some() && !is_compatible) =>
         {
             "the group is reserved or has a built-in kind with these names: choose another group"
         }
@@ -134,9 +134,12 @@ fn check_conversion(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cau
             causes.push(Cause::not_supported("spec.conversion.strategy", strategy, &["None", "Webhook"]));
         }
 
-        let given = [(CLIENT, client.exists()), (VERSIONS, !versions.is_empty())];
-        let given = given.into_iter().filter(|(_, is_set)| *is_set);
-        return causes.extend(given.map(|(field, _)| Cause::forbidden(field, "needs the strategy Webhook")));
+        for (field, is_set) in [(CLIENT, client.exists()), (VERSIONS, !versions.is_empty())] {
+            if is_set {
+                causes.push(Cause::forbidden(field, "needs the strategy Webhook"));
+            }
+        }
+        return;
     }
 
     match client.url() {

@@ -31,15 +31,15 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
 
     let is_stored = |wanted: &Value| {
         old.is_some_and(|old| {
-            CustomResourceDefinition::of(old).spec().versions().any(|one| schema(one) == wanted)
+            CustomResourceDefinition::of(old).spec().versions().any(|other| schema(other) == wanted)
         })
     };
 
     for (index, &version) in versions.iter().enumerate() {
         let at = format!("spec.versions[{index}]");
         // As in Kubernetes, what all versions share is checked once and reported directly under `spec`.
-        let place = |field: &str, shared: &str| {
-            if versions.iter().all(|one| one.json()[field] == version.json()[field]) {
+        let report_path = |field: &str, shared: &str| {
+            if versions.iter().all(|other| other.json()[field] == version.json()[field]) {
                 (index == 0).then(|| format!("spec.{shared}"))
             } else {
                 Some(format!("{at}.{field}"))
@@ -61,7 +61,9 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
 
         if schema(version).is_null() {
             causes.push(Cause::required(&format!("{at}.schema.openAPIV3Schema"), ""));
-        } else if let Some(at) = place("schema", "validation").filter(|_| !is_stored(schema(version))) {
+        } else if let Some(at) = report_path("schema", "validation")
+            && !is_stored(schema(version))
+        {
             causes.extend(Schema::check(schema(version), &format!("{at}.openAPIV3Schema")));
         }
 
@@ -72,7 +74,7 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
         ];
 
         for (field, check) in parts {
-            for at in place(field, field) {
+            if let Some(at) = report_path(field, field) {
                 check(version, &at, causes);
             }
         }
@@ -93,6 +95,10 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
 
 fn check_scale(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
     let scale = version.subresources().scale();
+    if !scale.exists() {
+        return;
+    }
+
     let paths: [(&str, Option<&str>, &[&str]); 3] = [
         ("specReplicasPath", Some(scale.spec_replicas_path()), &[".spec."]),
         ("statusReplicasPath", Some(scale.status_replicas_path()), &[".status."]),
@@ -103,7 +109,7 @@ fn check_scale(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
         ),
     ];
 
-    for (field, path, roots) in paths.into_iter().filter(|_| scale.exists()) {
+    for (field, path, roots) in paths {
         if path.is_some_and(|path| !roots.iter().any(|root| path.starts_with(root))) {
             let why = format!("must start with {}", roots.join(" or "));
             causes.push(Cause::invalid(&format!("{at}.scale.{field}"), &json!(path), &why));

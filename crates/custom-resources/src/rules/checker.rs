@@ -19,9 +19,9 @@ pub fn check(
     result: &Ty,
     sizes: &Sizes,
 ) -> Result<u64, String> {
-    let own = sizes.type_of(node).ok_or("a field without a type cannot have rules")?;
-    let old = if optional_old { own.clone().optional() } else { own.clone() };
-    let (ty, cost) = Checker { variables: vec![own, old], sizes }.check(&program.root)?;
+    let self_type = sizes.type_of(node).ok_or("a field without a type cannot have rules")?;
+    let old = if optional_old { self_type.clone().optional() } else { self_type.clone() };
+    let (ty, cost) = Checker { variables: vec![self_type, old], sizes }.check(&program.root)?;
     if ty.to_string() != result.to_string() {
         return Err(format!("it must evaluate to {result}, not {ty}"));
     }
@@ -143,11 +143,11 @@ impl<'a> Checker<'a, '_> {
             other => return Err(format!("a value of type {other} has no field '{}'", shorten(&select.key))),
         };
 
-        let own = u64::from(!operand.is_dyn() && !was_optional);
+        let select_cost = u64::from(!operand.is_dyn() && !was_optional);
         Ok(match select.access {
             Access::Presence => (Ty::Bool, cost),
-            Access::Value if !was_optional => (ty, sum([cost, own])),
-            _ => (ty.optional(), sum([cost, own])),
+            Access::Value if !was_optional => (ty, sum([cost, select_cost])),
+            _ => (ty.optional(), sum([cost, select_cost])),
         })
     }
 
@@ -173,7 +173,7 @@ impl<'a> Checker<'a, '_> {
         let (ty, cost) = found.ok_or_else(|| no_overload(name, &types))?;
 
         let size = |index: usize| types.get(index).map_or(0, Ty::size);
-        let (ty, own) = match cost {
+        let (ty, call_cost) = match cost {
             Cost::Fixed | Cost::Reads => (ty, 1),
             Cost::Affix => (ty, scan(size(1))),
             Cost::Scan => (ty.with_size(size(0)), scan(size(0))),
@@ -188,7 +188,7 @@ impl<'a> Checker<'a, '_> {
             Cost::Pairs => (ty, size(0).saturating_mul(size(types.len().saturating_sub(1)))),
         };
 
-        Ok((ty, costs.into_iter().fold(own, u64::saturating_add)))
+        Ok((ty, costs.into_iter().fold(call_cost, u64::saturating_add)))
     }
 
     fn repeat(&mut self, looped: &Loop) -> Checked<'a> {

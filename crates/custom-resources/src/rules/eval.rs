@@ -22,7 +22,7 @@ pub struct Bindings<'a> {
 pub fn evaluate<'a>(program: &'a Program, bindings: Bindings<'a>, meter: &Meter) -> Evaluated<'a> {
     meter.charge(1)?;
     let bind = |value| Val::from_json(value, bindings.node, meter);
-    let old = bindings.old.filter(|_| program.uses_old_self).map(bind).transpose()?;
+    let old = if program.uses_old_self { bindings.old.map(bind).transpose()? } else { None };
     let old = if bindings.optional_old { Val::optional(old) } else { old.unwrap_or(Val::Null) };
     Evaluator { variables: vec![bind(bindings.new)?, old], meter }.eval(&program.root)
 }
@@ -251,5 +251,8 @@ fn decide<'a>(decisive: bool, tests: impl Iterator<Item = Result<bool, Error>>) 
 fn insert<'a>(entries: &mut Entries<'a>, key: Val<'a>, value: Val<'a>, meter: &Meter) -> Result<(), Error> {
     // The first entry allocates a whole node of the tree.
     meter.items(if entries.is_empty() { 20 } else { 4 })?;
-    entries.insert(key.key(meter)?, (key, value)).map_or(Ok(()), |_| Err(failed("duplicate map key")))
+    if entries.insert(key.key(meter)?, (key, value)).is_some() {
+        return Err(failed("duplicate map key"));
+    }
+    Ok(())
 }

@@ -54,10 +54,12 @@ fn concatenate<'a>(left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<
     for added in right.items(meter)? {
         let added = added?;
         let mut same = None;
-        for (position, item) in items.iter().enumerate().take_while(|_| schema.is_some()) {
-            if has_same_identity(item, &added, schema.and_then(|node| node.map_keys()), meter)? {
-                same = Some(position);
-                break;
+        if let Some(node) = schema {
+            for (position, item) in items.iter().enumerate() {
+                if has_same_identity(item, &added, node.map_keys(), meter)? {
+                    same = Some(position);
+                    break;
+                }
             }
         }
 
@@ -84,7 +86,7 @@ fn has_same_identity<'a>(
 }
 
 pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<'a> {
-    let whole = |a: i128, b: i128| match operator {
+    let integer = |a: i128, b: i128| match operator {
         Operator::Divide | Operator::Remainder if b == 0 => Err(failed("division by zero")),
         Operator::Add => Ok(a + b),
         Operator::Subtract => Ok(a - b),
@@ -93,13 +95,13 @@ pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter
         _ => Ok(a % b),
     };
 
-    let signed = |a: i64, b: i64| i64::try_from(whole(a.into(), b.into())?).map_err(|_| overflow());
+    let signed = |a: i64, b: i64| i64::try_from(integer(a.into(), b.into())?).map_err(|_| overflow());
     meter.bytes(left.bytes_len() + right.bytes_len())?;
 
     match (operator, left, right) {
         (_, Val::Int(a), Val::Int(b)) => signed(*a, *b).map(Val::Int),
         (_, Val::Uint(a), Val::Uint(b)) => {
-            whole((*a).into(), (*b).into())?.try_into().map(Val::Uint).map_err(|_| overflow())
+            integer((*a).into(), (*b).into())?.try_into().map(Val::Uint).map_err(|_| overflow())
         }
         (Operator::Add, Val::Double(a), Val::Double(b)) => Ok(Val::Double(a + b)),
         (Operator::Subtract, Val::Double(a), Val::Double(b)) => Ok(Val::Double(a - b)),

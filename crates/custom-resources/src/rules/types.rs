@@ -142,7 +142,7 @@ impl Sizes {
             (Type::String, Some(Format::Duration)) => Ty::Duration,
             (Type::String, Some(Format::Date | Format::DateTime)) => Ty::Timestamp,
             (Type::String, _) => {
-                Ty::String(length.map_or_else(|| self.longest(node), |most| most.saturating_mul(4)))
+                Ty::String(length.map_or_else(|| self.longest(node), |max| max.saturating_mul(4)))
             }
             (Type::Array, _) => {
                 let items = node.items()?;

@@ -48,9 +48,9 @@ impl Meter {
     }
 
     pub fn charge(&self, cost: u64) -> Result<(), Error> {
-        let left = self.0.get().checked_sub(cost);
-        self.0.set(left.unwrap_or(0));
-        left.map(drop).ok_or(Error::TooExpensive)
+        let remaining = self.0.get().checked_sub(cost);
+        self.0.set(remaining.unwrap_or(0));
+        remaining.map(drop).ok_or(Error::TooExpensive)
     }
 
     pub fn bytes(&self, count: usize) -> Result<(), Error> {
@@ -308,13 +308,13 @@ impl<'a> Val<'a> {
     /// `None` if one is not a number (NaN).
     pub fn compare(&self, other: &Val, meter: &Meter) -> Result<Option<Ordering>, Error> {
         meter.bytes(self.bytes_len().min(other.bytes_len()) + 10)?;
-        let whole = |value: &Val| match value {
+        let as_integer = |value: &Val| match value {
             Val::Int(number) => Some(i128::from(*number)),
             Val::Uint(number) => Some(i128::from(*number)),
             _ => None,
         };
 
-        Ok(match (self, other, whole(self), whole(other)) {
+        Ok(match (self, other, as_integer(self), as_integer(other)) {
             (.., Some(a), Some(b)) => Some(a.cmp(&b)),
             (Val::Double(a), Val::Double(b), ..) => a.partial_cmp(b),
             (Val::Double(a), .., Some(b)) => a.partial_cmp(&(b as f64)),

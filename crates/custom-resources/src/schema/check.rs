@@ -95,32 +95,34 @@ fn check_patterns(node: &Node, path: &Path, patterns: &mut Patterns, causes: &mu
     }
 
     for keyword in &node.keywords {
-        let (name, branches) = match keyword {
-            Keyword::AllOf(branches) => ("allOf", branches),
-            Keyword::AnyOf(branches) => ("anyOf", branches),
-            Keyword::OneOf(branches) => ("oneOf", branches),
-            other => {
-                match other {
-                    Keyword::Items(child) => check_patterns(child, &path.field("items"), patterns, causes),
-                    Keyword::Not(child) => check_patterns(child, &path.field("not"), patterns, causes),
-                    Keyword::Additional(child) => {
-                        check_patterns(child, &path.field("additionalProperties"), patterns, causes);
-                    }
-                    Keyword::Pattern(pattern) => {
-                        if let Err(why) = patterns.compile(pattern) {
-                            causes.invalid(&path.field("pattern"), &shorten(pattern.source()).into(), &why);
-                        }
-                    }
-                    _ => {}
-                }
-
-                continue;
+        match keyword {
+            Keyword::AllOf(branches) => {
+                check_branch_patterns(branches, &path.field("allOf"), patterns, causes)
             }
-        };
-
-        for (index, branch) in branches.iter().enumerate() {
-            check_patterns(branch, &path.field(name).index(index), patterns, causes);
+            Keyword::AnyOf(branches) => {
+                check_branch_patterns(branches, &path.field("anyOf"), patterns, causes)
+            }
+            Keyword::OneOf(branches) => {
+                check_branch_patterns(branches, &path.field("oneOf"), patterns, causes)
+            }
+            Keyword::Items(child) => check_patterns(child, &path.field("items"), patterns, causes),
+            Keyword::Not(child) => check_patterns(child, &path.field("not"), patterns, causes),
+            Keyword::Additional(child) => {
+                check_patterns(child, &path.field("additionalProperties"), patterns, causes);
+            }
+            Keyword::Pattern(pattern) => {
+                if let Err(why) = patterns.compile(pattern) {
+                    causes.invalid(&path.field("pattern"), &shorten(pattern.source()).into(), &why);
+                }
+            }
+            _ => {}
         }
+    }
+}
+
+fn check_branch_patterns(branches: &[Node], path: &Path, patterns: &mut Patterns, causes: &mut Causes) {
+    for (index, branch) in branches.iter().enumerate() {
+        check_patterns(branch, &path.index(index), patterns, causes);
     }
 }
 
@@ -138,7 +140,7 @@ impl Defaults {
 
             let mut pruned = default.clone();
             let removed = prune::prune(node, &mut pruned);
-            if let Some(field) = removed.unknown.first().filter(|_| !in_metadata) {
+            if !in_metadata && let Some(field) = removed.unknown.first() {
                 causes.invalid(&path, default, &format!("has the unknown field {field}"));
             }
             if let Some(why) = removed.mistyped.first() {

@@ -27,8 +27,8 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
     match value {
         Value::Object(fields) => {
             for (name, child) in node.defaulted() {
-                if let Some((default, bytes)) =
-                    child.default_value().filter(|_| !fields.contains_key(&**name))
+                if !fields.contains_key(&**name)
+                    && let Some((default, bytes)) = child.default_value()
                 {
                     fields.insert(name.to_string(), default.clone());
                     *added_bytes += name.len() + bytes + 3;
@@ -36,7 +36,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
             }
 
             for (name, value) in fields {
-                for child in node.child(name) {
+                if let Some(child) = node.child(name) {
                     walk(child, value, added_bytes);
                 }
             }

@@ -86,7 +86,10 @@ fn has_shape(text: &str, shape: &str) -> bool {
 }
 
 pub fn date(text: &str) -> Option<Timestamp> {
-    has_shape(text, "0000-00-00").then(|| format!("{text}T00:00:00Z").parse().ok())?
+    if !has_shape(text, "0000-00-00") {
+        return None;
+    }
+    format!("{text}T00:00:00Z").parse().ok()
 }
 
 fn is_date_time(text: &str) -> bool {
@@ -104,7 +107,7 @@ fn is_date_time(text: &str) -> bool {
 
 /// An RFC 3339 time.
 pub fn date_time(text: &str) -> Option<Timestamp> {
-    is_date_time(text).then(|| text.parse().ok())?
+    if is_date_time(text) { text.parse().ok() } else { None }
 }
 
 pub const SECOND: i64 = 1_000_000_000;
@@ -265,7 +268,11 @@ fn lenient_ip(text: &str) -> Option<IpAddr> {
 
 fn is_cidr(text: &str) -> bool {
     let Some((address, length)) = text.split_once('/') else { return false };
-    let Some(address) = lenient_ip(address).filter(|_| !length.starts_with('+')) else { return false };
+    if length.starts_with('+') {
+        return false;
+    }
+
+    let Some(address) = lenient_ip(address) else { return false };
     length.parse().is_ok_and(|length: u8| length <= if address.is_ipv4() { 32 } else { 128 })
 }
 
@@ -280,7 +287,7 @@ fn uuid_digits(text: &str) -> Option<Vec<u8>> {
     let mut rest = text;
     let mut digits = Vec::new();
     for length in [8, 4, 4, 4, 12] {
-        let after_dash = rest.strip_prefix('-').filter(|_| length != 8).unwrap_or(rest);
+        let after_dash = if length == 8 { rest } else { rest.strip_prefix('-').unwrap_or(rest) };
         let group;
         (group, rest) = after_dash.split_at_checked(length).filter(|(group, _)| is_hex(group, length))?;
         digits.extend(group.to_ascii_lowercase().bytes());

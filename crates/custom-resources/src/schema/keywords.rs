@@ -72,7 +72,7 @@ pub fn check_types(schema: &Value, path: &Path, causes: &mut Causes) {
     };
 
     for (keyword, value) in schema.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
-        let (fits, expected) = match keyword.as_str() {
+        let (has_type, expected) = match keyword.as_str() {
             "type" | "format" | "title" | "description" | "pattern" | LIST_TYPE | MAP_TYPE => {
                 (value.is_string(), "a string")
             }
@@ -92,7 +92,7 @@ pub fn check_types(schema: &Value, path: &Path, causes: &mut Causes) {
             _ => continue,
         };
 
-        if !fits {
+        if !has_type {
             causes.with_value(
                 Reason::TypeInvalid,
                 &path.field(keyword),
@@ -120,9 +120,9 @@ struct Place {
     no_defaults: Option<&'static str>,
 }
 
-fn walk(schema: &Value, place: Place, path: &Path, causes: &mut Causes) -> bool {
+fn walk(schema: &Value, context: Place, path: &Path, causes: &mut Causes) -> bool {
     let mut supported = check_supported(schema, path, causes);
-    check_general(schema, place, path, causes);
+    check_general(schema, context, path, causes);
     check_list_type(schema, path, causes);
     check_map_keys(schema, path, causes);
 
@@ -131,9 +131,9 @@ fn walk(schema: &Value, place: Place, path: &Path, causes: &mut Causes) -> bool 
     }
 
     each_child(schema, path, |edge, child, path| {
-        let mut below = Place { is_root: false, ..place };
+        let mut below = Place { is_root: false, ..context };
         match edge {
-            Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && place.is_root => {
+            Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && context.is_root => {
                 below.in_metadata = true;
                 below.no_defaults =
                     Some("the object's own apiVersion, kind and metadata cannot have defaults");
@@ -141,7 +141,7 @@ fn walk(schema: &Value, place: Place, path: &Path, causes: &mut Causes) -> bool 
             Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && schema[EMBEDDED] == true => {
                 below.in_metadata = true;
             }
-            Edge::Additional if place.in_metadata => {
+            Edge::Additional if context.in_metadata => {
                 below.no_defaults = Some("the entries of maps in metadata cannot have defaults");
             }
             _ => {}
@@ -192,7 +192,7 @@ pub fn demand(schema: &Value, keyword: &str, wanted: &str, by: &str, path: &Path
     }
 }
 
-fn check_general(schema: &Value, place: Place, path: &Path, causes: &mut Causes) {
+fn check_general(schema: &Value, context: Place, path: &Path, causes: &mut Causes) {
     if is_set(&schema["type"]) {
         check_choice(schema, "type", &TYPES, path, causes);
     }
@@ -215,11 +215,11 @@ fn check_general(schema: &Value, place: Place, path: &Path, causes: &mut Causes)
 
     forbid(
         EMBEDDED,
-        place.in_metadata && schema[EMBEDDED] == true,
+        context.in_metadata && schema[EMBEDDED] == true,
         "cannot be used in a resource's metadata",
     );
 
-    if let Some(why) = place.no_defaults {
+    if let Some(why) = context.no_defaults {
         forbid("default", !schema["default"].is_null(), why);
     }
 

@@ -134,7 +134,9 @@ impl Node {
         let defaulted =
             properties.iter().enumerate().filter(|(_, (_, child))| child.default_value().is_some());
         let defaulted: Box<[usize]> = defaulted.map(|(index, _)| index).collect();
-        keywords.extend((!defaulted.is_empty()).then_some(Keyword::Defaulted(defaulted)));
+        if !defaulted.is_empty() {
+            keywords.push(Keyword::Defaulted(defaulted));
+        }
 
         let mut node = Node {
             of_type: type_of(schema),
@@ -276,16 +278,16 @@ pub fn integer(value: &Value) -> Option<i64> {
 fn value_keywords(schema: &Value) -> Vec<Keyword> {
     let names = |keyword: &str| list(&schema[keyword]).iter().map(|name| text(name).into()).collect();
     let present = |keyword: &str| !list(&schema[keyword]).is_empty();
-
     let count = |keyword: &str| integer(&schema[keyword]).map(|limit| limit.max(0) as u64);
+
     let mut keywords = Vec::new();
-    for (counted, most, least) in [
+    for (counted, max_keyword, min_keyword) in [
         (Count::Characters, "maxLength", "minLength"),
         (Count::Items, "maxItems", "minItems"),
         (Count::Properties, "maxProperties", "minProperties"),
     ] {
-        keywords.extend(count(most).map(|limit| Keyword::AtMost(counted, limit)));
-        keywords.extend(count(least).map(|limit| Keyword::AtLeast(counted, limit)));
+        keywords.extend(count(max_keyword).map(|limit| Keyword::AtMost(counted, limit)));
+        keywords.extend(count(min_keyword).map(|limit| Keyword::AtLeast(counted, limit)));
     }
 
     let default = &schema["default"];
@@ -314,7 +316,7 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
 }
 
 fn nested_keywords(schema: &Value, depth: usize) -> impl Iterator<Item = Keyword> {
-    let one =
+    let single =
         |keyword: &str| schema[keyword].is_object().then(|| Box::new(Node::compile(&schema[keyword], depth)));
     let several = |keyword: &str| {
         let branches = list(&schema[keyword]);
@@ -323,12 +325,12 @@ fn nested_keywords(schema: &Value, depth: usize) -> impl Iterator<Item = Keyword
     let untyped = || schema["additionalProperties"].is_boolean().then(|| Box::new(Node::unconstrained()));
 
     let keywords = [
-        one("items").map(Keyword::Items),
-        one("additionalProperties").or_else(untyped).map(Keyword::Additional),
+        single("items").map(Keyword::Items),
+        single("additionalProperties").or_else(untyped).map(Keyword::Additional),
         several("anyOf").map(Keyword::AnyOf),
         several("oneOf").map(Keyword::OneOf),
         several("allOf").map(Keyword::AllOf),
-        one("not").map(Keyword::Not),
+        single("not").map(Keyword::Not),
     ];
 
     keywords.into_iter().flatten()

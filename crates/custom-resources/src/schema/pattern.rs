@@ -124,13 +124,13 @@ fn take(rest: &mut &str) -> Option<char> {
 /// The length of `N}`, `N,}` or `N,M}` at the start of `rest`.
 fn repetition(rest: &str) -> Result<Option<usize>, String> {
     let length = rest.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b',').count();
-    let (least, most) = rest[..length].split_once(',').unwrap_or((&rest[..length], ""));
-    if least.is_empty() || most.contains(',') || !rest[length..].starts_with('}') {
+    let (min, max) = rest[..length].split_once(',').unwrap_or((&rest[..length], ""));
+    if min.is_empty() || max.contains(',') || !rest[length..].starts_with('}') {
         return Ok(None);
     }
 
     let allowed = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= MAX_REPEAT);
-    if allowed(least) && allowed(most) {
+    if allowed(min) && allowed(max) {
         return Ok(Some(length + 1));
     }
 

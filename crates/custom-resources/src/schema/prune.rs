@@ -55,18 +55,18 @@ fn walk(node: &Node, value: &mut Value, preserve: bool, path: &Path, pruned: &mu
 }
 
 fn decode_metadata(metadata: &mut Value, path: &Path, pruned: &mut Pruned) {
-    let (unknown, mistyped) = if metadata.is_object() {
-        let decoded = api::decode::decode("meta.v1.ObjectMeta", metadata);
-        (decoded.unknown, decoded.mistyped)
-    } else {
+    if !metadata.is_object() {
         if pruned.mistyped.len() < MAX_REPORTED {
             pruned.mistyped.push(format!("{path}: expected an object"));
         }
         return;
-    };
+    }
 
-    for (found, reported) in [(unknown, &mut pruned.unknown), (mistyped, &mut pruned.mistyped)] {
-        let room = MAX_REPORTED.saturating_sub(reported.len());
-        reported.extend(found.iter().take(room).map(|entry| format!("{path}.{entry}")));
+    let decoded = api::decode::decode("meta.v1.ObjectMeta", metadata);
+    for (found, reported) in
+        [(decoded.unknown, &mut pruned.unknown), (decoded.mistyped, &mut pruned.mistyped)]
+    {
+        let capacity = MAX_REPORTED.saturating_sub(reported.len());
+        reported.extend(found.iter().take(capacity).map(|entry| format!("{path}.{entry}")));
     }
 }

@@ -74,32 +74,32 @@ struct Check<'a, 'b> {
 }
 
 impl<'a> Check<'a, '_> {
-    fn walk(&mut self, node: &'a Node, place: Place, path: &Path) {
+    fn walk(&mut self, node: &'a Node, context: Place, path: &Path) {
         if !node.has_rules {
             return;
         }
 
         for (index, rule) in node.rules().iter().enumerate() {
-            self.check_rule(node, rule, place, &path.field(RULES).index(index));
+            self.check_rule(node, rule, context, &path.field(RULES).index(index));
         }
 
         for (name, child) in &node.properties {
-            self.walk(child, place, &path.field("properties").key(name));
+            self.walk(child, context, &path.field("properties").key(name));
         }
 
-        let repeats = |count| Some(place.repeats?.saturating_mul(node.at_most(count)?));
+        let repeats = |count| Some(context.repeats?.saturating_mul(node.at_most(count)?));
         if let Some(child) = node.additional() {
-            let place = Place { repeats: repeats(Count::Properties), ..place };
-            self.walk(child, place, &path.field("additionalProperties"));
+            let context = Place { repeats: repeats(Count::Properties), ..context };
+            self.walk(child, context, &path.field("additionalProperties"));
         }
 
         if let Some(child) = node.items() {
-            let has_old = place.has_old && node.map_keys().is_some();
+            let has_old = context.has_old && node.map_keys().is_some();
             self.walk(child, Place { repeats: repeats(Count::Items), has_old }, &path.field("items"));
         }
     }
 
-    fn check_rule(&mut self, node: &'a Node, rule: &'a Rule, place: Place, path: &Path) {
+    fn check_rule(&mut self, node: &'a Node, rule: &'a Rule, context: Place, path: &Path) {
         if !rule.field_path.is_empty() && resolve_field_path(node, &rule.field_path).is_none() {
             let why = "must name a declared field below the rule, such as .a.b or .a['b.c']";
             self.causes.invalid(&path.field("fieldPath"), &shorten(&rule.field_path).into(), why);
@@ -108,7 +108,7 @@ impl<'a> Check<'a, '_> {
         let rule_path = path.field("rule");
         let Some(cost) = self.compile(node, rule, &rule.expression, &Ty::Bool, &rule_path) else { return };
 
-        let repeats = place.repeats.unwrap_or_else(|| REQUEST_BYTES / (self.sizes.least_bytes(node) + 1));
+        let repeats = context.repeats.unwrap_or_else(|| REQUEST_BYTES / (self.sizes.least_bytes(node) + 1));
         self.add_cost(cost.saturating_mul(repeats), &rule_path);
 
         if let Some(message) = &rule.message_expression {
@@ -119,10 +119,10 @@ impl<'a> Check<'a, '_> {
         }
 
         let uses_old = rule.expression.program().is_ok_and(|program| program.uses_old_self);
-        if uses_old && !place.has_old {
+        if uses_old && !context.has_old {
             let why = "oldSelf cannot be used inside a list, unless its x-kubernetes-list-type is map";
             self.causes.invalid(&rule_path, &shorten(rule.expression.source()).into(), why);
-        } else if let Some(optional) = rule.optional_old_self.filter(|_| !uses_old) {
+        } else if !uses_old && let Some(optional) = rule.optional_old_self {
             self.causes.invalid(
                 &path.field("optionalOldSelf"),
                 &optional.into(),
@@ -152,15 +152,14 @@ impl<'a> Check<'a, '_> {
             checker::check(program, node, rule.optional_old_self == Some(true), result, &self.sizes)
         });
 
-        let report = |why| {
-            self.causes.invalid(
-                path,
-                &shorten(expression.source()).into(),
-                &format!("compilation failed: {why}"),
-            )
-        };
-
-        checked.map_err(report).ok()
+        match checked {
+            Ok(cost) => Some(cost),
+            Err(why) => {
+                let why = format!("compilation failed: {why}");
+                self.causes.invalid(path, &shorten(expression.source()).into(), &why);
+                None
+            }
+        }
     }
 
     fn add_cost(&mut self, cost: u64, path: &Path) {

@@ -60,7 +60,7 @@ pub struct OldItems<'a> {
 
 impl<'a> OldItems<'a> {
     pub fn new(node: &'a Node, old: Option<&'a Value>) -> OldItems<'a> {
-        let items = old.filter(|_| node.map_keys().is_some()).map(list).unwrap_or_default();
+        let items = if node.map_keys().is_some() { old.map(list).unwrap_or_default() } else { &[] };
         let by_identity = items.iter().rev().filter_map(|item| Some((node.identity(item)?, item))).collect();
         OldItems { node, by_identity }
     }

@@ -81,7 +81,7 @@ impl Validator {
     }
 
     fn check_type(&mut self, node: &Node, value: &Value, path: &Path, causes: &mut Causes) {
-        let (fits, expected) = match node.of_type {
+        let (has_type, expected) = match node.of_type {
             Type::Any => (true, ""),
             Type::Object => (value.is_object(), "object"),
             Type::Array => (value.is_array(), "array"),
@@ -92,7 +92,7 @@ impl Validator {
             Type::IntOrString => (value.is_string() || integer(value).is_some(), "integer or string"),
         };
 
-        if !(fits || value.is_null() && node.nullable) {
+        if !(has_type || value.is_null() && node.nullable) {
             causes.with_value(Reason::TypeInvalid, path, value, &format!("must be of type {expected}"));
         }
 
@@ -159,7 +159,7 @@ impl Validator {
     }
 
     fn check_branches(&mut self, keyword: &Keyword, value: &Value, path: &Path, causes: &mut Causes) {
-        let (branches, allowed, demand) = match keyword {
+        let (branches, allowed, requirement) = match keyword {
             Keyword::AllOf(all) => (&**all, all.len()..=all.len(), "must match every schema of allOf"),
             Keyword::AnyOf(any) => (&**any, 1..=any.len(), "must match at least one schema of anyOf"),
             Keyword::OneOf(one) => (&**one, 1..=1, "must match exactly one schema of oneOf"),
@@ -188,11 +188,12 @@ impl Validator {
         }
 
         if !allowed.contains(&matched) {
-            causes.unplaced(&if path.is_empty() {
-                format!("the object {demand}")
+            let why = if path.is_empty() {
+                format!("the object {requirement}")
             } else {
-                format!("{path} {demand}")
-            });
+                format!("{path} {requirement}")
+            };
+            causes.unplaced(&why);
 
             if matched < *allowed.start() {
                 causes.extend(reported);
@@ -243,8 +244,8 @@ fn number_problem(keyword: &Keyword, number: f64) -> Option<String> {
             // Decimal fractions are inexact in binary.
             let quotient = number / factor;
             let tolerance = if factor.fract() == 0.0 { 0.0 } else { quotient.abs() * 1e-9 };
-            let fits = factor > 0.0 && (quotient - quotient.round()).abs() <= tolerance;
-            (!fits).then(|| format!("must be a multiple of {factor}"))
+            let is_multiple = factor > 0.0 && (quotient - quotient.round()).abs() <= tolerance;
+            (!is_multiple).then(|| format!("must be a multiple of {factor}"))
         }
         _ => None,
     }

@@ -88,7 +88,7 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         let verb = clause.chars().next().ok_or_else(|| failed("the format ends in '%'"))?;
         rest = &clause[verb.len_utf8()..];
 
-        let piece = match verb {
+        let formatted = match verb {
             '%' => "%".into(),
             _ => {
                 let value = values.next().ok_or_else(|| failed("too few arguments for the format"))??;
@@ -96,34 +96,32 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
             }
         };
 
-        meter.bytes(piece.len() + 10)?;
-        out.push_str(&piece);
+        meter.bytes(formatted.len() + 10)?;
+        out.push_str(&formatted);
     }
 
     Val::string(&(out + rest), meter)
 }
 
 fn format_one(verb: char, precision: usize, value: &Val, meter: &Meter) -> Result<String, Error> {
-    let whole = match value {
+    let integer = match value {
         Val::Int(number) => Some(i128::from(*number)),
         Val::Uint(number) => Some(i128::from(*number)),
         Val::Bool(value) if verb == 'b' => Some(i128::from(*value)),
         _ => None,
     };
 
-    let hex = |bytes: &[u8]| {
-        meter.charge(bytes.len() as u64).map(|()| bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-    };
-    let sign = if whole.is_some_and(i128::is_negative) { "-" } else { "" };
-    Ok(match (verb, value, whole.map(i128::abs)) {
+    let to_hex = |bytes: &[u8]| meter.charge(bytes.len() as u64).map(|()| hex::encode(bytes));
+    let sign = if integer.is_some_and(i128::is_negative) { "-" } else { "" };
+    Ok(match (verb, value, integer.map(i128::abs)) {
         ('s', ..) => display(value, false, meter)?,
         ('X', ..) => format_one('x', precision, value, meter)?.to_uppercase(),
         ('d', _, Some(number)) => format!("{sign}{number}"),
         ('b', _, Some(number)) => format!("{sign}{number:b}"),
         ('o', _, Some(number)) => format!("{sign}{number:o}"),
         ('x', _, Some(number)) => format!("{sign}{number:x}"),
-        ('x', Val::String(text), _) => hex(text.as_bytes())?,
-        ('x', Val::Bytes(bytes), _) => hex(bytes)?,
+        ('x', Val::String(text), _) => to_hex(text.as_bytes())?,
+        ('x', Val::Bytes(bytes), _) => to_hex(bytes)?,
         ('f', Val::Double(number), _) => format!("{number:.precision$}"),
         ('e', Val::Double(number), _) => format!("{number:.precision$e}"),
         _ => return Err(failed(format!("cannot format a {} with %{verb}", value.type_name()))),

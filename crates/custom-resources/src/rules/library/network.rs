@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
 use ipnet::IpNet;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::standard::cannot_convert;
 use crate::rules::function::Cost::{Fixed, Reads, Scan};
@@ -15,6 +16,19 @@ use crate::schema::formats::Url;
 const TEST: &str = "(string) bool";
 const URL_PART: &str = "URL.() string";
 const IP_TEST: &str = "IP.() bool";
+
+/// What `getEscapedPath` escapes, besides all non-ASCII bytes.
+const ESCAPED_IN_PATHS: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
 
 pub const FUNCTIONS: &[Function] = &[
     function("isURL", TEST, Reads, |args, _| Ok(Val::Bool(Url::parse(args[0].text()?).is_some()))),
@@ -77,29 +91,18 @@ fn url<'v>(value: &'v Val) -> Result<&'v Url, Error> {
 }
 
 fn escape(path: &str) -> String {
-    let mut escaped = String::new();
-    for byte in path.bytes() {
-        if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte) {
-            escaped.push(byte.into())
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"))
-        }
-    }
-
-    escaped
+    utf8_percent_encode(path, ESCAPED_IN_PATHS).to_string()
 }
 
+/// Decodes a query's name or value. Returns `None` if it has a malformed escape, which `percent_decode_str` would keep.
 fn unescape(text: &str) -> Option<String> {
-    let text = text.replace('+', " ");
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(rest.bytes());
+    let starts_with_hex =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !text.split('%').skip(1).all(starts_with_hex) {
+        return None;
     }
 
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned())
 }
 
 fn query<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {

@@ -78,7 +78,7 @@ fn millis(value: &Val) -> Result<i128, Error> {
 }
 
 fn units(millis: i128) -> Option<i64> {
-    (millis / 1000).try_into().ok().filter(|_| millis % 1000 == 0)
+    if millis % 1000 == 0 { (millis / 1000).try_into().ok() } else { None }
 }
 
 fn number<'a>(version: &Val, index: usize) -> Evaluated<'a> {
@@ -92,7 +92,7 @@ fn semver(args: &[Val]) -> Result<Option<Semver>, Error> {
 
 /// Normalizing allows a leading `v`, leading zeros, and a missing minor or patch number.
 fn parse_semver(text: &str, normalize: bool) -> Option<Semver> {
-    let text = text.strip_prefix('v').filter(|_| normalize).unwrap_or(text);
+    let text = if normalize { text.strip_prefix('v').unwrap_or(text) } else { text };
     let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
     let (core, prerelease) = text.split_once('-').map_or((text, None), |(core, rest)| (core, Some(rest)));
     let is_padded =

@@ -139,9 +139,9 @@ fn with_matcher<'a>(
     search: impl FnOnce(&Matcher, &str) -> Evaluated<'a>,
 ) -> Evaluated<'a> {
     let invalid = |why: &str| failed(format!("invalid regular expression: {why}"));
-    let (text, computed);
-    text = args[0].text()?;
+    let text = args[0].text()?;
 
+    let computed;
     let matcher = match &args[1] {
         Val::Pattern(pattern) => pattern.matcher().map_err(invalid)?,
         source => {

@@ -10,8 +10,8 @@ use fuzz::Target;
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let all = fuzz::all();
     let wanted = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
-    all.iter().copied().find(|target| target.0 == wanted).unwrap_or_else(|| {
-        let names: Vec<&str> = all.iter().map(|target| target.0).collect();
+    all.iter().copied().find(|(name, ..)| *name == wanted).unwrap_or_else(|| {
+        let names: Vec<&str> = all.iter().map(|(name, ..)| *name).collect();
         eprintln!("unknown target '{wanted}': use one of {}", names.join(", "));
         std::process::exit(2)
     })
@@ -20,13 +20,16 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
 /// Adds the target's valid inputs to the corpus, before libFuzzer reads it.
 fn write_seeds() {
     let Some(corpus) = std::env::var_os("SKEIN_FUZZ_CORPUS").map(PathBuf::from) else { return };
-    for (index, bytes) in (TARGET.1)().into_iter().enumerate() {
+    let (_, seeds, _) = *TARGET;
+
+    for (index, bytes) in seeds().into_iter().enumerate() {
         std::fs::write(corpus.join(format!("seed-{index}")), bytes).expect("the corpus is writable");
     }
 }
 
 libfuzzer_sys::fuzz_target!(init: write_seeds(), |bytes: &[u8]| {
-    if let Err(finding) = (TARGET.2)(bytes) {
-        panic!("{}: {finding}", TARGET.0);
-    }
+        let (name, _, check) = *TARGET;
+        if let Err(finding) = check(bytes) {
+            panic!("{name}: {finding}");
+        }
 });

@@ -99,15 +99,17 @@ fn expand(tree: &str, before: &str, paths: &mut Vec<String>) {
     }
 }
 
-/// Groups of modules that all lead to each other.
+/// The groups of modules that can all reach each other through imports.
 pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<Module>> {
     let reached = |from: &Module| {
         let mut seen = BTreeSet::new();
         let mut next = vec![from.clone()];
         while let Some(module) = next.pop() {
-            let new = uses.get(&module).into_iter().flatten().filter(|used| !seen.contains(*used));
-            next.extend(new.cloned().collect::<Vec<_>>());
-            seen.extend(uses.get(&module).into_iter().flatten().cloned());
+            for used in uses.get(&module).into_iter().flatten() {
+                if seen.insert(used.clone()) {
+                    next.push(used.clone());
+                }
+            }
         }
 
         seen
@@ -115,12 +117,12 @@ pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<M
 
     let reach: BTreeMap<&Module, BTreeSet<Module>> =
         uses.keys().map(|module| (module, reached(module))).collect();
-    let circle = |module: &Module| {
+    let cycle = |module: &Module| {
         let back = |other: &&Module| reach.get(other).is_some_and(|reached| reached.contains(module));
         reach[module].iter().filter(back).cloned().collect()
     };
 
-    uses.keys().map(circle).filter(|circle: &BTreeSet<Module>| !circle.is_empty()).collect()
+    uses.keys().map(cycle).filter(|cycle: &BTreeSet<Module>| !cycle.is_empty()).collect()
 }
 
 #[test]
@@ -136,10 +138,10 @@ fn a_circle_is_found_through_trees_of_imports_and_not_between_a_file_and_its_fol
     ];
 
     let found = circles(&uses(files.into_iter()));
-    assert_eq!(found, BTreeSet::new(), "nobody above leads back: a/inner uses only what is above it");
+    assert_eq!(found, BTreeSet::new(), "a/inner imports only from its parent");
 
     let closed =
         files.map(|(path, text)| (path, if path == "a/inner.rs" { "use crate::b::X;" } else { text }));
-    let circle = ["a::inner", "b", "c"].map(|name| name.split("::").map(String::from).collect());
-    assert_eq!(circles(&uses(closed.into_iter())), BTreeSet::from([BTreeSet::from(circle)]));
+    let cycle = ["a::inner", "b", "c"].map(|name| name.split("::").map(String::from).collect());
+    assert_eq!(circles(&uses(closed.into_iter())), BTreeSet::from([BTreeSet::from(cycle)]));
 }

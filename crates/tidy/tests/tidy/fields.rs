@@ -12,14 +12,18 @@ use api::schema::{Schema, Shape};
 const OURS: [&str; 4] = ["metadata", "status", "apiVersion", "kind"];
 
 pub fn unread(code: &str) -> Vec<String> {
-    let cluster_own = ["Node", "Event", "EndpointSlice", "Lease"];
-    let kinds = KINDS.iter().filter(|kind| !cluster_own.contains(&kind.kind) && !kind.idle);
+    let cluster_managed = ["Node", "Event", "EndpointSlice", "Lease"];
+    let kinds = KINDS.iter().filter(|kind| !cluster_managed.contains(&kind.kind) && !kind.idle);
     let mut types: Vec<&str> = kinds.map(|kind| kind.type_name).collect();
 
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     while let Some(name) = types.pop() {
-        let Some(kind) = Schema::get().lookup(name).filter(|_| seen.insert(name)) else { continue };
+        let Some(kind) = Schema::get().lookup(name) else { continue };
+        if !seen.insert(name) {
+            continue;
+        }
+
         let fields = kind.fields.values().filter(|field| !OURS.contains(&field.name.as_str()));
         for field in fields.filter(|field| field.idle.is_none()) {
             if is_named(code, &field.name) {
@@ -54,7 +58,9 @@ fn is_named(code: &str, field: &str) -> bool {
 fn accessor(field: &str) -> String {
     let mut name = String::new();
     for (letter, previous) in field.chars().zip("_".chars().chain(field.chars())) {
-        name.extend((letter.is_ascii_uppercase() && previous.is_ascii_lowercase()).then_some('_'));
+        if letter.is_ascii_uppercase() && previous.is_ascii_lowercase() {
+            name.push('_');
+        }
         name.push(letter.to_ascii_lowercase());
     }
     if name == "type" { "type_".into() } else { name }

@@ -25,10 +25,11 @@ fn no_field_or_kind_is_looked_up_by_a_string() {
     let files = rust_files();
     let mut found = Vec::new();
     for prefix in TYPED {
-        let own: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
-        assert!(!own.is_empty(), "no files match {prefix}");
+        let matching: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
+        assert!(!matching.is_empty(), "no files match {prefix}");
 
-        for file in own.iter().filter(|file| !file.path.contains("/tests/") && file.name() != "tests.rs") {
+        for file in matching.iter().filter(|file| !file.path.contains("/tests/") && file.name() != "tests.rs")
+        {
             let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             found.extend(File { path: file.path.clone(), text: code.into() }.lines_where(is_lookup));
         }

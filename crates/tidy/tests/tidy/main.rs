@@ -63,13 +63,13 @@ const CRATES: &[(&str, &[&str])] = &[
 /// The longest that a file may be, without its blank lines, comments and inline tests.
 const MAX_CODE_LINES: usize = 600;
 
-/// How many files of a crate may use each other in a circle: to understand one means to read them all.
+/// The most files of a crate in one import cycle. To understand one of them, a reader must read them all.
 const CIRCLE: usize = 8;
 
-/// Places of one machine, which mean nothing on another. Written in two halves, so that this file passes.
+/// Paths that exist only on one machine. Written in two halves, so that this file passes.
 const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tmp/bash", "_jobs")];
 
-/// Hosts that packages come from: clients know them by themselves, and a copy that names them cannot use a mirror.
+/// Hosts of package registries. Clients have them built in, and a checkout that names them cannot use a mirror.
 const REGISTRY_HOSTS: &[&str] = &[
     concat!("index.", "crates.io"),
     concat!("static.", "crates.io"),
@@ -94,9 +94,9 @@ impl File {
         self.path.ends_with(".rs")
     }
 
-    /// `path:line` for every line that `broken` finds fault with.
-    fn lines_where(&self, broken: impl Fn(&str) -> bool) -> Vec<String> {
-        let numbered = self.text.lines().enumerate().filter(|(_, line)| broken(line));
+    /// `path:line` for every line for which `is_violation` returns true.
+    fn lines_where(&self, is_violation: impl Fn(&str) -> bool) -> Vec<String> {
+        let numbered = self.text.lines().enumerate().filter(|(_, line)| is_violation(line));
         numbered.map(|(index, line)| format!("{}:{}: {}", self.path, index + 1, line.trim())).collect()
     }
 }
@@ -105,7 +105,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is in crates/")
 }
 
-/// Every text file below the root but what is built, cached or git's own.
+/// Every text file below the root, except for build output, caches and git's files.
 fn files() -> Vec<File> {
     let mut found = Vec::new();
     let mut directories = vec![PathBuf::new()];
@@ -135,7 +135,7 @@ fn files() -> Vec<File> {
 fn is_made(path: &Path) -> bool {
     [".git", "target", ".cache", ".vagrant", "node_modules", "cli/console/dist"]
         .iter()
-        .any(|made| path.ends_with(made))
+        .any(|generated| path.ends_with(generated))
 }
 
 fn rust_files() -> Vec<File> {
@@ -147,8 +147,8 @@ fn pages() -> Vec<File> {
 }
 
 #[track_caller]
-fn nothing(rule: &str, broken: Vec<String>) {
-    assert!(broken.is_empty(), "{rule}\n  {}", broken.join("\n  "));
+fn nothing(rule: &str, violations: Vec<String>) {
+    assert!(violations.is_empty(), "{rule}\n  {}", violations.join("\n  "));
 }
 
 /// Our crates, each with those of ours that its manifest names, for building and for tests.
@@ -176,46 +176,46 @@ fn crates_use_only_crates_that_the_layout_lets_them_use() {
         .iter()
         .map(|(directory, allowed)| (directory.trim_start_matches("crates/"), *allowed))
         .collect();
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
 
     for (user, used) in dependencies() {
         let Some(allowed) = allowed.get(user.as_str()) else {
-            broken.push(format!("{user} has no place in the layout"));
+            violations.push(format!("{user} has no place in the layout"));
             continue;
         };
 
         let wrong = used.iter().filter(|used| !allowed.contains(&used.as_str()));
-        broken.extend(wrong.map(|used| format!("{user} uses {used}")));
+        violations.extend(wrong.map(|used| format!("{user} uses {used}")));
     }
 
-    nothing("arrows between crates that the layout does not have:", broken);
+    nothing("dependencies that the layout does not allow:", violations);
 }
 
 #[test]
 fn the_agents_modules_import_only_downward() {
     let files = rust_files();
-    let own = files.iter().filter_map(|file| Some((file.path.strip_prefix("agent/src/")?, &file.text)));
-    let broken = own.flat_map(|(path, text)| layers::violations(path, text));
-    nothing("imports in agent/src that break the layers of ARCHITECTURE.md:", broken.collect());
+    let sources = files.iter().filter_map(|file| Some((file.path.strip_prefix("agent/src/")?, &file.text)));
+    let violations = sources.flat_map(|(path, text)| layers::violations(path, text));
+    nothing("imports in agent/src that break the layers of ARCHITECTURE.md:", violations.collect());
 }
 
 #[test]
 fn few_files_use_each_other_in_a_circle() {
     let files = rust_files();
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for (name, _) in CRATES {
         let source = format!("{name}/src/");
-        let own =
+        let sources =
             files.iter().filter_map(|file| Some((file.path.strip_prefix(&source)?, file.text.as_str())));
-        let uses = circles::uses(own.filter(|(path, _)| !path.contains("test")));
-        let long = circles::circles(&uses).into_iter().filter(|circle| circle.len() > CIRCLE);
-        broken.extend(long.map(|circle| {
-            let files: Vec<String> = circle.iter().map(|module| module.join("::")).collect();
+        let uses = circles::uses(sources.filter(|(path, _)| !path.contains("test")));
+        let long = circles::circles(&uses).into_iter().filter(|cycle| cycle.len() > CIRCLE);
+        violations.extend(long.map(|cycle| {
+            let files: Vec<String> = cycle.iter().map(|module| module.join("::")).collect();
             format!("{name}, {} files: {}", files.len(), files.join(", "))
         }));
     }
 
-    nothing("too many files that use each other in a circle:", broken);
+    nothing("import cycles with too many files:", violations);
 }
 
 #[test]
@@ -231,8 +231,8 @@ fn fields_that_users_may_write_are_read_or_marked() {
         "crates/runtime/src/",
     ];
 
-    let own = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
-    let code = own.filter(|file| !file.path.contains("test"));
+    let sources = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
+    let code = sources.filter(|file| !file.path.contains("test"));
     let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());
     let code = code.collect::<Vec<_>>().join("\n");
     nothing(
@@ -244,35 +244,38 @@ fn fields_that_users_may_write_are_read_or_marked() {
 #[test]
 fn every_crate_inherits_the_lints_of_the_workspace() {
     let members: Vec<File> = files().into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
-    let broken = members.iter().filter(|file| !file.text.contains("[lints]\nworkspace = true"));
-    nothing("manifests without `[lints] workspace = true`:", broken.map(|file| file.path.clone()).collect());
+    let violations = members.iter().filter(|file| !file.text.contains("[lints]\nworkspace = true"));
+    nothing(
+        "manifests without `[lints] workspace = true`:",
+        violations.map(|file| file.path.clone()).collect(),
+    );
 }
 
 #[test]
 fn every_module_opens_with_what_it_is() {
     let files = rust_files();
-    let broken = files.iter().filter(|file| !file.text.starts_with("//! "));
-    nothing("modules that do not open with `//!`:", broken.map(|file| file.path.clone()).collect());
+    let violations = files.iter().filter(|file| !file.text.starts_with("//! "));
+    nothing("modules that do not open with `//!`:", violations.map(|file| file.path.clone()).collect());
 }
 
 #[test]
 fn modules_are_files_beside_their_directory() {
     let files = rust_files();
-    let broken = files.iter().filter(|file| file.name() == "mod.rs");
-    nothing("write foo.rs beside foo/, not foo/mod.rs:", broken.map(|file| file.path.clone()).collect());
+    let violations = files.iter().filter(|file| file.name() == "mod.rs");
+    nothing("write foo.rs beside foo/, not foo/mod.rs:", violations.map(|file| file.path.clone()).collect());
 }
 
 #[test]
 fn no_file_is_too_long() {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for file in rust_files() {
         let lines = count_code_lines(&file.text);
         if lines > MAX_CODE_LINES {
-            broken.push(format!("{} has {lines} lines of code, {MAX_CODE_LINES} are allowed", file.path));
+            violations.push(format!("{} has {lines} lines of code, {MAX_CODE_LINES} are allowed", file.path));
         }
     }
 
-    nothing("files that must be split:", broken);
+    nothing("files that must be split:", violations);
 }
 
 /// Paragraphs, comments and tests help the reader, so they do not count.
@@ -289,7 +292,7 @@ fn unsafe_code_is_in_files_named_sys_only() {
     nothing("unsafe code outside of sys.rs:", others.flat_map(|file| file.lines_where(has_unsafe)).collect());
 }
 
-/// Whether a line of code begins something unsafe. The word in comments and messages is free.
+/// Whether a line of code begins something unsafe. The word is allowed in comments and messages.
 fn has_unsafe(line: &str) -> bool {
     let code = line.split("//").next().unwrap_or_default();
     let after = code
@@ -311,12 +314,12 @@ fn is_word(c: char) -> bool {
 fn no_file_names_a_place_of_one_machine() {
     let files = files();
     nothing(
-        "paths of a work machine:",
+        "machine-specific paths:",
         files.iter().flat_map(|file| file.lines_where(names_machine_path)).collect(),
     );
 }
 
-/// A machine's path counts where it begins; as the tail of another one (`pods/x/…`) it is something else.
+/// Matches only at the start of a path, not in the tail of another one (`pods/x/…`).
 fn names_machine_path(line: &str) -> bool {
     let begins = |at: usize| line[..at].chars().last().is_none_or(|c| !is_word(c) && !"/.-~}])>".contains(c));
     MACHINE_PATHS.iter().any(|path| line.match_indices(path).any(|(at, _)| begins(at)))
@@ -343,11 +346,11 @@ fn decisions_have_a_title_and_a_date() {
     let pages = pages();
     let decisions =
         pages.iter().filter(|page| page.path.starts_with("docs/decisions/") && page.name() != "README.md");
-    let broken =
+    let violations =
         decisions.filter(|page| !page.text.starts_with("# ") || !page.text.lines().any(is_date_line));
     nothing(
         "decisions without `# title` first or without a line `Date: YYYY-MM-DD`:",
-        broken.map(|page| page.path.clone()).collect(),
+        violations.map(|page| page.path.clone()).collect(),
     );
 }
 

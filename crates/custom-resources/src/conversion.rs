@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_cannot_change_the_identity_or_server_managed_metadata() {
+    fn webhook_cannot_change_identity_or_metadata() {
         let stored = Object(
             json!({"apiVersion": "a.test/v1", "kind": "A", "metadata": {"name": "a", "generation": 2}}),
         );

@@ -70,7 +70,7 @@ impl Schema {
             unique::check(&self.root, old, new, &mut causes);
 
             if self.root.has_rules && causes.prevent_rules() {
-                causes.unplaced("validation rules were skipped; correct the other errors to run them");
+                causes.without_field("validation rules were skipped; correct the other errors to run them");
             } else {
                 rule_run::Runner::new(true).run(&self.root, old, new, &root, &mut causes);
             }

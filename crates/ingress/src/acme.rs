@@ -34,7 +34,7 @@ pub use http::{Failure, Http, Proxies};
 pub use renewal::{Certificate, RenewalInfo, SERVER, Window};
 pub use self_check::{CHALLENGES, SelfCheckError, self_check};
 
-const ACCOUNT: &str = "account.json";
+const ACCOUNT_KEY: &str = "account.json";
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
 /// The requests of one attempt to obtain a certificate. Once the CA rate-limits it, no further requests are made.
@@ -123,7 +123,7 @@ impl Account {
         let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
         let stored = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
         let credentials =
-            stored.and_then(|secret| serde_json::from_slice(&content(secret, ACCOUNT).ok()?).ok());
+            stored.and_then(|secret| serde_json::from_slice(&content(secret, ACCOUNT_KEY).ok()?).ok());
         if let Some(credentials) = credentials {
             return Ok((Account { account: builder.from_credentials(credentials).await?, session }, None));
         }
@@ -137,7 +137,7 @@ impl Account {
         };
 
         let (account, credentials) = builder.create(&registration, issuer.server().into(), None).await?;
-        let data = json!({ACCOUNT: STANDARD.encode(serde_json::to_vec(&credentials)?)});
+        let data = json!({ACCOUNT_KEY: STANDARD.encode(serde_json::to_vec(&credentials)?)});
         Ok((Account { account, session }, Some(data)))
     }
 

@@ -11,11 +11,11 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
-pub static STAND_IN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+pub static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let key = rcgen::KeyPair::generate().ok()?;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
-    pair(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
+    load_pair(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
 });
 
 pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
@@ -24,10 +24,10 @@ pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
 }
 
 pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
-    pair(&content(secret, "tls.crt")?, &content(secret, "tls.key")?)
+    load_pair(&content(secret, "tls.crt")?, &content(secret, "tls.key")?)
 }
 
-fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
+fn load_pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let [chain, key] = [chain, key].map(|file| file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file));
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
     let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt contains no PEM certificates")?;

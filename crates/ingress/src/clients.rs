@@ -27,11 +27,11 @@ pub use requests::{InFlight, Requests, Streams, Tracked, UNREAD};
 
 /// How long a connection must be idle before it can be closed for a client with about as many connections.
 const MIN_IDLE: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(100);
+const SHED_INTERVAL: Duration = Duration::from_millis(100);
 /// How many of a client's oldest connections are compared to find an idle one.
-const SAMPLE: usize = 256;
+const MAX_CONNECTIONS_SEARCHED: usize = 256;
 /// How many of the addresses with the most connections are searched for an idle one.
-const ADDRESSES: usize = 8;
+const MAX_ADDRESSES_SEARCHED: usize = 8;
 
 static ARE_LIMITED: AtomicBool = AtomicBool::new(true);
 
@@ -70,7 +70,7 @@ impl Socket {
         clock::now().duration_since(self.opened).as_millis() as u64
     }
 
-    fn idle(&self) -> Duration {
+    fn idle_time(&self) -> Duration {
         Duration::from_millis(self.age_ms().saturating_sub(self.active_ms.load(Relaxed)))
     }
 }
@@ -99,8 +99,9 @@ impl Table {
     /// in flight.
     fn idlest(&self, address: IpAddr, is_busy: bool) -> Option<(IpAddr, u64, &Socket)> {
         let all = self.by_address.get(&address)?.iter();
-        let oldest = all.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(SAMPLE);
-        let (id, socket) = oldest.min_by_key(|(_, socket)| std::cmp::Reverse(socket.idle()))?;
+        let oldest =
+            all.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(MAX_CONNECTIONS_SEARCHED);
+        let (id, socket) = oldest.min_by_key(|(_, socket)| std::cmp::Reverse(socket.idle_time()))?;
         Some((address, *id, socket))
     }
 
@@ -110,10 +111,11 @@ impl Table {
         let Some(&(count, heaviest)) = self.by_count.last() else { return Some(()) };
 
         let is_heavier = count > self.by_address.get(&newcomer).map_or(0, BTreeMap::len) + 1;
-        let heavy = self.by_count.iter().rev().take(ADDRESSES);
-        let idle = heavy
-            .filter_map(|(_, address)| self.idlest(*address, false))
-            .find(|(address, _, socket)| is_heavier && *address == heaviest || socket.idle() >= MIN_IDLE);
+        let heavy = self.by_count.iter().rev().take(MAX_ADDRESSES_SEARCHED);
+        let idle =
+            heavy.filter_map(|(_, address)| self.idlest(*address, false)).find(|(address, _, socket)| {
+                is_heavier && *address == heaviest || socket.idle_time() >= MIN_IDLE
+            });
         let (address, id, socket) = match idle {
             Some(idle) => idle,
             None if is_heavier && count > self.total / 4 => self.idlest(heaviest, true)?,
@@ -139,7 +141,7 @@ impl Clients {
             if slots.available_permits() == 0 && are_limited() {
                 self.table().shed(address)?;
             }
-            if let Ok(slot) = timeout(RETRY, slots.clone().acquire_owned()).await {
+            if let Ok(slot) = timeout(SHED_INTERVAL, slots.clone().acquire_owned()).await {
                 return slot.ok();
             }
         }
@@ -280,7 +282,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_listener_closes_a_connection_of_its_heaviest_client_only() {
+    async fn full_listener_sheds_only_its_heaviest_client() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let clients = Clients::default();
         let slots = Arc::new(Semaphore::new(4));
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_and_websockets_are_closed_last_and_only_those_of_a_dominant_client() {
+    async fn busy_connections_are_shed_last() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let clients = Clients::default();
         let open = async |last: u8, status: Option<u16>| {

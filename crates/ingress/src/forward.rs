@@ -79,7 +79,7 @@ impl Pool {
                     },
                 };
 
-                let retry_copy = may_retry.then(|| copy(&request));
+                let retry_copy = may_retry.then(|| copy_request(&request));
                 let progress_marker = || {
                     let should_abort = may_retry && is_lost() || endpoint.is_dead(dialer);
                     (!should_abort).then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
@@ -128,7 +128,7 @@ async fn await_with_progress<F: Future>(
     None
 }
 
-fn copy(request: &Request<Upload>) -> Request<Upload> {
+fn copy_request(request: &Request<Upload>) -> Request<Upload> {
     let mut copy = Request::default();
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();

@@ -15,13 +15,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 /// The size limit for a request's head, and therefore for any single line.
-pub const LONGEST_HEAD: usize = 64 << 10;
+pub const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long input is drained before a close (lingering close). Closing with unread input could discard the
 /// response.
 pub const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-enum Place {
+enum State {
     #[default]
     Between,
     /// In the request head, with the body length that its headers have declared so far.
@@ -42,7 +42,7 @@ enum Length {
 
 #[derive(Default)]
 pub struct Framing {
-    place: Place,
+    state: State,
     line: Vec<u8>,
 }
 
@@ -52,9 +52,9 @@ impl Framing {
         let mut offset = 0;
         while offset < bytes.len() {
             let rest = &bytes[offset..];
-            match &mut self.place {
-                Place::Broken => break,
-                Place::Body(remaining) | Place::Chunk(remaining) => {
+            match &mut self.state {
+                State::Broken => break,
+                State::Body(remaining) | State::Chunk(remaining) => {
                     let taken = (rest.len() as u64).min(*remaining);
                     *remaining -= taken;
                     offset += taken as usize;
@@ -64,19 +64,19 @@ impl Framing {
                     self.line.extend_from_slice(&rest[..end.unwrap_or(rest.len())]);
                     offset += end.unwrap_or(rest.len());
 
-                    if self.line.len() > LONGEST_HEAD {
-                        self.place = Place::Broken;
+                    if self.line.len() > MAX_HEAD_BYTES {
+                        self.state = State::Broken;
                     } else if end.is_some() {
-                        self.place = self.after_line().unwrap_or(Place::Broken);
+                        self.state = self.after_line().unwrap_or(State::Broken);
                         self.line.clear();
-                        offset += usize::from(self.place != Place::Broken);
+                        offset += usize::from(self.state != State::Broken);
                     }
                 }
             }
 
-            self.place = match self.place {
-                Place::Body(0) => Place::Between,
-                Place::Chunk(0) => Place::ChunkEnd,
+            self.state = match self.state {
+                State::Body(0) => State::Between,
+                State::Chunk(0) => State::ChunkEnd,
                 state => state,
             };
         }
@@ -84,39 +84,43 @@ impl Framing {
         offset
     }
 
-    fn after_line(&self) -> Option<Place> {
+    fn after_line(&self) -> Option<State> {
         let line = self.line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r'))?;
-        Some(match (self.place, line.is_empty()) {
-            (Place::Between | Place::Head(None) | Place::Trailers, true) => Place::Between,
-            (Place::Between, false) => Place::Head(None),
-            (Place::Head(Some(Length::Bytes(count))), true) => Place::Body(count),
-            (Place::Head(Some(Length::Chunked)) | Place::ChunkEnd, true) => Place::ChunkSize,
-            (Place::Head(length), false) => {
-                match (field(line, b"content-length:"), field(line, b"transfer-encoding:"), length) {
-                    (None, None, _) => Place::Head(length),
-                    (Some(count), _, None) => Place::Head(Some(Length::Bytes(number(count, 10)?))),
+        Some(match (self.state, line.is_empty()) {
+            (State::Between | State::Head(None) | State::Trailers, true) => State::Between,
+            (State::Between, false) => State::Head(None),
+            (State::Head(Some(Length::Bytes(count))), true) => State::Body(count),
+            (State::Head(Some(Length::Chunked)) | State::ChunkEnd, true) => State::ChunkSize,
+            (State::Head(length), false) => {
+                match (
+                    header_value(line, b"content-length:"),
+                    header_value(line, b"transfer-encoding:"),
+                    length,
+                ) {
+                    (None, None, _) => State::Head(length),
+                    (Some(count), _, None) => State::Head(Some(Length::Bytes(parse_number(count, 10)?))),
                     (_, Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
-                        Place::Head(Some(Length::Chunked))
+                        State::Head(Some(Length::Chunked))
                     }
                     _ => return None,
                 }
             }
-            (Place::ChunkSize, _) => match number(line.split(|byte| *byte == b';').next()?, 16)? {
-                0 => Place::Trailers,
-                size => Place::Chunk(size),
+            (State::ChunkSize, _) => match parse_number(line.split(|byte| *byte == b';').next()?, 16)? {
+                0 => State::Trailers,
+                size => State::Chunk(size),
             },
-            (Place::Trailers, false) => Place::Trailers,
+            (State::Trailers, false) => State::Trailers,
             _ => return None,
         })
     }
 }
 
-fn field<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+fn header_value<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let (found, value) = line.split_at_checked(name.len())?;
     found.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
 }
 
-fn number(digits: &[u8], radix: u32) -> Option<u64> {
+fn parse_number(digits: &[u8], radix: u32) -> Option<u64> {
     let text = std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?;
     u64::from_str_radix(text, radix).ok()
 }
@@ -133,13 +137,13 @@ pub struct Signs {
 pub struct Strict<S> {
     stream: S,
     framing: Framing,
-    signs: Arc<Signs>,
-    lingers: Option<Pin<Box<Sleep>>>,
+    flags: Arc<Signs>,
+    linger_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Strict<S> {
     pub fn new(stream: S, flags: Arc<Signs>) -> Strict<S> {
-        Strict { stream, framing: Framing::default(), signs: flags, lingers: None }
+        Strict { stream, framing: Framing::default(), flags, linger_timer: None }
     }
 }
 
@@ -152,13 +156,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
 
-        if !self.signs.is_upgraded.load(Relaxed) {
+        if !self.flags.is_upgraded.load(Relaxed) {
             let new = &mut buffer.filled_mut()[before..];
             let valid = self.framing.take(new);
             new[valid..].fill(0);
 
-            if self.framing.place == Place::Broken {
-                self.signs.is_broken.store(true, Relaxed);
+            if self.framing.state == State::Broken {
+                self.flags.is_broken.store(true, Relaxed);
 
                 // Append a blank line, because hyper parses a head again only once it appears complete.
                 let invalid = buffer.filled().len() - before - valid;
@@ -195,12 +199,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Strict { stream, framing, signs: flags, lingers: linger_timer } = self.get_mut();
+        let Strict { stream, framing, flags, linger_timer } = self.get_mut();
         if linger_timer.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
 
-        if framing.place != Place::Between && !flags.is_upgraded.load(Relaxed) {
+        if framing.state != State::Between && !flags.is_upgraded.load(Relaxed) {
             let timer = linger_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
             let mut scratch = [0; 8192];
             while timer.as_mut().poll(cx).is_pending() {

@@ -3,7 +3,7 @@
 
 use api::manifest::fuzzing::Target;
 
-use crate::framing::{Framing, LONGEST_HEAD};
+use crate::framing::{Framing, MAX_HEAD_BYTES};
 use crate::proxy_protocol::{Parsed, V2_SIGNATURE, parse};
 
 pub const TARGETS: &[Target] =
@@ -19,7 +19,7 @@ fn requests() -> Vec<Vec<u8>> {
 
 fn check_framing(bytes: &[u8]) -> Result<bool, String> {
     // Where an overlong line is cut off does depend on the reads.
-    let bytes = &bytes[..bytes.len().min(LONGEST_HEAD)];
+    let bytes = &bytes[..bytes.len().min(MAX_HEAD_BYTES)];
     let valid = Framing::default().take(bytes);
 
     for size in [1, 2, 7] {

@@ -12,24 +12,24 @@ use crate::framing::Signs;
 use crate::origin::Origin;
 use crate::settings::Settings;
 
-static FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-static CLAIMED: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static ORIGINAL_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-static ASKED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-static PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-static PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-static PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// The client of a connection.
 pub struct Client {
     pub origin: Origin,
-    pub signs: Arc<Signs>,
+    pub flags: Arc<Signs>,
     pub _slot: OwnedSemaphorePermit,
     pub _entry: crate::clients::Entry,
 }
 
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1), and those for which `should_remove` returns true.
-pub fn end_to_end(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
+pub fn remove_hop_by_hop(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
     let lines = headers.get_all(CONNECTION);
     let named: Vec<&[u8]> =
         lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).take(32).collect();
@@ -51,9 +51,9 @@ pub fn end_to_end(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool)
 }
 
 /// Whether a client's header must be removed. CGI treats `_` as `-`, and turns `Proxy` into `HTTP_PROXY`.
-fn is_ours_to_say(name: &str) -> bool {
+fn is_reserved(name: &str) -> bool {
     if name.contains('_') {
-        return is_ours_to_say(&name.replace('_', "-"));
+        return is_reserved(&name.replace('_', "-"));
     }
     name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded" | "proxy" | "expect")
 }
@@ -69,7 +69,7 @@ fn joined(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Option<He
 }
 
 /// Rewrites a client's headers for the backend. `Upgrade` is kept only if the upgrade is allowed.
-pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, settings: &Settings) {
+pub fn rewrite_for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, settings: &Settings) {
     let headers = &mut head.headers;
 
     // After an upgrade to HTTP/2, a client could request any path from the backend and bypass routing.
@@ -78,11 +78,11 @@ pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, se
     let upgrade =
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
-    let claimed = joined(headers, &FOR, b", ").or_else(|| headers.get(&FOR).cloned());
+    let claimed = joined(headers, &FORWARDED_FOR, b", ").or_else(|| headers.get(&FORWARDED_FOR).cloned());
     // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
     let cookie = joined(headers, &COOKIE, b"; ");
 
-    end_to_end(headers, is_ours_to_say);
+    remove_hop_by_hop(headers, is_reserved);
     headers.reserve(6);
 
     let mut put = |name: &HeaderName, value: Option<HeaderValue>| {
@@ -91,13 +91,13 @@ pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, se
         }
     };
     put(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
-    put(&FOR, Some(origin.address_text.clone()));
+    put(&FORWARDED_FOR, Some(origin.address_text.clone()));
     put(&REAL_IP, Some(origin.address_text.clone()));
-    put(&ASKED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
-    put(&PROTO, Some(HeaderValue::from_static(origin.scheme())));
-    put(&PORT, Some(origin.port()));
-    put(&PREFIX, settings.prefix.clone());
-    put(&CLAIMED, claimed);
+    put(&FORWARDED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
+    put(&FORWARDED_PROTO, Some(HeaderValue::from_static(origin.scheme())));
+    put(&FORWARDED_PORT, Some(origin.port()));
+    put(&FORWARDED_PREFIX, settings.prefix.clone());
+    put(&ORIGINAL_FORWARDED_FOR, claimed);
     put(&COOKIE, cookie);
     put(&TE, trailers);
     put(&CONNECTION, upgrade.is_some().then(|| HeaderValue::from_static("upgrade")));

@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::clients::{self, Clients, Connection, Requests, Streams, UNREAD};
 use crate::clock;
-use crate::framing::{LONGEST_HEAD, Strict};
+use crate::framing::{MAX_HEAD_BYTES, Strict};
 use crate::headers::Client;
 use crate::origin::Origin;
 use crate::proxy::Proxy;
@@ -30,7 +30,7 @@ use crate::upstream::KEEPALIVE;
 /// timeouts of load balancers in front.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(75);
 /// The delay after a failed `accept`.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The HTTP and HTTPS ports share their slots, so a connection to one may displace a connection to the other.
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
@@ -54,10 +54,10 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
     let tls = has_tls.then(|| acceptor(proxy.clone())).transpose().map_err(io::Error::other)?;
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let Some(_slot) = CLIENTS.slot(&proxy.places, peer.ip()).await else { continue };
+        let Some(_slot) = CLIENTS.slot(&proxy.slots, peer.ip()).await else { continue };
 
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
         let proxy = proxy.clone();
@@ -76,12 +76,12 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             }
 
             let origin = Origin::of_connection(peer.ip(), has_tls, header);
-            let client = Arc::new(Client { origin, signs: Arc::default(), _slot, _entry: entry });
+            let client = Arc::new(Client { origin, flags: Arc::default(), _slot, _entry: entry });
 
             // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
-                Some(tls) => Box::pin(secure(proxy, client, stream, tls)).await,
-                None => Box::pin(plain(proxy, client, stream)).await,
+                Some(tls) => Box::pin(serve_tls(proxy, client, stream, tls)).await,
+                None => Box::pin(serve_plain(proxy, client, stream)).await,
             };
         });
     }
@@ -113,14 +113,14 @@ fn acceptor(proxy: Arc<Proxy>) -> Result<TlsAcceptor, rustls::Error> {
     Ok(Arc::new(config).into())
 }
 
-async fn plain(proxy: Arc<Proxy>, client: Arc<Client>, stream: Connection) -> io::Result<()> {
+async fn serve_plain(proxy: Arc<Proxy>, client: Arc<Client>, stream: Connection) -> io::Result<()> {
     let mut first = [0; 4];
     timeout(CLIENT_TIMEOUT, stream.stream().peek(&mut first)).await??;
-    speak(proxy, client, stream.requests(), stream, first == *b"PRI ").await;
+    serve_http(proxy, client, stream.requests(), stream, first == *b"PRI ").await;
     Ok(())
 }
 
-async fn secure(
+async fn serve_tls(
     proxy: Arc<Proxy>,
     client: Arc<Client>,
     stream: Connection,
@@ -128,11 +128,11 @@ async fn secure(
 ) -> io::Result<()> {
     let stream = timeout(CLIENT_TIMEOUT, tls.accept(stream)).await??;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    speak(proxy, client, stream.get_ref().0.requests(), stream, is_http2).await;
+    serve_http(proxy, client, stream.get_ref().0.requests(), stream, is_http2).await;
     Ok(())
 }
 
-async fn speak(
+async fn serve_http(
     proxy: Arc<Proxy>,
     client: Arc<Client>,
     in_flight: Requests,
@@ -145,7 +145,7 @@ async fn speak(
         let proxy = proxy.clone();
         let client = client.clone();
         let counted = in_flight.begin();
-        async move { Ok::<_, Infallible>(counted.until_end_of(proxy.answer(request, &client).await)) }
+        async move { Ok::<_, Infallible>(counted.until_end_of(proxy.handle(request, &client).await)) }
     });
 
     if !is_http2 {
@@ -153,10 +153,10 @@ async fn speak(
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(CLIENT_TIMEOUT)
-            .max_buf_size(LONGEST_HEAD)
+            .max_buf_size(MAX_HEAD_BYTES)
             .title_case_headers(true);
 
-        let stream = TokioIo::new(Strict::new(stream, client.signs.clone()));
+        let stream = TokioIo::new(Strict::new(stream, client.flags.clone()));
         let _ = builder.serve_connection(stream, service).with_upgrades().await;
         return;
     }
@@ -165,7 +165,7 @@ async fn speak(
     builder
         .timer(TokioTimer::new())
         .keep_alive_interval(CLIENT_TIMEOUT)
-        .max_header_list_size(LONGEST_HEAD as u32);
+        .max_header_list_size(MAX_HEAD_BYTES as u32);
 
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
     let mut seen = 0;

@@ -13,18 +13,18 @@ use tokio::time::Instant;
 
 use crate::clock;
 
-const MOST_WAITING: usize = 16 << 20;
+const MAX_PENDING_BYTES: usize = 16 << 20;
 /// nginx's status code for a client that disconnected before the response.
-const LEFT: u16 = 499;
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 #[derive(Default)]
 pub struct Log {
-    waiting: Mutex<Waiting>,
+    pending: Mutex<Pending>,
     written: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Pending {
     lines: Vec<u8>,
     /// The time of the first pending line, which is used for all of them.
     time: String,
@@ -34,18 +34,18 @@ impl Log {
     /// Waits for new lines, and returns all those since the last call.
     pub async fn take(&self) -> Vec<u8> {
         self.written.notified().await;
-        std::mem::take(&mut self.waiting().lines)
+        std::mem::take(&mut self.pending().lines)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock()
     }
 }
 
 /// One request's log line. It is written on drop, when the response ends or the client disconnects.
 pub struct Entry {
     log: Arc<Log>,
-    began: Instant,
+    started: Instant,
     client: HeaderValue,
     method: Method,
     uri: Uri,
@@ -63,7 +63,7 @@ impl Entry {
     pub fn begin(log: Arc<Log>, client: HeaderValue, head: &Parts, host: Option<HeaderValue>) -> Box<Entry> {
         Box::new(Entry {
             log,
-            began: clock::now(),
+            started: clock::now(),
             client,
             method: head.method.clone(),
             uri: head.uri.clone(),
@@ -71,7 +71,7 @@ impl Entry {
             referer: head.headers.get(REFERER).cloned(),
             user_agent: head.headers.get(USER_AGENT).cloned(),
             host,
-            status: LEFT,
+            status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
             owner: None,
             endpoint: None,
@@ -94,7 +94,7 @@ impl Drop for Entry {
         let endpoint = self.endpoint.as_deref().unwrap_or("-");
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
 
-        let elapsed = self.began.elapsed();
+        let elapsed = self.started.elapsed();
         crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, elapsed);
 
         let mut rest = Vec::with_capacity(256);
@@ -106,13 +106,13 @@ impl Drop for Entry {
             millis % 1000
         );
 
-        let Waiting { lines, time } = &mut *self.log.waiting();
+        let Pending { lines, time } = &mut *self.log.pending();
         if lines.is_empty() {
             *time = clock::wall().strftime(" - - [%d/%b/%Y:%T +0000] ").to_string();
             self.log.written.notify_one();
         }
 
-        if lines.len() < MOST_WAITING {
+        if lines.len() < MAX_PENDING_BYTES {
             lines.extend_from_slice(self.client.as_bytes());
             lines.extend_from_slice(time.as_bytes());
             lines.extend_from_slice(&rest);

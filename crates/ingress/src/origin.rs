@@ -27,7 +27,7 @@ impl Origin {
         let is_offloaded = header.is_some_and(|header| header.has_tls || header.destination_port == 443);
         Origin {
             address,
-            address_text: text(address),
+            address_text: address_header(address),
             is_https: has_tls || is_offloaded,
             port: header.map(|header| header.destination_port),
             authority: None,
@@ -47,7 +47,7 @@ impl Origin {
 
         // Each proxy appends its peer. Everything to the left of the last untrusted address may be forged.
         let mut address = self.address;
-        for hop in entries("x-forwarded-for").rev().map_while(hop) {
+        for hop in entries("x-forwarded-for").rev().map_while(parse_hop) {
             address = hop;
             if !proxies.ranges.contains(hop) {
                 break;
@@ -68,7 +68,7 @@ impl Origin {
 
         Some(Origin {
             address,
-            address_text: text(address),
+            address_text: address_header(address),
             is_https,
             port: port.or(connection_port),
             authority: authority.and_then(|host| host.parse().ok()).filter(target::is_authority),
@@ -86,12 +86,12 @@ impl Origin {
 }
 
 /// An entry of `X-Forwarded-For`. Some proxies add the port.
-fn hop(entry: &[u8]) -> Option<IpAddr> {
+fn parse_hop(entry: &[u8]) -> Option<IpAddr> {
     let entry = std::str::from_utf8(entry).ok()?;
     let address = entry.parse().or_else(|_| entry.parse::<SocketAddr>().map(|socket| socket.ip()));
     address.ok().map(|address| address.to_canonical())
 }
 
-fn text(address: IpAddr) -> HeaderValue {
+fn address_header(address: IpAddr) -> HeaderValue {
     address.to_string().parse().unwrap_or(HeaderValue::from_static("-"))
 }

@@ -16,14 +16,14 @@ use crate::certificates::content;
 use crate::clock;
 
 /// The limits of `htpasswd`.
-const LONGEST_PASSWORD: usize = 255;
-const HIGHEST_COST: u32 = 17;
+const MAX_PASSWORD_BYTES: usize = 255;
+const MAX_BCRYPT_COST: u32 = 17;
 
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 pub struct Users {
     /// By username: the password hash, and a fast digest of the password once it has been verified.
-    known: HashMap<Vec<u8>, (String, OnceLock<Vec<u8>>)>,
+    by_name: HashMap<Vec<u8>, (String, OnceLock<Vec<u8>>)>,
     /// For `WWW-Authenticate`.
     pub challenge: HeaderValue,
 }
@@ -47,7 +47,7 @@ impl Users {
             let name = fields.next().unwrap_or("");
 let hash = fields.next().unwrap_or("");
             let is_bcrypt =
-                hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= HIGHEST_COST);
+                hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= MAX_BCRYPT_COST);
 
             if is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
 Ok((name.into(), (hash.into(), OnceLock::new())))
@@ -61,7 +61,7 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
             .parse()
             .map_err(|_| "auth-realm contains invalid characters")?;
 
-        Ok(Users { known: known.collect::<Result<_, _>>()?, challenge })
+        Ok(Users { by_name: known.collect::<Result<_, _>>()?, challenge })
     }
 
     /// Returns `Some` if the header has a valid username and password.
@@ -74,11 +74,11 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
         let pair = STANDARD.decode(encoded.trim()).ok()?;
         // `rest` is the password with its leading colon.
         let (name, rest) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
-        if rest.len() > LONGEST_PASSWORD + 1 {
+        if rest.len() > MAX_PASSWORD_BYTES + 1 {
             return None;
         }
 
-        let (hash, verified) = self.known.get(name)?;
+        let (hash, verified) = self.by_name.get(name)?;
         let fast_digest = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
         if verified.get() == Some(&fast_digest) {
             return Some(());
@@ -87,7 +87,7 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
         let permit = HASHING.acquire().await;
         let hash = hash.clone();
         let password = rest[1..].to_vec();
-        let (is_valid, _) = clock::blocking(move || (fits(&password, &hash), permit)).await?;
+        let (is_valid, _) = clock::blocking(move || (matches_hash(&password, &hash), permit)).await?;
         if !is_valid {
             return None;
         }
@@ -97,7 +97,7 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
     }
 }
 
-fn fits(password: &[u8], hash: &str) -> bool {
+fn matches_hash(password: &[u8], hash: &str) -> bool {
     // Compare digests first, so that the timing reveals nothing about the hash.
     let same = |a: &str, b: &str| Md5::digest(a) == Md5::digest(b) && a == b;
 

@@ -35,7 +35,7 @@ use crate::upstream::{Dialer, Endpoints};
 use crate::{clock, target};
 use answer::{Download, Source, own};
 
-const BAD: StatusCode = StatusCode::BAD_REQUEST;
+const BAD_REQUEST: StatusCode = StatusCode::BAD_REQUEST;
 
 /// Looks up the response for an ACME challenge token.
 pub type Challenges =
@@ -46,7 +46,7 @@ pub struct Proxy {
     dialer: Dialer,
     challenges: Challenges,
     log: Arc<Log>,
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) slots: Arc<Semaphore>,
 }
 
 impl Proxy {
@@ -57,7 +57,7 @@ impl Proxy {
             dialer,
             challenges,
             log: Arc::default(),
-            places: Arc::new(Semaphore::new(clients)),
+            slots: Arc::new(Semaphore::new(clients)),
         }
     }
 
@@ -113,7 +113,7 @@ impl Proxy {
         self.table.read()
     }
 
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         request: Request<Incoming>,
         client: &Arc<Client>,
@@ -128,7 +128,7 @@ impl Proxy {
         let mut entry = Entry::begin(self.log.clone(), origin.address_text.clone(), &head, authority.clone());
         let mut response =
             self.route(head, body, authority, client, origin, &mut entry).await.unwrap_or_else(|status| {
-                let closes = status == BAD && version != Version::HTTP_2;
+                let closes = status == BAD_REQUEST && version != Version::HTTP_2;
                 own(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
             });
 
@@ -150,13 +150,13 @@ impl Proxy {
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
         let mut body = Upload::new(body, head.version == Version::HTTP_2);
-        if client.signs.is_broken.load(Relaxed) || head.method == Method::CONNECT {
-            return Err(BAD);
+        if client.flags.is_broken.load(Relaxed) || head.method == Method::CONNECT {
+            return Err(BAD_REQUEST);
         }
 
-        let authority = authority.ok_or(BAD)?;
+        let authority = authority.ok_or(BAD_REQUEST)?;
         let host = target::host(&authority);
-        let path = target::canonical(head.uri.path()).ok_or(BAD)?;
+        let path = target::canonical(head.uri.path()).ok_or(BAD_REQUEST)?;
 
         if let Some(token) = path.strip_prefix(CHALLENGES)
             && let Some(key_authorization) = (self.challenges)(token).await
@@ -186,14 +186,14 @@ impl Proxy {
             return Ok(own(StatusCode::UNAUTHORIZED, Some((WWW_AUTHENTICATE, users.challenge.clone()))));
         }
 
-        body.limit = settings.body_bytes;
+        body.limit = settings.max_body_bytes;
         if body.size_hint().lower() > body.limit {
             return Err(StatusCode::PAYLOAD_TOO_LARGE);
         }
 
         if let Some(target) = &route.rewrite {
             let request = rewrite::Request { uri: &head.uri, authority: requested, scheme: origin.scheme() };
-            match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD)? {
+            match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD_REQUEST)? {
                 Rewritten::Forward(uri) => head.uri = uri,
                 Rewritten::Redirect(location) => {
                     return Ok(own(StatusCode::FOUND, Some((LOCATION, location))));
@@ -201,7 +201,7 @@ impl Proxy {
             }
         }
 
-        headers::for_backend(&mut head, authority.clone(), origin, settings);
+        headers::rewrite_for_backend(&mut head, authority.clone(), origin, settings);
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
         let pool = group
             .pools
@@ -209,15 +209,15 @@ impl Proxy {
             .filter(|pool| !pool.endpoints.is_empty())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
 
-        let request = spoken(head, body, pool.endpoints[0].protocol).ok_or(BAD)?;
+        let request = backend_request(head, body, pool.endpoints[0].protocol).ok_or(BAD_REQUEST)?;
         let (mut response, _lease) = pool.forward(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
+            client.flags.is_upgraded.store(upgrade.is_some(), Relaxed);
             let upgrade = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
             clock::spawn(tunnel(upgrade, hyper::upgrade::on(&mut response), client.clone()));
         } else {
             let is_chunked = response.headers().contains_key(TRANSFER_ENCODING);
-            headers::end_to_end(response.headers_mut(), |name| is_chunked && name == "content-length");
+            headers::remove_hop_by_hop(response.headers_mut(), |name| is_chunked && name == "content-length");
         }
 
         *response.version_mut() = Version::HTTP_11;
@@ -246,7 +246,7 @@ fn redirection(
 }
 
 /// Converts the request to the backend's HTTP version.
-fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
+fn backend_request(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
     let mut uri = Uri::builder().path_and_query(head.uri.path_and_query()?.clone());
     if protocol.http2 {
         uri = uri

@@ -19,7 +19,7 @@ use crate::settings::{Protocol, Secrets, Settings, is_pattern};
 use crate::target::canonical;
 
 /// The memory limit of one compiled regular expression.
-const PATTERN_BYTES: usize = 1 << 20;
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 const OPERATORS: [char; 11] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\', ')'];
 
 /// A port of a Service.
@@ -47,7 +47,7 @@ pub struct Route {
     /// The `NAMESPACE/NAME` of the route's Ingress.
     pub owner: Arc<str>,
     path: String,
-    by: Match,
+    kind: Match,
     /// The path as written.
     text: String,
     /// Whether `text` is a regular expression without operators, which matches as a case-insensitive prefix.
@@ -90,7 +90,7 @@ impl Routes {
         let tls = ingress.list("/spec/tls");
         let is_default =
             ingress.list("/spec/rules").is_empty() || tls.iter().any(|entry| entry["hosts"][0].is_null());
-        let listed = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(key);
+        let listed = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(host_key);
         hosts(ingress).chain(listed).chain(is_default.then(String::new)).collect()
     }
 
@@ -110,13 +110,13 @@ impl Routes {
         for rule in ingress.list("/spec/rules") {
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
                 let destination = self.backend(ingress, &settings, &path["backend"], &mut problems);
-                let host = key(&rule["host"]);
-                let is_pattern = is_pattern(ingress, text_of(path));
+                let host = host_key(&rule["host"]);
+                let is_pattern = is_pattern(ingress, path_text(path));
                 let mut route = Route::of(path, is_pattern, owner.clone(), destination, &mut problems);
 
                 // Traefik matches prefixes of characters, or patterns. None of those requests may reach an open route.
                 if is_for_traefik && settings.is_none() && !is_pattern {
-                    route.is_plain_pattern = !matches!(route.by, Match::Exact);
+                    route.is_plain_pattern = !matches!(route.kind, Match::Exact);
                     route.also_match_as_pattern();
                 }
 
@@ -190,7 +190,8 @@ impl Routes {
                 }
             });
 
-            let mut tls_hosts: Vec<String> = tls["hosts"].as_array().into_iter().flatten().map(key).collect();
+            let mut tls_hosts: Vec<String> =
+                tls["hosts"].as_array().into_iter().flatten().map(host_key).collect();
             if tls_hosts.is_empty() {
                 tls_hosts.extend(hosts(ingress).chain([String::new()]));
             }
@@ -247,20 +248,20 @@ impl Routes {
     }
 }
 
-fn key(host: &Value) -> String {
+fn host_key(host: &Value) -> String {
     host.as_str().unwrap_or("").trim_start_matches('*').into()
 }
 
 fn hosts(ingress: &Object) -> impl Iterator<Item = String> {
-    ingress.list("/spec/rules").iter().map(|rule| key(&rule["host"]))
+    ingress.list("/spec/rules").iter().map(|rule| host_key(&rule["host"]))
 }
 
-fn text_of(path: &Value) -> &str {
+fn path_text(path: &Value) -> &str {
     path["path"].as_str().filter(|text| !text.is_empty()).unwrap_or("/")
 }
 
 fn compile(text: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&format!("^(?is:{text})")).size_limit(PATTERN_BYTES).build()
+    RegexBuilder::new(&format!("^(?is:{text})")).size_limit(MAX_PATTERN_BYTES).build()
 }
 
 impl Route {
@@ -271,7 +272,7 @@ impl Route {
         mut destination: Option<(Arc<Settings>, usize)>,
         problems: &mut Vec<String>,
     ) -> Route {
-        let text = text_of(spec);
+        let text = path_text(spec);
         let mut pattern = None;
 
         let written = spec["path"].as_str().unwrap_or("");
@@ -306,7 +307,7 @@ impl Route {
         Route {
             owner,
             path: path.into(),
-            by: kind,
+            kind,
             text: text.into(),
             is_plain_pattern,
             pattern,
@@ -317,18 +318,18 @@ impl Route {
 
     /// The path keeps its literal meaning too, because its Ingress did not ask for a regular expression.
     fn also_match_as_pattern(&mut self) {
-        if self.text.contains(OPERATORS) && !matches!(self.by, Match::Exact) {
+        if self.text.contains(OPERATORS) && !matches!(self.kind, Match::Exact) {
             self.pattern = compile(&self.text).ok();
         }
     }
 
     /// The sort key: exact paths first, then longer paths.
     fn rank(&self) -> (bool, Reverse<usize>) {
-        (!matches!(self.by, Match::Exact), Reverse(self.path.len()))
+        (!matches!(self.kind, Match::Exact), Reverse(self.path.len()))
     }
 
     fn matches(&self, path: &str) -> bool {
-        let matches_literally = match self.by {
+        let matches_literally = match self.kind {
             Match::Exact => path == self.path,
             Match::Prefix => {
                 path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

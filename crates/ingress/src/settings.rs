@@ -13,10 +13,10 @@ use hyper::header::HeaderValue;
 use crate::passwords::Users;
 
 /// The default timeouts, the same as in ingress-nginx.
-const CONNECT: Duration = Duration::from_secs(5);
-const ANSWER: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const RANGES: &str = "CIDR ranges such as 192.0.2.0/24,198.51.100.7";
+const RANGES_FORMAT: &str = "CIDR ranges such as 192.0.2.0/24,198.51.100.7";
 
 /// The only nginx variable supported in a permanent redirect: the request's path and query.
 pub const REQUEST_URI: &str = "$request_uri";
@@ -55,7 +55,7 @@ pub struct Settings {
     pub moved: Option<String>,
     pub host: Option<HeaderValue>,
     pub prefix: Option<HeaderValue>,
-    pub body_bytes: u64,
+    pub max_body_bytes: u64,
     pub connect: Duration,
     /// The timeout for a backend that neither accepts request data nor starts its response.
     pub answer: Duration,
@@ -69,7 +69,7 @@ pub struct Settings {
 
 impl Settings {
     pub fn of(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
-        let annotations = Said(ingress);
+        let annotations = Annotations(ingress);
         let mut allowed = Vec::from_iter(
             annotations.ranges("allowlist-source-range")?.or(annotations.ranges("whitelist-source-range")?),
         );
@@ -77,8 +77,9 @@ impl Settings {
         let mut forced = annotations.flag("force-ssl-redirect")?.filter(|on| *on);
         for (name, value, restriction) in restrictions(ingress) {
             let listed = || {
-                Ranges::parse(value)
-                    .ok_or_else(|| format!("{name} has the invalid value {value:?}: expected {RANGES}"))
+                Ranges::parse(value).ok_or_else(|| {
+                    format!("{name} has the invalid value {value:?}: expected {RANGES_FORMAT}")
+                })
             };
             match restriction {
                 Restriction::AllowSources => allowed.push(listed()?),
@@ -113,12 +114,12 @@ impl Settings {
             )?,
             host: annotations.header("upstream-vhost")?,
             prefix: annotations.header("x-forwarded-prefix")?,
-            body_bytes: annotations
-                .read("proxy-body-size", "a size such as 8m", size)?
+            max_body_bytes: annotations
+                .read("proxy-body-size", "a size such as 8m", parse_size)?
                 .filter(|size| *size > 0)
                 .unwrap_or(u64::MAX),
-            connect: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT),
-            answer: read.unwrap_or(ANSWER).max(send.unwrap_or_default()),
+            connect: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT_TIMEOUT),
+            answer: read.unwrap_or(RESPONSE_TIMEOUT).max(send.unwrap_or_default()),
             silence: read,
             allowed,
             denied,
@@ -134,14 +135,14 @@ impl Settings {
 
 /// Whether a path of an Ingress is a regular expression.
 pub fn is_pattern(ingress: &Object, path: &str) -> bool {
-    Said(ingress).flag("use-regex") == Ok(Some(true))
-        || Said(ingress).text("rewrite-target").is_some_and(|target| target != path)
+    Annotations(ingress).flag("use-regex") == Ok(Some(true))
+        || Annotations(ingress).text("rewrite-target").is_some_and(|target| target != path)
 }
 
 /// An Ingress's ingress-nginx annotations, by their names without the prefix.
-struct Said<'a>(&'a Object);
+struct Annotations<'a>(&'a Object);
 
-impl Said<'_> {
+impl Annotations<'_> {
     fn text(&self, name: &str) -> Option<&str> {
         self.0.annotation(&format!("{NGINX}{name}")).map(str::trim).filter(|text| !text.is_empty())
     }
@@ -176,7 +177,7 @@ impl Said<'_> {
     }
 
     fn ranges(&self, name: &str) -> Result<Option<Ranges>, String> {
-        self.read(name, RANGES, Ranges::parse)
+        self.read(name, RANGES_FORMAT, Ranges::parse)
     }
 
     fn users(&self, secrets: &mut Secrets<'_>) -> Result<Option<Users>, String> {
@@ -199,7 +200,7 @@ impl Said<'_> {
     }
 }
 
-fn size(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let power = ["", "k", "m", "g"]
         .iter()

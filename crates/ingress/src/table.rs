@@ -33,7 +33,7 @@ pub struct Table {
 impl Table {
     pub fn update(&mut self, removed: &[Arc<Routes>], added: Vec<(Arc<Routes>, Vec<Endpoints>)>) {
         let added: Vec<Arc<Group>> =
-            added.into_iter().map(|(routes, backends)| self.group(routes, backends).into()).collect();
+            added.into_iter().map(|(routes, backends)| self.build_group(routes, backends).into()).collect();
 
         for host in removed.iter().flat_map(|routes| routes.hosts()) {
             self.groups.remove(host);
@@ -44,7 +44,7 @@ impl Table {
         }
     }
 
-    fn group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
+    fn build_group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
         let old = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
 
         let mut pools = Vec::with_capacity(backends.len());
@@ -110,6 +110,6 @@ impl Selected<'_> {
 
     pub fn certificate(&self) -> Option<Arc<CertifiedKey>> {
         let found = self.all().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
-        found.or_else(|| certificates::STAND_IN.clone())
+        found.or_else(|| certificates::FALLBACK.clone())
     }
 }

@@ -46,7 +46,7 @@ fn add(routes: &mut Routes, ingress: &Object) -> String {
 }
 
 #[test]
-fn the_nearest_host_and_then_the_longest_path_is_taken() {
+fn routing_prefers_nearest_host_then_longest_path() {
     let rules = [
         "a.test Prefix /",
         "a.test Prefix /x/",
@@ -88,7 +88,7 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
 }
 
 #[test]
-fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
+fn invalid_annotations_are_reported_and_fail_closed() {
     for (name, text, path, expected) in [
         ("whitelist-source-range", "10.0.0/8", "/x", "expected CIDR ranges"),
         ("auth-url", "https://login.test", "/x", "auth-url is not supported"),
@@ -137,7 +137,7 @@ async fn backend() -> Address {
         }))
     }
 
-    let (listener, address) = listening().await;
+    let (listener, address) = listen().await;
     clock::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
@@ -152,24 +152,24 @@ async fn backend() -> Address {
     address
 }
 
-async fn listening() -> (TcpListener, Address) {
+async fn listen() -> (TcpListener, Address) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
     (listener, address)
 }
 
-struct Front {
+struct TestProxy {
     proxy: Arc<Proxy>,
     routes: Arc<Routes>,
     address: SocketAddr,
 }
 
-impl Front {
-    async fn of(annotations: &[(&str, &str)], path: &str) -> Front {
-        Front::trusting(TrustedProxies::default(), annotations, path).await
+impl TestProxy {
+    async fn start(annotations: &[(&str, &str)], path: &str) -> TestProxy {
+        TestProxy::start_trusting(TrustedProxies::default(), annotations, path).await
     }
 
-    async fn trusting(proxies: TrustedProxies, annotations: &[(&str, &str)], path: &str) -> Front {
+    async fn start_trusting(proxies: TrustedProxies, annotations: &[(&str, &str)], path: &str) -> TestProxy {
         let tls = rustls::ClientConfig::builder()
             .with_root_certificates(rustls::RootCertStore::empty())
             .with_no_client_auth();
@@ -179,15 +179,18 @@ impl Front {
 
         proxy.trust(proxies);
         let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let front =
-            Front { proxy: proxy.clone(), routes: routes.into(), address: listener.local_addr().unwrap() };
+        let front = TestProxy {
+            proxy: proxy.clone(),
+            routes: routes.into(),
+            address: listener.local_addr().unwrap(),
+        };
         clock::spawn(crate::serve(proxy, listener, false));
-        front.lead(vec![backend().await], Vec::new());
+        front.set_endpoints(vec![backend().await], Vec::new());
 
         front
     }
 
-    fn lead(&self, ready: Vec<Address>, lost: Vec<Address>) {
+    fn set_endpoints(&self, ready: Vec<Address>, lost: Vec<Address>) {
         let protocol = self.routes.backends[0].protocol.unwrap_or_default();
         self.proxy.update(&[], vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost }])]);
     }
@@ -214,8 +217,8 @@ impl Front {
 }
 
 #[tokio::test]
-async fn what_is_malformed_or_ambiguous_is_answered_400_and_closed() {
-    let front = Front::of(&[], "/").await;
+async fn malformed_requests_get_400_and_a_close() {
+    let front = TestProxy::start(&[], "/").await;
     let bodies = [
         "Content-Length: 1|Content-Length: 1||x",
         "Content-Length: 1|Content-Length: 2||xx",
@@ -280,8 +283,8 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_backend_and_the_log_are_told_who_asks() {
-    let front = Front::of(&[], "/").await;
+async fn client_address_reaches_backend_and_access_log() {
+    let front = TestProxy::start(&[], "/").await;
     let forged = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
     let response = front.expect("GET /a%2Fb?c", forged, r#""x-forwarded-for": "127.0.0.1""#).await;
     assert!(
@@ -299,9 +302,9 @@ async fn a_backend_and_the_log_are_told_who_asks() {
 }
 
 #[tokio::test]
-async fn annotations_mean_what_they_mean_to_nginx() {
+async fn annotations_behave_as_in_nginx() {
     let front =
-        Front::of(&[("rewrite-target", "/v1/$2"), ("proxy-body-size", "1k")], "/api(/|$|-)(.*)").await;
+        TestProxy::start(&[("rewrite-target", "/v1/$2"), ("proxy-body-size", "1k")], "/api(/|$|-)(.*)").await;
     front.expect("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
     front.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
     front.expect("GET /api-../secret", "|", "400 Bad").await;
@@ -324,11 +327,12 @@ async fn annotations_mean_what_they_mean_to_nginx() {
         ("upstream-vhost", "inner", "GET /", r#""host": "inner""#),
         ("proxy-read-timeout", "1", "GET /silent", "504 "),
     ] {
-        Front::of(&[(name, text)], "/").await.expect(line, "|", part).await;
+        TestProxy::start(&[(name, text)], "/").await.expect(line, "|", part).await;
     }
 
     let front =
-        Front::of(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/").await;
+        TestProxy::start(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/")
+            .await;
     front.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
 
     for name in ["apr", "bcrypt", "sha"] {
@@ -347,20 +351,20 @@ async fn annotations_mean_what_they_mean_to_nginx() {
 }
 
 #[tokio::test]
-async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
+async fn unsent_or_idempotent_requests_are_retried() {
     let closed = TcpSocket::new_v4().unwrap();
 
     let good = backend().await;
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
     let behind = async |first: &Address| {
-        let front = Front::of(&[], "/").await;
-        front.lead(vec![first.clone(), good.clone()], Vec::new());
+        let front = TestProxy::start(&[], "/").await;
+        front.set_endpoints(vec![first.clone(), good.clone()], Vec::new());
         front
     };
 
     behind(&refusing).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
-    let (listener, failing) = listening().await;
+    let (listener, failing) = listen().await;
     let accept_request = async || {
         let mut stream = listener.accept().await.unwrap().0;
         stream.read_u8().await.unwrap();
@@ -375,7 +379,7 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
     let front = behind(&failing).await;
     let _ = tokio::join!(front.expect("GET /", "|", "200 OK"), async {
         let silent = accept_request().await;
-        front.lead(vec![good.clone()], vec![failing.clone()]);
+        front.set_endpoints(vec![good.clone()], vec![failing.clone()]);
         silent
     });
 
@@ -386,8 +390,8 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_carries_any_bytes_through_a_change_of_routes() {
-    let front = Front::of(&[], "/").await;
+async fn upgraded_connection_survives_a_route_change() {
+    let front = TestProxy::start(&[], "/").await;
     let mut stream = front.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -395,16 +399,16 @@ async fn an_upgraded_connection_carries_any_bytes_through_a_change_of_routes() {
     }
 
     assert!(head.starts_with(b"HTTP/1.1 101"));
-    front.lead(Vec::new(), Vec::new());
+    front.set_endpoints(Vec::new(), Vec::new());
     front.expect("GET /", "|", "503 ").await;
     stream.write_u32(0x810a_0aff).await.unwrap();
     assert_eq!(stream.read_u32().await.unwrap(), 0x810a_0aff);
 }
 
 #[tokio::test]
-async fn bodies_stream_both_ways_at_once_and_grpc_has_its_trailers() {
+async fn bodies_stream_full_duplex_with_grpc_trailers() {
     for protocol in ["GRPC", "HTTP"] {
-        let front = Front::of(&[("backend-protocol", protocol)], "/").await;
+        let front = TestProxy::start(&[("backend-protocol", protocol)], "/").await;
         let (mut client, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(front.send("").await))
                 .await

@@ -30,7 +30,7 @@ pub const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 /// How long an idle connection is kept.
 pub const IDLE: Duration = Duration::from_secs(60);
 /// Concurrent requests per HTTP/2 connection: the minimum that servers should allow (RFC 9113, 6.5.2).
-const STREAMS: usize = 100;
+const MAX_STREAMS: usize = 100;
 
 /// An IP address or host name, and a port.
 pub type Address = (String, u16);
@@ -49,7 +49,7 @@ pub struct Endpoints {
 pub struct Dialer {
     /// For HTTP/1 and for HTTP/2.
     tls: [tokio_rustls::TlsConnector; 2],
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     /// The pod address blocks of dead nodes.
     pub(crate) dead: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
@@ -65,7 +65,7 @@ impl Dialer {
 
         Dialer {
             tls: ["http/1.1", "h2"].map(offering),
-            places: Arc::new(Semaphore::new(connections)),
+            slots: Arc::new(Semaphore::new(connections)),
             dead: Default::default(),
         }
     }
@@ -83,7 +83,7 @@ pub struct Endpoint {
     pub protocol: Protocol,
     pub is_lost: AtomicBool,
     /// The pooled connections, each with the time of its last use.
-    kept: Mutex<Vec<(Sender, Instant)>>,
+    pooled: Mutex<Vec<(Sender, Instant)>>,
 }
 
 /// A connection borrowed for one request. It returns to the pool on drop.
@@ -95,11 +95,11 @@ pub struct Lease {
 impl Endpoint {
     pub fn new(address: Address, protocol: Protocol) -> Endpoint {
         let name = format!("{}:{}", address.0, address.1).into();
-        Endpoint { name, address, protocol, is_lost: false.into(), kept: Mutex::default() }
+        Endpoint { name, address, protocol, is_lost: false.into(), pooled: Mutex::default() }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
-        self.kept.lock()
+    fn pooled(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
+        self.pooled.lock()
     }
 
     pub fn is_dead(&self, dialer: &Dialer) -> bool {
@@ -111,12 +111,12 @@ impl Endpoint {
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub fn sweep(&self) {
-        self.kept().retain(|(_, used)| used.elapsed() < IDLE);
+        self.pooled().retain(|(_, used)| used.elapsed() < IDLE);
     }
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
     pub fn reuse(self: &Arc<Self>, within: Duration) -> Option<Lease> {
-        let mut pooled = self.kept();
+        let mut pooled = self.pooled();
         let now = clock::now();
         for index in (0..pooled.len()).rev() {
             let sender = match &mut pooled[index] {
@@ -125,7 +125,7 @@ impl Endpoint {
                 (Sender::One(http1), used) if http1.is_ready() && now - *used < within => {
                     Some(pooled.remove(index).0)
                 }
-                (Sender::Two(http2), used) if Arc::strong_count(http2) <= STREAMS => {
+                (Sender::Two(http2), used) if Arc::strong_count(http2) <= MAX_STREAMS => {
                     *used = now;
                     Some(Sender::Two(http2.clone()))
                 }
@@ -143,15 +143,16 @@ impl Endpoint {
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
         // Close idle connections first, because they would block a server that serves one connection at a time.
-        self.kept().retain(|(sender, _)| !matches!(sender, Sender::One(http1) if http1.is_ready()));
+        self.pooled().retain(|(sender, _)| !matches!(sender, Sender::One(http1) if http1.is_ready()));
 
-        let slot = dialer.places.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let slot = dialer.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
         let sender = if self.protocol.tls {
             let name = self.address.0.clone().try_into().map_err(io::Error::other)?;
-            self.greet(dialer.tls[usize::from(self.protocol.http2)].connect(name, stream).await?, slot).await
+            self.handshake(dialer.tls[usize::from(self.protocol.http2)].connect(name, stream).await?, slot)
+                .await
         } else {
-            self.greet(stream, slot).await
+            self.handshake(stream, slot).await
         };
 
         Ok(Lease { sender: Some(sender.map_err(io::Error::other)?), endpoint: self.clone() })
@@ -176,7 +177,7 @@ impl Endpoint {
         socket.connect(address).await
     }
 
-    async fn greet(
+    async fn handshake(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         slot: OwnedSemaphorePermit,
@@ -185,7 +186,7 @@ impl Endpoint {
             let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
             clock::spawn(async move { (connection.await, slot) });
             let sender = Arc::new(sender);
-            self.kept().push((Sender::Two(sender.clone()), clock::now()));
+            self.pooled().push((Sender::Two(sender.clone()), clock::now()));
             return Ok(Sender::Two(sender));
         }
 
@@ -213,7 +214,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(sender @ Sender::One(_)) = self.sender.take() {
-            self.endpoint.kept().push((sender, clock::now()));
+            self.endpoint.pooled().push((sender, clock::now()));
         }
     }
 }

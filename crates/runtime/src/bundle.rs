@@ -26,7 +26,7 @@ use libcontainer::oci_spec::runtime::{
 
 pub use user::UserError;
 
-pub(crate) use limits::highest_rlimits;
+pub(crate) use limits::max_rlimits;
 pub(crate) use mounts::{BindMount, LateBind, LateMounts, Origin, late_mounts};
 pub(crate) use process::{exec_as, exec_process, working_dir};
 pub(crate) use user::resolve as resolve_user;
@@ -72,7 +72,7 @@ pub(crate) struct HostFacts {
     pub filters_devices: bool,
     pub swap_accounting: bool,
     /// The highest resource limits that the agent can set, by name.
-    pub highest_rlimits: BTreeMap<&'static str, u64>,
+    pub max_rlimits: BTreeMap<&'static str, u64>,
     /// A list such as `0-3`; empty if it is unknown.
     pub online_cpus: String,
     /// The bit set of the agent's own capabilities.
@@ -139,8 +139,8 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
 
     let confined = !security.privileged;
     linux.set_devices(Some(devices(input)).filter(|devices| !devices.is_empty()));
-    linux.set_masked_paths(confined.then(|| strings(MASKED)));
-    linux.set_readonly_paths(confined.then(|| strings(READ_ONLY)));
+    linux.set_masked_paths(confined.then(|| strings(MASKED_PATHS)));
+    linux.set_readonly_paths(confined.then(|| strings(READ_ONLY_PATHS)));
 
     if confined && !security.seccomp_unconfined {
         linux.set_seccomp(Some(seccomp::profile(&capabilities::capabilities(security, input.host)?)?));
@@ -162,7 +162,7 @@ fn strings(texts: &[&str]) -> Vec<String> {
     texts.iter().copied().map(String::from).collect()
 }
 
-const MASKED: &[&str] = &[
+const MASKED_PATHS: &[&str] = &[
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -177,7 +177,7 @@ const MASKED: &[&str] = &[
     "/sys/devices/virtual/powercap",
 ];
 
-const READ_ONLY: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 fn namespaces(input: &BundleInput) -> Vec<LinuxNamespace> {
     use LinuxNamespaceType::{Cgroup, Mount, Pid};

@@ -24,17 +24,18 @@ pub use usage::{Counters, Process, Usage};
 pub use version::CgroupVersion;
 use weight::CpuWeight;
 
-const KILL_ROUNDS: u32 = 400;
-const KILL_PAUSE: Duration = Duration::from_millis(5);
+const MAX_POLLS: u32 = 400;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The v1 controllers whose limits every container sees.
-const LIMITS: [&str; 5] = ["cpu", "cpuacct", "cpuset", "memory", "pids"];
+const LIMIT_CONTROLLERS: [&str; 5] = ["cpu", "cpuacct", "cpuset", "memory", "pids"];
 /// The other v1 controllers in which libcontainer creates a container's cgroup.
-const OTHERS: [&str; 7] = ["blkio", "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event"];
+const OTHER_CONTROLLERS: [&str; 7] =
+    ["blkio", "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     #[error("cannot pause the container: one of its processes is blocked in the kernel")]
-    Restless,
+    FreezeTimedOut,
     #[error(
         "cannot pause the container: the kernel's cgroup freezer is not mounted at /sys/fs/cgroup/freezer"
     )]
@@ -70,7 +71,7 @@ struct Hierarchy {
     mount: PathBuf,
     controllers: Vec<String>,
     /// Whether systemd may use this hierarchy to track a unit's processes.
-    tracks: bool,
+    tracks_processes: bool,
 }
 
 impl Hierarchy {
@@ -96,7 +97,11 @@ impl Cgroups {
         let hierarchies = match version {
             CgroupVersion::V1 => v1_hierarchies(table)?,
             CgroupVersion::V2 => {
-                vec![Hierarchy { mount: version::ROOT.into(), controllers: Vec::new(), tracks: true }]
+                vec![Hierarchy {
+                    mount: version::ROOT.into(),
+                    controllers: Vec::new(),
+                    tracks_processes: true,
+                }]
             }
         };
 
@@ -156,7 +161,7 @@ impl Cgroups {
 
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
-    pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
+    pub fn set_pod_weight(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
         self.set_cpu_weight(&self.pod(uid), CpuWeight::of_pod(shares))
     }
 
@@ -185,8 +190,8 @@ impl Cgroups {
         };
 
         let container = self.container(uid, name);
-        let others = if privileged { &OTHERS[..] } else { &[] };
-        let controllers = LIMITS.iter().chain(others).copied();
+        let others = if privileged { &OTHER_CONTROLLERS[..] } else { &[] };
+        let controllers = LIMIT_CONTROLLERS.iter().chain(others).copied();
         let found =
             controllers.filter_map(|controller| Some((controller, directory(controller, &container)?)));
 
@@ -196,7 +201,7 @@ impl Cgroups {
     }
 
     /// Sets a container's CPU weight relative to the others in its pod.
-    pub fn weigh_container(
+    pub fn set_container_weight(
         &self,
         uid: &PodUid,
         name: &ContainerName,
@@ -225,17 +230,17 @@ impl Cgroups {
     }
 
     /// Moves a pod's shim out of the agent's cgroup, so that stopping the agent's unit does not reach it. Blocks.
-    pub fn take_shim(&self, uid: &PodUid, pid: Pid) -> Result<(), CgroupError> {
-        self.take(&self.shim(uid), pid)
+    pub fn move_shim(&self, uid: &PodUid, pid: Pid) -> Result<(), CgroupError> {
+        self.move_process(&self.shim(uid), pid)
     }
 
     /// Moves the guard out of the agent's cgroup, like `move_shim`.
-    pub fn take_guard(&self, pid: Pid) -> Result<(), CgroupError> {
-        self.take(&self.guard(), pid)
+    pub fn move_guard(&self, pid: Pid) -> Result<(), CgroupError> {
+        self.move_process(&self.guard(), pid)
     }
 
-    fn take(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
-        for hierarchy in self.hierarchies.iter().filter(|hierarchy| hierarchy.tracks) {
+    fn move_process(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
+        for hierarchy in self.hierarchies.iter().filter(|hierarchy| hierarchy.tracks_processes) {
             let path = below(&hierarchy.mount, cgroup);
             fs::create_dir_all(&path).map_err(|source| CgroupError::Io { path: path.clone(), source })?;
             write(&path.join("cgroup.procs"), &pid.to_string())?;
@@ -309,7 +314,7 @@ impl Cgroups {
         let path = self.container(uid, name);
         let (state, frozen_state) =
             if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
-        for _ in 0..KILL_ROUNDS {
+        for _ in 0..MAX_POLLS {
             let Some(directory) = self.set_frozen(&path, true)? else {
                 return Err(CgroupError::NoCgroup(path));
             };
@@ -317,9 +322,9 @@ impl Cgroups {
                 return Ok(());
             }
 
-            std::thread::sleep(KILL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        Err(CgroupError::Restless)
+        Err(CgroupError::FreezeTimedOut)
     }
 
     /// Thaws a container. It is not an error if it has no cgroup.
@@ -343,13 +348,13 @@ impl Cgroups {
     }
 
     fn kill(&self, path: &str) -> Result<(), CgroupError> {
-        for _ in 0..KILL_ROUNDS {
+        for _ in 0..MAX_POLLS {
             if self.pids(path)?.is_empty() {
                 return Ok(());
             }
 
             self.kill_round(path)?;
-            std::thread::sleep(KILL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
 
         let pids = self.pids(path)?.into_iter().collect();
@@ -429,7 +434,7 @@ fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
     let controllers: Vec<_> = file_system.nth(1)?.split(',').map(str::to_owned).collect();
     let tracks = kind == "cgroup2" || controllers.iter().any(|controller| controller.starts_with("name="));
 
-    Some((kind.to_owned(), Hierarchy { mount: PathBuf::from(mount), controllers, tracks }))
+    Some((kind.to_owned(), Hierarchy { mount: PathBuf::from(mount), controllers, tracks_processes: tracks }))
 }
 
 fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), CgroupError> {
@@ -462,8 +467,8 @@ fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
             Ok(()) => return Ok(()),
             Err(error) if is_gone(&error) => return Ok(()),
             // A dying process may be counted for a moment longer.
-            Err(error) if error.raw_os_error() == Some(Errno::EBUSY as i32) && round < KILL_ROUNDS => {
-                std::thread::sleep(KILL_PAUSE);
+            Err(error) if error.raw_os_error() == Some(Errno::EBUSY as i32) && round < MAX_POLLS => {
+                std::thread::sleep(POLL_INTERVAL);
             }
             Err(source) => return Err(CgroupError::Io { path: directory.to_owned(), source }),
         }
@@ -514,7 +519,7 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 /// Whether the kernel has OOM-killed a process in this cgroup.
-pub(crate) fn oom_seen(file: &Path) -> bool {
+pub(crate) fn was_oom_killed(file: &Path) -> bool {
     let text = fs::read_to_string(file).unwrap_or_default();
     let count = |line: &str| line.strip_prefix("oom_kill ").and_then(|n| n.trim().parse::<u64>().ok());
     text.lines().find_map(count).is_some_and(|count| count > 0)

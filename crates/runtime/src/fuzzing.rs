@@ -24,7 +24,7 @@ fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> 
     if first == again { Ok(true) } else { Err("a message changed in an encode/decode round trip".into()) }
 }
 
-fn written(all: &[impl Serialize]) -> Vec<Vec<u8>> {
+fn encode_all(all: &[impl Serialize]) -> Vec<Vec<u8>> {
     all.iter().filter_map(|value| serde_json::to_vec(value).ok()).collect()
 }
 
@@ -65,13 +65,13 @@ fn requests() -> Vec<Vec<u8>> {
         Call::Quit,
     ];
 
-    written(&(1..).zip(calls).map(|(id, call)| Request { id, call }).collect::<Vec<_>>())
+    encode_all(&(1..).zip(calls).map(|(id, call)| Request { id, call }).collect::<Vec<_>>())
 }
 
 fn messages() -> Vec<Vec<u8>> {
     let Some(name) = name() else { return Vec::new() };
     let report = crate::shim::protocol::ContainerReport { name, attempt: 1, started: None, exit: None };
-    written(&[
+    encode_all(&[
         Message::Reply { id: 1, answer: Ok(Answer::Done) },
         Message::Reply { id: 2, answer: Ok(Answer::Containers(vec![report])) },
         Message::Reply { id: 3, answer: Ok(Answer::Pid(4)) },

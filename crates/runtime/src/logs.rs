@@ -19,13 +19,13 @@ use crate::shim::numbered;
 pub(crate) use attempts::{attempts, prune};
 pub use line::{LogLine, LogStream};
 
-const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
-const PIECE: usize = 64 << 10;
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
+const CHUNK_BYTES: usize = 64 << 10;
 /// The limits on the log tail that is used as a termination message, as in Kubernetes.
-const LAST_LINES: usize = 80;
-const LAST_BYTES: usize = 2 << 10;
+const MAX_MESSAGE_LINES: usize = 80;
+const MAX_MESSAGE_BYTES: usize = 2 << 10;
 /// The capacity of the channel to a reader, in lines.
-const CHANNEL: usize = 256;
+const CHANNEL_CAPACITY: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOptions {
@@ -67,68 +67,69 @@ pub(crate) fn read(
     options: LogOptions,
     is_finished: impl Fn() -> bool + Send + 'static,
 ) -> Result<LogReceiver, LogError> {
-    let (sender, receiver) = mpsc::channel(CHANNEL);
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     if let Some(path) = paths.pop() {
-        let chain = Chain::open(&path).map_err(|source| LogError::Io { path, source })?;
-        let reader = Reading { chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
-        start(reader.run(is_finished));
+        let chain = LogFiles::open(&path).map_err(|source| LogError::Io { path, source })?;
+        let reader =
+            LogReader { latest: chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
+        spawn_reader(reader.run(is_finished));
     }
 
     Ok(receiver)
 }
 
 /// The tail of a log, taken from its newest file only.
-pub(crate) fn last_words(path: &Path) -> io::Result<String> {
+pub(crate) fn read_tail(path: &Path) -> io::Result<String> {
     let mut file = open(path)?;
     let end = file.metadata()?.len();
-    file.seek(SeekFrom::Start(end.saturating_sub(PIECE as u64)))?;
+    file.seek(SeekFrom::Start(end.saturating_sub(CHUNK_BYTES as u64)))?;
 
     let mut chunk = Vec::new();
-    file.take(PIECE as u64).read_to_end(&mut chunk)?;
+    file.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
 
     let lines: Vec<LogLine> = chunk.split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
-    let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
+    let last = &lines[lines.len().saturating_sub(MAX_MESSAGE_LINES)..];
     let text: Vec<u8> = last.iter().flat_map(|line| line.render(false)).collect();
 
-    Ok(String::from_utf8_lossy(&text[text.len().saturating_sub(LAST_BYTES)..]).into_owned())
+    Ok(String::from_utf8_lossy(&text[text.len().saturating_sub(MAX_MESSAGE_BYTES)..]).into_owned())
 }
 
 #[expect(clippy::disallowed_methods, reason = "a log reader; ends with its receiver or its log")]
-fn start(reading: impl Future<Output = ()> + Send + 'static) {
+fn spawn_reader(reading: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(reading);
 }
 
 /// The files of one log, oldest first, and the bytes of an incomplete line.
-struct Chain {
+struct LogFiles {
     path: PathBuf,
     files: VecDeque<File>,
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
-struct Reading {
+struct LogReader {
     /// The latest attempt.
-    chain: Chain,
+    latest: LogFiles,
     /// The earlier attempts that are still to be read, and the one being read. They are opened one at a time.
     earlier: VecDeque<PathBuf>,
-    current: Option<Chain>,
+    current: Option<LogFiles>,
     options: LogOptions,
     sender: mpsc::Sender<LogLine>,
     sent_bytes: u64,
 }
 
-impl Reading {
+impl LogReader {
     fn next(&mut self) -> Option<Vec<LogLine>> {
         loop {
-            if let Some(lines) = self.current.as_mut().and_then(Chain::next) {
+            if let Some(lines) = self.current.as_mut().and_then(LogFiles::next) {
                 return Some(lines);
             }
 
             let Some(path) = self.earlier.pop_front() else {
                 self.current = None;
-                return self.chain.next();
+                return self.latest.next();
             };
 
-            self.current = Chain::open(&path).ok();
+            self.current = LogFiles::open(&path).ok();
         }
     }
 
@@ -168,9 +169,9 @@ impl Reading {
             // Check before reading, so that everything written before the exit is still read.
             let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
             let is_last_round = is_finished() || self.sender.is_closed() || is_late;
-            self.chain.catch_up();
+            self.latest.catch_up();
 
-            while let Some(lines) = self.chain.next() {
+            while let Some(lines) = self.latest.next() {
                 for line in lines {
                     if !self.send(line).await {
                         return;
@@ -182,7 +183,7 @@ impl Reading {
                 return;
             }
 
-            tokio::time::sleep(FOLLOW_PAUSE).await;
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
         }
     }
 
@@ -213,11 +214,11 @@ impl Reading {
     }
 }
 
-impl Chain {
+impl LogFiles {
     fn open(path: &Path) -> io::Result<Self> {
         let mut files: VecDeque<File> = VecDeque::new();
         for number in 0.. {
-            let file = match open(&nth(path, number)) {
+            let file = match open(&rotated_path(path, number)) {
                 Ok(file) => file,
                 // The newest file may not exist yet, or a rotation may be in progress.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && number == 0 => continue,
@@ -225,28 +226,28 @@ impl Chain {
                 Err(error) => return Err(error),
             };
 
-            let same = |newer: &File| Ok::<_, io::Error>(is_same(&newer.metadata()?, &file.metadata()?));
+            let same = |newer: &File| Ok::<_, io::Error>(is_same_file(&newer.metadata()?, &file.metadata()?));
             // Skip a file that is already open because it was rotated since the previous iteration.
             if !files.front().map(same).transpose()?.unwrap_or(false) {
                 files.push_front(file);
             }
         }
 
-        Ok(Self { path: path.to_owned(), files, rest: Vec::new() })
+        Ok(Self { path: path.to_owned(), files, partial_line: Vec::new() })
     }
 
     /// The next complete lines, or `None` at the current end of the newest file.
     fn next(&mut self) -> Option<Vec<LogLine>> {
         loop {
             let file = self.files.front_mut()?;
-            let mut chunk = vec![0; PIECE];
+            let mut chunk = vec![0; CHUNK_BYTES];
             match file.read(&mut chunk) {
                 Ok(0) | Err(_) if self.files.len() > 1 => {
                     self.files.pop_front();
                 }
                 Ok(0) | Err(_) => return None,
                 Ok(count) => {
-                    self.rest.extend_from_slice(&chunk[..count]);
+                    self.partial_line.extend_from_slice(&chunk[..count]);
                     return Some(self.complete_lines());
                 }
             }
@@ -254,9 +255,10 @@ impl Chain {
     }
 
     fn complete_lines(&mut self) -> Vec<LogLine> {
-        let end = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let lines = self.rest[..end].split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
-        self.rest.drain(..end);
+        let end = self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let lines =
+            self.partial_line[..end].split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
+        self.partial_line.drain(..end);
         lines
     }
 
@@ -271,8 +273,8 @@ impl Chain {
 
         let mut newer = Vec::new();
         for number in 0.. {
-            let Ok(file) = open(&nth(&self.path, number)) else { break };
-            if file.metadata().is_ok_and(|metadata| is_same(&metadata, &current)) {
+            let Ok(file) = open(&rotated_path(&self.path, number)) else { break };
+            if file.metadata().is_ok_and(|metadata| is_same_file(&metadata, &current)) {
                 break;
             }
             newer.push(file);
@@ -282,7 +284,7 @@ impl Chain {
     }
 }
 
-fn nth(path: &Path, number: u32) -> PathBuf {
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
     if number == 0 { path.to_owned() } else { numbered(path, number) }
 }
 
@@ -290,6 +292,6 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
-fn is_same(a: &Metadata, b: &Metadata) -> bool {
+fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }

@@ -23,11 +23,11 @@ use crate::node::volumes::jobs;
 use crate::spec::NfsExport;
 
 /// When a pod is removed, a server that takes longer than this to respond is considered down.
-const PROBE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A process that exits sends several requests, one after the other, and each must be aborted.
 const ABORT_ROUNDS: u32 = 40;
-const ABORT_PAUSE: Duration = Duration::from_millis(50);
+const ABORT_INTERVAL: Duration = Duration::from_millis(50);
 /// The versions that are tried if the options name none.
 const VERSIONS: [&str; 4] = ["4.2", "4.1", "4.0", "3"];
 const RPCBIND: &str = "/run/rpcbind.sock";
@@ -54,16 +54,16 @@ pub fn main(mut args: impl Iterator<Item = String>) -> ExitCode {
     let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL);
 
     if let Err(message) = run(job) {
-        say(&format!("!{}", message.replace('\n', " ")));
+        report(&format!("!{}", message.replace('\n', " ")));
     } else {
-        say("!");
+        report("!");
     }
 
-    say(".");
+    report(".");
     ExitCode::SUCCESS
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     // The agent may have stopped listening.
     let _ = writeln!(io::stdout(), "{line}");
 }
@@ -82,7 +82,7 @@ fn run(job: Job) -> Result<(), String> {
             let watched = fill.volume.clone();
             spawn(move || {
                 while statfs(&watched).is_ok() {
-                    say("");
+                    report("");
                     std::thread::sleep(HEARTBEAT);
                 }
             });
@@ -132,7 +132,7 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
     let mut reported = None;
 
     for version in versions(&export.options) {
-        let data = data(&export.options, version, address);
+        let data = mount_data(&export.options, version, address);
         let Err(errno) = mount(Some(source.as_str()), point, Some("nfs"), flags, Some(data.as_str())) else {
             return Ok(());
         };
@@ -140,7 +140,7 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
         if errno != Errno::EPROTONOSUPPORT && reported.is_none() {
             let needs_rpcbind = version == "3" && !export.has("nolock") && !Path::new(RPCBIND).exists();
             // Report it now, because the attempt with the next version may hang.
-            say(&format!("!{}", reported.insert(explain(errno, needs_rpcbind))));
+            report(&format!("!{}", reported.insert(explain(errno, needs_rpcbind))));
         }
 
         // A server may offer an export only with version 3.
@@ -181,7 +181,7 @@ fn flags(options: &[String]) -> MsFlags {
 }
 
 /// `nosharecache` gives the mount its own request queue, so that aborting its requests affects no other pod.
-fn data(options: &[String], version: &str, address: IpAddr) -> String {
+fn mount_data(options: &[String], version: &str, address: IpAddr) -> String {
     let extra = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
     let extra: String = extra.flat_map(|option| [",", option]).collect();
     format!("vers={version},addr={address},nosharecache{extra}")
@@ -208,7 +208,7 @@ fn explain(errno: Errno, needs_rpcbind: bool) -> String {
 fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     // These handles make a forced unmount fail after it has aborted the requests. They stay open until this
     // process exits, because releasing the last reference to a mount waits for its server.
-    std::mem::forget(points.iter().filter_map(|point| mounts::handle(point).ok()).collect::<Vec<_>>());
+    std::mem::forget(points.iter().filter_map(|point| mounts::open_path(point).ok()).collect::<Vec<_>>());
 
     let (sender, answers) = mpsc::channel();
     for point in points {
@@ -223,14 +223,14 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     }
 
     drop(sender);
-    let answered: Vec<PathBuf> = std::iter::from_fn(|| answers.recv_timeout(PROBE).ok()).collect();
+    let answered: Vec<PathBuf> = std::iter::from_fn(|| answers.recv_timeout(PROBE_TIMEOUT).ok()).collect();
     let silent: Vec<&PathBuf> = points.iter().filter(|point| !answered.contains(point)).collect();
     if !silent.is_empty() {
         for _ in 0..ABORT_ROUNDS {
             for point in &silent {
                 let _ = umount2(*point, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
             }
-            std::thread::sleep(ABORT_PAUSE);
+            std::thread::sleep(ABORT_INTERVAL);
         }
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let wanted = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         assert_eq!(flags(&given), wanted);
         assert_eq!(
-            data(&given, "4.1", [10, 0, 0, 1].into()),
+            mount_data(&given, "4.1", [10, 0, 0, 1].into()),
             "vers=4.1,addr=10.0.0.1,nosharecache,soft,timeo=50"
         );
     }

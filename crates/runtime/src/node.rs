@@ -83,7 +83,7 @@ pub struct Config {
     pub log_max_files: u32,
     pub log_retention: LogRetention,
     /// The timeout of one OCI runtime call.
-    pub operation_limit: Duration,
+    pub operation_timeout: Duration,
 }
 
 impl Default for Config {
@@ -97,7 +97,7 @@ impl Default for Config {
             log_max_bytes: 10 << 20,
             log_max_files: 5,
             log_retention: LogRetention::default(),
-            operation_limit: Duration::from_secs(30),
+            operation_timeout: Duration::from_secs(30),
         }
     }
 }
@@ -335,8 +335,8 @@ impl Inner {
         )
     }
 
-    pub fn limit_ms(&self) -> u64 {
-        u64::try_from(self.config.operation_limit.as_millis()).unwrap_or(u64::MAX)
+    pub fn timeout_ms(&self) -> u64 {
+        u64::try_from(self.config.operation_timeout.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
@@ -355,7 +355,7 @@ fn host_facts(cgroups: &Cgroups, device_filter: &DeviceFilter) -> HostFacts {
         unified_cgroups: cgroups.unified,
         filters_devices: !matches!(device_filter, DeviceFilter::Unavailable),
         swap_accounting: cgroups.swap_accounting(),
-        highest_rlimits: crate::bundle::highest_rlimits(has_sys_resource),
+        max_rlimits: crate::bundle::max_rlimits(has_sys_resource),
         online_cpus: online_cpus.trim().into(),
         capabilities,
         oom_score_adj_min: if has_sys_resource { -1000 } else { score.trim().parse().unwrap_or(0) },

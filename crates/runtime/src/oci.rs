@@ -26,7 +26,7 @@ use images::files;
 
 use crate::cgroup::CgroupVersion;
 use args::{Command, Invocation, RuntimeFiles};
-use executor::OurExecutor;
+use executor::ContainerExecutor;
 
 /// The exit code for a command that is not found. It is 126 if the command is not executable, and 1 for other
 /// errors.
@@ -61,7 +61,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
     match run(&invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let message = chain(&error);
+            let message = format_error(&error);
             report(invocation.log.as_deref(), &message);
             ExitCode::from(exit_code(&message))
         }
@@ -92,7 +92,7 @@ fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<
     chown_output_pipes(uid)?;
 
     let container = builder(root, id, files)?
-        .with_executor(OurExecutor::for_init())
+        .with_executor(ContainerExecutor::for_init())
         .as_init(bundle)
         .with_systemd(false)
         .with_detach(true)
@@ -157,7 +157,7 @@ fn exec(root: &Path, id: &str, process_file: &Path, files: &RuntimeFiles) -> Res
     chown_output_pipes(Some(process.user().uid()))?;
 
     let seccomp = spec.linux().as_ref().and_then(|linux| linux.seccomp().clone());
-    let executor = OurExecutor::for_exec(seccomp, &mut process);
+    let executor = ContainerExecutor::for_exec(seccomp, &mut process);
     files::write_json(process_file, &process)?;
 
     builder(root, id, files)?
@@ -239,7 +239,7 @@ const EXECUTOR_PREFIX: &str = "error in executing process : ";
 
 /// Formats an error chain without the duplicates from transparent wrappers. A message from the executor is
 /// shown on its own.
-fn chain(error: &dyn Error) -> String {
+fn format_error(error: &dyn Error) -> String {
     let mut message = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -281,11 +281,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_command_reports_only_the_executors_message() {
+    fn missing_command_reports_the_executors_message() {
         let ours = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
         let wrapped = format!("exec process failed with error {EXECUTOR_PREFIX}{ours}");
-        assert_eq!(chain(&std::io::Error::other(wrapped)), ours);
-        assert_eq!(chain(&OciError::Threads), OciError::Threads.to_string());
+        assert_eq!(format_error(&std::io::Error::other(wrapped)), ours);
+        assert_eq!(format_error(&OciError::Threads), OciError::Threads.to_string());
     }
 
     #[test]

@@ -31,7 +31,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use crate::paths::SHIM_SOCKET;
 use crate::sys;
 
-const ERRORS: &str = "shim.log";
+const ERROR_LOG: &str = "shim.log";
 
 /// Runs `skein shim --dir RUN/pods/UID [--oci-runtime PROGRAM]`. The calling process returns once the socket
 /// is listening, and the shim continues as a daemon in its own session.
@@ -62,7 +62,7 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
         drop(ready_sender);
         return match nix::unistd::read(&ready, &mut [0])? {
             1 => Ok(()),
-            _ => Err(io::Error::other(fs::read_to_string(dir.join(ERRORS))?)),
+            _ => Err(io::Error::other(fs::read_to_string(dir.join(ERROR_LOG))?)),
         };
     }
 
@@ -70,14 +70,14 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
     let result = serve(&dir, program, listener, ready_sender);
     if let Err(error) = &result {
         // Stderr is detached by now, so write the error to a file for diagnosis.
-        let _ = fs::write(dir.join(ERRORS), format!("{error}\n"));
+        let _ = fs::write(dir.join(ERROR_LOG), format!("{error}\n"));
     }
 
     result
 }
 
 fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, ready_sender: OwnedFd) -> io::Result<()> {
-    let children = settle()?;
+    let children = become_subreaper()?;
     // Listen only after the fork, because the agent identifies the shim by the PID that called `listen`.
     protocol::listen(&listener)?;
     nix::unistd::write(&ready_sender, &[1])?;
@@ -86,7 +86,7 @@ fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, ready_sender: 
 }
 
 /// Leaves the agent's session and becomes the subreaper for the containers' processes.
-fn settle() -> io::Result<SignalFd> {
+fn become_subreaper() -> io::Result<SignalFd> {
     detach(c"skein-shim", "-998")?;
     prctl::set_child_subreaper(true)?;
     let children = SigSet::from(Signal::SIGCHLD);

@@ -241,7 +241,7 @@ pub fn trim_heap() {
 
 /// Returns unused heap to the kernel, and drops the read-only pages of the program and its libraries. They
 /// are reloaded from the file on their next use.
-pub fn give_memory_back() {
+pub fn release_memory() {
     trim_heap();
     // SAFETY: the callback has the required signature, and retains none of its arguments.
     unsafe { libc::dl_iterate_phdr(Some(forget_read_only), std::ptr::null_mut()) };

@@ -48,7 +48,7 @@ mod tests {
     use crate::report::{Sample, Verdict};
 
     #[test]
-    fn a_budget_limits_the_total_and_the_longest_outage() {
+    fn budget_limits_total_and_longest_outage() {
         let sample = |second: u64| {
             let result = if second % 2 == 1 { Err("refused".into()) } else { Ok(String::new()) };
             Sample { at_ms: second * 1000, took_ms: 1, node: None, result }

@@ -7,7 +7,7 @@ use api::document::yaml::{self, YamlError};
 use granit_parser::{Event, Parser};
 use serde_json::Value;
 
-const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub struct Document {
     value: Value,
@@ -176,6 +176,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 
     let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
-    let parsed = parsed.filter(|duration| *duration <= LONGEST);
+    let parsed = parsed.filter(|duration| *duration <= MAX_DURATION);
     parsed.ok_or_else(|| format!("invalid duration '{text}': write it like 500ms, 5s or 1m30s, up to 168h"))
 }

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 pub use offset::{OFFSET_LINK, Offset};
 
-const TARGET: &str = "A node's name, or leader, follower or random";
+const TARGET_HELP: &str = "A node's name, or leader, follower or random";
 
 #[derive(Debug, Clone, PartialEq, Subcommand, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Fault {
     /// Cut a node's power. What it had not synced to its disk is lost.
     Kill {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
     /// Start a killed node or a stopped agent.
@@ -28,12 +28,12 @@ pub enum Fault {
     },
     /// Cut a node's power and start it again at once.
     Reboot {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
     /// Freeze a node, including its containers and its network.
     Pause {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
     /// Let a paused node continue.
@@ -43,7 +43,7 @@ pub enum Fault {
     },
     /// Stop a node's agent. Its containers keep running.
     StopAgent {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
     /// Drop the packets between groups of nodes. Clients still reach every node.
@@ -63,33 +63,33 @@ pub enum Fault {
     },
     /// Drop a share of the packets to and from a node.
     Loss {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
         /// For example 30%.
         share: Percent,
     },
     /// Delay the packets to a node, which adds this time to every round trip.
     Delay {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
         /// For example 200ms.
         time: Span,
     },
     /// Delay every sync of a node's disk.
     SlowDisk {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
         /// For example 100ms.
         time: Span,
     },
     /// Use up the free space of a node's disk, and the reserve of its store.
     FillDisk {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
     /// Offset the wall time of skein on a node. The clock of this machine is not changed.
     Clock {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
         /// Ahead or behind, such as +400d or -90s; or 1970, as after a boot without a hardware clock.
         #[arg(allow_hyphen_values = true)]
@@ -105,7 +105,7 @@ pub enum Fault {
     Add,
     /// Drain a node, remove it from the cluster and delete its disk.
     Remove {
-        #[arg(help = TARGET)]
+        #[arg(help = TARGET_HELP)]
         target: Target,
     },
 }

@@ -237,7 +237,7 @@ fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<A
     if matches!(action, Action::Fault(_) | Action::Drain(_) | Action::Undrain(_)) {
         let words = text.split([' ', ',']).skip(1).filter(|word| word.starts_with(char::is_alphabetic));
         for word in words.filter(|word| !["leader", "follower", "random"].contains(word)) {
-            known_node(field, word, site, nodes)?;
+            check_node_name(field, word, site, nodes)?;
         }
     }
 
@@ -250,7 +250,7 @@ fn is_unknown_command(site: &Site, word: &str) -> bool {
     !word.starts_with('-') && site.skein.as_ref().and_then(help).is_some_and(|help| !help.status.success())
 }
 
-fn known_node(field: &Field<'_>, name: &str, site: &Site, count: usize) -> Result<(), YamlError> {
+fn check_node_name(field: &Field<'_>, name: &str, site: &Site, count: usize) -> Result<(), YamlError> {
     let known = match &site.nodes {
         NodeNames::Numbered if (1..=count).any(|number| name == format!("host{number}")) => return Ok(()),
         NodeNames::Numbered => format!("host1 to host{count}"),
@@ -321,7 +321,7 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
     }
 
     if let Some(host) = request.host().filter(|host| site.nodes.contains(host)) {
-        known_node(&target, host, site, nodes)?;
+        check_node_name(&target, host, site, nodes)?;
     }
     if let Some(host @ ("localhost" | "127.0.0.1")) = request.host() {
         return Err(target.error(format!("{host} is not a node: use {ANY_NODE}, a node's name or a Service")));

@@ -12,9 +12,9 @@ use crate::probe::Prober;
 use crate::report::{EventKind, terminal};
 use crate::session::{Session, is_ready, items, repeat, text};
 
-const LEADER_PAUSE: Duration = Duration::from_millis(200);
-const PODS_PAUSE: Duration = Duration::from_millis(400);
-const PODS_LIMIT: Duration = Duration::from_secs(3);
+const LEADER_INTERVAL: Duration = Duration::from_millis(200);
+const PODS_INTERVAL: Duration = Duration::from_millis(400);
+const PODS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A probe is printed as recovered once it has succeeded for this long.
 const RECOVERED_MS: u64 = 1500;
 
@@ -110,13 +110,13 @@ impl Observer {
                 scope.spawn(|| print_failures(session, prober, stop));
             }
 
-            scope.spawn(|| repeat(stop, LEADER_PAUSE, || self.look_at_leader(session)));
+            scope.spawn(|| repeat(stop, LEADER_INTERVAL, || self.poll_leader(session)));
             let mut moves = Moves::default();
-            repeat(stop, PODS_PAUSE, || self.look_at_pods(session, &mut moves));
+            repeat(stop, PODS_INTERVAL, || self.poll_pods(session, &mut moves));
         });
     }
 
-    fn look_at_leader(&self, session: &Session) {
+    fn poll_leader(&self, session: &Session) {
         let leader = session.cluster.leader();
         if std::mem::replace(&mut *self.leader.lock(), leader.clone()) != leader {
             let text = match &leader {
@@ -128,9 +128,9 @@ impl Observer {
         }
     }
 
-    fn look_at_pods(&self, session: &Session, moves: &mut Moves) {
+    fn poll_pods(&self, session: &Session, moves: &mut Moves) {
         let Some(leader) = self.leader.lock().clone() else { return };
-        let Ok(list) = session.cluster.pods(&leader, PODS_LIMIT) else { return };
+        let Ok(list) = session.cluster.pods(&leader, PODS_TIMEOUT) else { return };
 
         let pods = Pod::list(&list);
         for (old, new) in moves.advance(&pods).into_iter().filter(|(old, new)| old.node != new.node) {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_is_paired_with_the_lost_pod_and_not_with_one_from_an_earlier_rollout() {
+    fn replacement_is_paired_with_the_lost_pod() {
         let mut moves = Moves::default();
         assert_eq!(moves.advance(&[pod("a", "host1", true)]), []);
         assert_eq!(moves.advance(&[pod("a", "host1", true), pod("b", "host2", true)]), []);

@@ -77,7 +77,7 @@ pub fn timeline(
 
             let last = scenario.timeline.last().map_or(Duration::ZERO, |step| step.at);
             session.sleep(scenario.duration - last)?;
-            outlast_outages(session, scenario, probers)
+            wait_for_open_outages(session, scenario, probers)
         };
 
         (play(), session.now_ms())
@@ -92,7 +92,7 @@ pub fn timeline(
 }
 
 /// An outage that is still going on is measured until it ends or exceeds its budget.
-fn outlast_outages(session: &Session, scenario: &Scenario, probers: &[Prober]) -> Result<(), RunError> {
+fn wait_for_open_outages(session: &Session, scenario: &Scenario, probers: &[Prober]) -> Result<(), RunError> {
     let undecided = |(prober, (_, budget)): (&Prober, &(_, Budget))| {
         let so_far = ProbeResult::of("", &prober.samples(), session.now_ms());
         prober.failing().is_some() && checks::budget(&so_far, *budget).details.is_empty()

@@ -18,10 +18,10 @@ use crate::session::Session;
 
 /// A host name that stands for each node in turn, like a load balancer with health checks.
 pub const ANY_NODE: &str = "any-node";
-const LONGEST_RESPONSE: usize = 8 << 20;
-const KEPT_CHARACTERS: usize = 160;
-const STATE_PAUSE: Duration = Duration::from_millis(25);
-const MOST_IN_FLIGHT: usize = 64;
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+const MAX_SAMPLE_CHARACTERS: usize = 160;
+const NODE_POLL_INTERVAL: Duration = Duration::from_millis(25);
+const MAX_IN_FLIGHT: usize = 64;
 
 #[derive(Debug, Clone)]
 pub struct Probe {
@@ -101,7 +101,7 @@ impl Probe {
         let connect = |port: u16| {
             // Nodes have IPv4 addresses, so a name's IPv4 address comes first.
             let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
-            cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, left(deadline)?)
+            cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, time_until(deadline)?)
         };
 
         match &self.request {
@@ -149,21 +149,21 @@ const LOOKUP: &str = "for domain in '' .$1.svc.cluster.local .svc.cluster.local;
     case $0$domain in *.cluster.local | *.) ;; *) continue ;; esac; \
     nslookup -type=a \"$0$domain\" | sed -n '/^Name:/,$s/^Address: *//p' | grep . && exit; done; echo no address >&2; exit 1";
 
-fn left(deadline: Instant) -> io::Result<Duration> {
+fn time_until(deadline: Instant) -> io::Result<Duration> {
     let remaining = deadline.checked_duration_since(clock::now()).filter(|remaining| !remaining.is_zero());
     Ok(remaining.ok_or(io::ErrorKind::TimedOut)?)
 }
 
 /// The body of a response with a status below 400. HTTP/1.0 keeps the body free of chunk markers.
 fn get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::Result<String> {
-    stream.set_write_timeout(Some(left(deadline)?))?;
+    stream.set_write_timeout(Some(time_until(deadline)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
 
     let mut response = Vec::new();
     let mut buffer = [0; 4096];
-    while response.len() < LONGEST_RESPONSE {
-        stream.set_read_timeout(Some(left(deadline)?))?;
+    while response.len() < MAX_RESPONSE_BYTES {
+        stream.set_read_timeout(Some(time_until(deadline)?))?;
         match stream.read(&mut buffer)? {
             0 => break,
             length => response.extend_from_slice(&buffer[..length]),
@@ -213,7 +213,7 @@ impl Prober {
     /// The error of the newest finished attempt, if it failed.
     pub fn failing(&self) -> Option<String> {
         let samples = self.samples.lock();
-        let newest = samples.iter().rev().take(MOST_IN_FLIGHT).max_by_key(|sample| sample.at_ms);
+        let newest = samples.iter().rev().take(MAX_IN_FLIGHT).max_by_key(|sample| sample.at_ms);
         newest.and_then(|sample| sample.result.clone().err())
     }
 
@@ -236,7 +236,7 @@ impl Prober {
 
     /// Succeeds if the probe does, through every node that it can use.
     pub fn check(&self, session: &Session) -> Result<(), String> {
-        let mut nodes = self.usable(session);
+        let mut nodes = self.usable_nodes(session);
         if !self.probe.needs_node() {
             nodes.truncate(1);
         }
@@ -256,7 +256,7 @@ impl Prober {
         clock::threads(|scope| {
             let mut next = clock::now();
             for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                if self.in_flight.load(Ordering::Acquire) < MOST_IN_FLIGHT {
+                if self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
                     self.in_flight.fetch_add(1, Ordering::AcqRel);
                     *self.last_sent_ms.lock() = Some(session.now_ms());
                     scope.spawn(move || {
@@ -269,15 +269,15 @@ impl Prober {
                 next = (next + self.probe.every).max(clock::now());
                 while clock::now() < next && !stop.load(Ordering::Relaxed) {
                     // A reboot can be over before the next attempt.
-                    self.usable(session);
-                    std::thread::sleep(next.saturating_duration_since(clock::now()).min(STATE_PAUSE));
+                    self.usable_nodes(session);
+                    std::thread::sleep(next.saturating_duration_since(clock::now()).min(NODE_POLL_INTERVAL));
                 }
             }
         });
     }
 
     /// The nodes that are up. The others are no longer in service.
-    fn usable(&self, session: &Session) -> Vec<String> {
+    fn usable_nodes(&self, session: &Session) -> Vec<String> {
         let mut nodes = session.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         nodes.retain(|node| Some(node) != self.avoided.as_ref());
         nodes.retain(|node| self.probe.from == Origin::Outside || session.cluster.can_run_inside(node));
@@ -288,7 +288,7 @@ impl Prober {
     /// None if the chosen node went down or is still starting while others serve: that is no outage.
     fn sample(&self, session: &Session, turn: usize) -> Option<Sample> {
         let at_ms = session.now_ms();
-        let nodes = self.usable(session);
+        let nodes = self.usable_nodes(session);
         let node = if self.probe.needs_node() { nodes.get(turn % nodes.len().max(1)).cloned() } else { None };
         let was_in_service = node.as_ref().is_some_and(|node| self.in_service.lock().contains(node));
 
@@ -299,7 +299,7 @@ impl Prober {
         let took_ms = session.now_ms() - at_ms;
 
         if let Some(node) = &node {
-            let up = self.usable(session).contains(node);
+            let up = self.usable_nodes(session).contains(node);
             let mut in_service = self.in_service.lock();
             if result.is_ok() && up {
                 in_service.insert(node.clone());
@@ -311,7 +311,7 @@ impl Prober {
             }
         }
 
-        let shorten = |text: String| text.chars().take(KEPT_CHARACTERS).collect::<String>();
+        let shorten = |text: String| text.chars().take(MAX_SAMPLE_CHARACTERS).collect::<String>();
         let via = node.as_ref().map(|node| format!("through {node}: ")).unwrap_or_default();
         Some(Sample {
             at_ms,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 
 /// How long output may still trickle in from grandchildren after a command ended.
-const DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +150,7 @@ impl Collector {
 
     /// All of it, unless a grandchild keeps the stream open.
     pub fn finish(&self) -> String {
-        clock::poll(DRAIN, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
+        clock::poll(DRAIN_TIMEOUT, Duration::from_millis(1), || self.thread.is_finished().then_some(()));
         self.text()
     }
 }

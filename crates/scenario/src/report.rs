@@ -262,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_lasts_until_the_next_success_or_the_end() {
+    fn outage_lasts_until_the_next_success_or_the_end() {
         let samples = [(0, true), (300, true), (100, false), (200, false), (400, false)];
         let result = ProbeResult::of("web", &samples.map(|(at, ok)| sample(at, ok)), 900);
         assert_eq!((result.failed, result.total_outage_ms, result.longest_outage_ms), (3, 700, 500));
     }
 
     #[test]
-    fn failover_counts_only_changes_that_follow_an_unrepaired_fault_of_the_old_node() {
+    fn failover_needs_an_unrepaired_fault() {
         let events = [
             event(0, EventKind::Leader, &["host1"]),
             event(1000, EventKind::Fault, &["host1"]),

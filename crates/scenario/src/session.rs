@@ -17,7 +17,7 @@ use crate::report::{Event, EventKind, terminal};
 pub const INVALID: u8 = 2;
 pub const INTERRUPTED: u8 = 130;
 pub const COMMAND_LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
@@ -36,7 +36,7 @@ pub enum RunError {
 /// A reference to the session of any cluster coerces to `&Session`.
 pub struct Session<C: ?Sized = dyn Cluster> {
     interrupted: Arc<AtomicBool>,
-    begun: Instant,
+    started: Instant,
     events: Mutex<Vec<Event>>,
     pub cluster: C,
 }
@@ -88,13 +88,13 @@ impl Drop for StopOnDrop<'_> {
 pub fn repeat(stop: &AtomicBool, interval: Duration, mut work: impl FnMut()) {
     while !stop.load(Ordering::Relaxed) {
         work();
-        clock::poll(interval, PAUSE, || stop.load(Ordering::Relaxed).then_some(()));
+        clock::poll(interval, POLL_INTERVAL, || stop.load(Ordering::Relaxed).then_some(()));
     }
 }
 
 impl<C: Cluster> Session<C> {
     pub fn new(cluster: C, interrupted: Arc<AtomicBool>) -> Session<C> {
-        Session { cluster, interrupted, begun: clock::now(), events: Mutex::default() }
+        Session { cluster, interrupted, started: clock::now(), events: Mutex::default() }
     }
 }
 
@@ -102,12 +102,12 @@ impl<C: Cluster + ?Sized> Session<C> {
     /// Makes now the time zero of the timeline.
     pub fn begin(&mut self) {
         terminal::print("The timeline starts.");
-        self.begun = clock::now();
+        self.started = clock::now();
         self.events.lock().clear();
     }
 
     pub fn now_ms(&self) -> u64 {
-        self.begun.elapsed().as_millis() as u64
+        self.started.elapsed().as_millis() as u64
     }
 
     pub fn is_interrupted(&self) -> bool {
@@ -129,7 +129,7 @@ impl<C: Cluster + ?Sized> Session<C> {
     }
 
     pub fn sleep(&self, duration: Duration) -> Result<(), RunError> {
-        let interrupted = clock::poll(duration, PAUSE / 5, || self.is_interrupted().then_some(()));
+        let interrupted = clock::poll(duration, POLL_INTERVAL / 5, || self.is_interrupted().then_some(()));
         interrupted.map_or(Ok(()), |()| Err(RunError::Interrupted))
     }
 
@@ -153,7 +153,7 @@ impl<C: Cluster + ?Sized> Session<C> {
                 return Err(RunError::expected(format!("{expected} within {limit:?}"), seen));
             }
 
-            self.sleep((started.elapsed() / 10).clamp(PAUSE, PAUSE * 10))?;
+            self.sleep((started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL * 10))?;
         }
     }
 

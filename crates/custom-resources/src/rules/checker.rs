@@ -79,13 +79,14 @@ impl<'a> Checker<'a, '_> {
             Expr::Variable(slot) => (self.variables.get(*slot).cloned().unwrap_or(Ty::DYN), 1),
             Expr::Select(select) => self.select(select)?,
             Expr::List(items) => {
-                let (item, cost) = self.common(items.iter().map(|(item, optional)| (item, *optional)))?;
+                let (item, cost) =
+                    self.common_type(items.iter().map(|(item, optional)| (item, *optional)))?;
                 (Ty::list(item, items.len() as u64), sum([cost, 10]))
             }
             Expr::Map(entries) => {
-                let (key, keys) = self.common(entries.iter().map(|(key, ..)| (key, false)))?;
+                let (key, keys) = self.common_type(entries.iter().map(|(key, ..)| (key, false)))?;
                 let (value, values) =
-                    self.common(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
+                    self.common_type(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
                 (Ty::map(key, value, entries.len() as u64), sum([keys, values, 30]))
             }
             Expr::Not(operand) => (Ty::Bool, sum([self.condition(operand)?, 1])),
@@ -107,7 +108,7 @@ impl<'a> Checker<'a, '_> {
                 (yes.join(&no).ok_or_else(|| no_overload("?:", &[yes, no]))?, sum([test, first.max(second)]))
             }
             Expr::Call { name, is_method, args } => self.call(name, *is_method, args)?,
-            Expr::Loop(looped) => self.repeat(looped)?,
+            Expr::Loop(looped) => self.check_loop(looped)?,
         })
     }
 
@@ -117,7 +118,7 @@ impl<'a> Checker<'a, '_> {
     }
 
     /// The type of the items of a literal, and their total cost.
-    fn common<'e>(&mut self, items: impl Iterator<Item = (&'e Expr, bool)>) -> Checked<'a> {
+    fn common_type<'e>(&mut self, items: impl Iterator<Item = (&'e Expr, bool)>) -> Checked<'a> {
         let mut common = None::<Ty>;
         let mut total = 0;
         for (item, is_optional) in items {
@@ -191,7 +192,7 @@ impl<'a> Checker<'a, '_> {
         Ok((ty, costs.into_iter().fold(call_cost, u64::saturating_add)))
     }
 
-    fn repeat(&mut self, looped: &Loop) -> Checked<'a> {
+    fn check_loop(&mut self, looped: &Loop) -> Checked<'a> {
         let (range, range_cost) = self.check(&looped.range)?;
         let is_for_optional = matches!(looped.fold, Fold::OptMap | Fold::OptFlatMap);
         let (key, value, only) = match (&range, is_for_optional) {

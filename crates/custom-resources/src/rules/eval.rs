@@ -88,7 +88,7 @@ impl<'a> Evaluator<'a, '_> {
                 other => return Err(explain(no_overload(), "-", &[other])),
             },
             Expr::Binary(operator @ (Operator::And | Operator::Or), operands) => {
-                decide(*operator == Operator::Or, operands.iter().map(|operand| self.test(operand)))?
+                short_circuit(*operator == Operator::Or, operands.iter().map(|operand| self.test(operand)))?
             }
             Expr::Binary(operator, operands) => {
                 let values = [self.eval(&operands[0])?, self.eval(&operands[1])?];
@@ -100,7 +100,7 @@ impl<'a> Evaluator<'a, '_> {
                 self.eval(chosen)?
             }
             Expr::Call { name, args, .. } => self.call(name, args)?,
-            Expr::Loop(looped) => self.repeat(looped)?,
+            Expr::Loop(looped) => self.eval_loop(looped)?,
         })
     }
 
@@ -168,7 +168,7 @@ impl<'a> Evaluator<'a, '_> {
         result
     }
 
-    fn repeat(&mut self, looped: &'a Loop) -> Evaluated<'a> {
+    fn eval_loop(&mut self, looped: &'a Loop) -> Evaluated<'a> {
         let range = self.eval(&looped.range)?;
         let meter = self.meter;
 
@@ -203,7 +203,9 @@ fn fold<'a>(
     meter: &Meter,
 ) -> Evaluated<'a> {
     match fold {
-        Fold::All | Fold::Exists => decide(fold == Fold::Exists, results.map(|result| result?.1.bool())),
+        Fold::All | Fold::Exists => {
+            short_circuit(fold == Fold::Exists, results.map(|result| result?.1.bool()))
+        }
         Fold::ExistsOne => {
             let count: Result<u64, Error> = results.map(|result| result?.1.bool().map(u64::from)).sum();
             Ok(Val::Bool(count? == 1))
@@ -234,7 +236,7 @@ fn fold<'a>(
 }
 
 /// `||` or `&&` of several tests. One that is `decisive` wins over errors, in any order.
-fn decide<'a>(decisive: bool, tests: impl Iterator<Item = Result<bool, Error>>) -> Evaluated<'a> {
+fn short_circuit<'a>(decisive: bool, tests: impl Iterator<Item = Result<bool, Error>>) -> Evaluated<'a> {
     let mut outcome = Ok(Val::Bool(!decisive));
     for test in tests {
         match test {

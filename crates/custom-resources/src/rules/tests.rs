@@ -71,13 +71,13 @@ semver('1.0.0-rc.10').isGreaterThan(semver('1.0.0-rc.9')) && semver('v1.2', true
 "#;
 
 #[test]
-fn the_libraries_give_the_results_that_kubernetes_documents() {
+fn libraries_give_the_documented_results() {
     let wrong: Vec<_> = TRUE_RULES.trim().lines().filter_map(outcome).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_name_the_mistake() {
     let deep = format!("{}1 == 1", "1 + ".repeat(1500));
     let chain = format!("self.text{} == ''", ".trim()".repeat(900));
     let long = "true && ".repeat(50_000) + "true";

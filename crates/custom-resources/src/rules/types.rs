@@ -123,14 +123,14 @@ impl fmt::Display for Ty<'_> {
 /// Derives types from the nodes of one schema, and remembers the sizes that depend on a whole subtree.
 #[derive(Default)]
 pub struct Sizes {
-    least_bytes: RefCell<BTreeMap<*const Node, u64>>,
+    min_bytes: RefCell<BTreeMap<*const Node, u64>>,
     longest_choice: RefCell<BTreeMap<*const Node, u64>>,
 }
 
 impl Sizes {
     /// `None` for a value without a type, which rules cannot read.
     pub fn type_of<'a>(&self, node: &'a Node) -> Option<Ty<'a>> {
-        let unbounded = |child, overhead| (REQUEST_BYTES - 2) / (self.least_bytes(child) + overhead);
+        let unbounded = |child, overhead| (REQUEST_BYTES - 2) / (self.min_bytes(child) + overhead);
         let length = node.at_most(Count::Characters);
         Some(match (node.of_type, node.format) {
             (Type::Any, _) => return None,
@@ -168,8 +168,8 @@ impl Sizes {
     }
 
     /// The size of the smallest valid value as JSON.
-    pub fn least_bytes(&self, node: &Node) -> u64 {
-        if let Some(bytes) = self.least_bytes.borrow().get(&std::ptr::from_ref(node)) {
+    pub fn min_bytes(&self, node: &Node) -> u64 {
+        if let Some(bytes) = self.min_bytes.borrow().get(&std::ptr::from_ref(node)) {
             return *bytes;
         }
 
@@ -182,13 +182,13 @@ impl Sizes {
             (Type::Object, _) => {
                 let required = node.required().iter().filter_map(|name| Some((name, node.property(name)?)));
                 let written = required.filter(|(_, child)| child.default_value().is_none());
-                written.map(|(name, child)| self.least_bytes(child) + name.len() as u64 + 4).sum::<u64>() + 2
+                written.map(|(name, child)| self.min_bytes(child) + name.len() as u64 + 4).sum::<u64>() + 2
             }
             _ => 1,
         };
 
         let bytes = bytes.min(REQUEST_BYTES);
-        self.least_bytes.borrow_mut().insert(node, bytes);
+        self.min_bytes.borrow_mut().insert(node, bytes);
         bytes
     }
 }

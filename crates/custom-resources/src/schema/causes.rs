@@ -81,7 +81,7 @@ impl Causes {
     }
 
     /// Adds a cause that Kubernetes reports without a field.
-    pub fn unplaced(&mut self, why: &str) {
+    pub fn without_field(&mut self, why: &str) {
         self.add(Reason::Invalid, &Path::Root(""), why);
     }
 

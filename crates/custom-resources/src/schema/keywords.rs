@@ -108,11 +108,11 @@ pub fn check(schema: &Value, path: &Path, causes: &mut Causes) -> bool {
     if schema["nullable"] == true {
         causes.forbidden(&path.field("nullable"), "the root cannot be nullable");
     }
-    walk(schema, Place { is_root: true, in_metadata: false, no_defaults: None }, path, causes)
+    walk(schema, Context { is_root: true, in_metadata: false, no_defaults: None }, path, causes)
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Context {
     is_root: bool,
     /// In the `apiVersion`, `kind` or `metadata` of a resource.
     in_metadata: bool,
@@ -120,7 +120,7 @@ struct Place {
     no_defaults: Option<&'static str>,
 }
 
-fn walk(schema: &Value, context: Place, path: &Path, causes: &mut Causes) -> bool {
+fn walk(schema: &Value, context: Context, path: &Path, causes: &mut Causes) -> bool {
     let mut supported = check_supported(schema, path, causes);
     check_general(schema, context, path, causes);
     check_list_type(schema, path, causes);
@@ -131,7 +131,7 @@ fn walk(schema: &Value, context: Place, path: &Path, causes: &mut Causes) -> boo
     }
 
     each_child(schema, path, |edge, child, path| {
-        let mut below = Place { is_root: false, ..context };
+        let mut below = Context { is_root: false, ..context };
         match edge {
             Edge::Property(name) if RESOURCE_FIELDS.contains(&name) && context.is_root => {
                 below.in_metadata = true;
@@ -179,7 +179,14 @@ fn check_choice(schema: &Value, keyword: &str, choices: &[&str], path: &Path, ca
 }
 
 /// Requires `keyword` to be `wanted`, because of `by`.
-pub fn demand(schema: &Value, keyword: &str, wanted: &str, by: &str, path: &Path, causes: &mut Causes) {
+pub fn require_value(
+    schema: &Value,
+    keyword: &str,
+    wanted: &str,
+    by: &str,
+    path: &Path,
+    causes: &mut Causes,
+) {
     if schema[keyword] == wanted {
         return;
     }
@@ -192,7 +199,7 @@ pub fn demand(schema: &Value, keyword: &str, wanted: &str, by: &str, path: &Path
     }
 }
 
-fn check_general(schema: &Value, context: Place, path: &Path, causes: &mut Causes) {
+fn check_general(schema: &Value, context: Context, path: &Path, causes: &mut Causes) {
     if is_set(&schema["type"]) {
         check_choice(schema, "type", &TYPES, path, causes);
     }
@@ -224,7 +231,7 @@ fn check_general(schema: &Value, context: Place, path: &Path, causes: &mut Cause
     }
 
     if !schema[MAP_TYPE].is_null() {
-        demand(schema, "type", "object", "with x-kubernetes-map-type", path, causes);
+        require_value(schema, "type", "object", "with x-kubernetes-map-type", path, causes);
         check_choice(schema, MAP_TYPE, &["atomic", "granular"], path, causes);
     }
 }
@@ -233,7 +240,7 @@ fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
     let Some(list_type) = schema[LIST_TYPE].as_str() else { return };
     let items = &schema["items"];
     let items_path = path.field("items");
-    demand(schema, "type", "array", "with x-kubernetes-list-type", path, causes);
+    require_value(schema, "type", "array", "with x-kubernetes-list-type", path, causes);
     check_choice(schema, LIST_TYPE, &["atomic", "set", "map"], path, causes);
 
     let granular = match text(&items["type"]) {
@@ -255,7 +262,7 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
     let keys_path = path.field(MAP_KEYS);
 
     if !keys.is_empty() {
-        demand(schema, LIST_TYPE, "map", "with x-kubernetes-list-map-keys", path, causes);
+        require_value(schema, LIST_TYPE, "map", "with x-kubernetes-list-map-keys", path, causes);
     }
     if schema[LIST_TYPE] != "map" {
         return;

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_go() {
+    fn patterns_match_as_in_go() {
         for (pattern, good, bad) in [
             (r"^\d+\w\s$", "12a ", "١٢a "),
             (r"^{.*}$", "{a}", "a"),

@@ -36,7 +36,7 @@ pub fn check(root: &Node, path: &Path, compile_pattern: CompilePattern, causes: 
         expensive: Vec::new(),
     };
 
-    check.walk(root, Place { repeats: Some(1), has_old: true }, path);
+    check.walk(root, Context { repeats: Some(1), has_old: true }, path);
     let Check { mut expensive, total_cost, source_bytes, .. } = check;
     if source_bytes > MAX_SOURCE_BYTES {
         causes.forbidden(
@@ -56,7 +56,7 @@ pub fn check(root: &Node, path: &Path, compile_pattern: CompilePattern, causes: 
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Context {
     /// How many values of an object may have this schema, if the enclosing lists and maps are bounded.
     repeats: Option<u64>,
     /// Whether a value can be matched with its earlier version.
@@ -74,7 +74,7 @@ struct Check<'a, 'b> {
 }
 
 impl<'a> Check<'a, '_> {
-    fn walk(&mut self, node: &'a Node, context: Place, path: &Path) {
+    fn walk(&mut self, node: &'a Node, context: Context, path: &Path) {
         if !node.has_rules {
             return;
         }
@@ -89,17 +89,17 @@ impl<'a> Check<'a, '_> {
 
         let repeats = |count| Some(context.repeats?.saturating_mul(node.at_most(count)?));
         if let Some(child) = node.additional() {
-            let context = Place { repeats: repeats(Count::Properties), ..context };
+            let context = Context { repeats: repeats(Count::Properties), ..context };
             self.walk(child, context, &path.field("additionalProperties"));
         }
 
         if let Some(child) = node.items() {
             let has_old = context.has_old && node.map_keys().is_some();
-            self.walk(child, Place { repeats: repeats(Count::Items), has_old }, &path.field("items"));
+            self.walk(child, Context { repeats: repeats(Count::Items), has_old }, &path.field("items"));
         }
     }
 
-    fn check_rule(&mut self, node: &'a Node, rule: &'a Rule, context: Place, path: &Path) {
+    fn check_rule(&mut self, node: &'a Node, rule: &'a Rule, context: Context, path: &Path) {
         if !rule.field_path.is_empty() && resolve_field_path(node, &rule.field_path).is_none() {
             let why = "must name a declared field below the rule, such as .a.b or .a['b.c']";
             self.causes.invalid(&path.field("fieldPath"), &shorten(&rule.field_path).into(), why);
@@ -108,7 +108,7 @@ impl<'a> Check<'a, '_> {
         let rule_path = path.field("rule");
         let Some(cost) = self.compile(node, rule, &rule.expression, &Ty::Bool, &rule_path) else { return };
 
-        let repeats = context.repeats.unwrap_or_else(|| REQUEST_BYTES / (self.sizes.least_bytes(node) + 1));
+        let repeats = context.repeats.unwrap_or_else(|| REQUEST_BYTES / (self.sizes.min_bytes(node) + 1));
         self.add_cost(cost.saturating_mul(repeats), &rule_path);
 
         if let Some(message) = &rule.message_expression {

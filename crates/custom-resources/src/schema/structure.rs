@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::causes::Causes;
 use super::keywords::{
-    EMBEDDED, Edge, INT_OR_STRING, LIST_TYPE, MAP_KEYS, MAP_TYPE, PRESERVE_UNKNOWN, RULES, demand,
-    each_child, is_set,
+    EMBEDDED, Edge, INT_OR_STRING, LIST_TYPE, MAP_KEYS, MAP_TYPE, PRESERVE_UNKNOWN, RULES, each_child,
+    is_set, require_value,
 };
 use super::path::Path;
 
@@ -59,7 +59,7 @@ fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
     }
 
     if is(EMBEDDED) {
-        demand(schema, "type", "object", "for an embedded resource", path, causes);
+        require_value(schema, "type", "object", "for an embedded resource", path, causes);
         if !is(PRESERVE_UNKNOWN) && !is_set(&schema["properties"]) {
             let why = "an embedded resource needs properties or x-kubernetes-preserve-unknown-fields";
             causes.required(&path.field("properties"), why);

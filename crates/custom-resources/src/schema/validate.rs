@@ -193,7 +193,7 @@ impl Validator {
             } else {
                 format!("{path} {requirement}")
             };
-            causes.unplaced(&why);
+            causes.without_field(&why);
 
             if matched < *allowed.start() {
                 causes.extend(reported);

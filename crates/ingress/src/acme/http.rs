@@ -36,12 +36,12 @@ pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
     pub fn of_environment() -> Result<Proxies, Failure> {
-        Proxies::of(|name| {
+        Proxies::from_variables(|name| {
             std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
         })
     }
 
-    pub(super) fn of(variable: impl Fn(&str) -> String) -> Result<Proxies, Failure> {
+    pub(super) fn from_variables(variable: impl Fn(&str) -> String) -> Result<Proxies, Failure> {
         for name in ["HTTPS_PROXY", "HTTP_PROXY"].into_iter().filter(|name| !variable(name).is_empty()) {
             let proxy =
                 Matcher::builder().all(variable(name)).build().intercept(&Uri::from_static("https://any"));
@@ -57,7 +57,7 @@ impl Proxies {
         Ok(Proxies(Arc::new(matcher.no(variable("NO_PROXY")).build())))
     }
 
-    pub(super) fn to(&self, url: &Uri) -> Option<Intercept> {
+    pub(super) fn for_url(&self, url: &Uri) -> Option<Intercept> {
         let host = url.host()?.trim_matches(['[', ']']);
         let is_local =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
@@ -69,17 +69,17 @@ impl Proxies {
 #[derive(Clone)]
 pub struct Http {
     proxies: Proxies,
-    tls: ClientConfig,
+    tls_config: ClientConfig,
 }
 
 impl Http {
     pub fn new(proxies: Proxies, tls: ClientConfig) -> Http {
-        Http { proxies, tls }
+        Http { proxies, tls_config: tls }
     }
 
     /// Trusts the CAs of a base64-encoded PEM bundle, or those of this node if it is empty.
     pub async fn trusting(proxies: Proxies, bundle: &str) -> Result<Http, Failure> {
-        Ok(Http { proxies, tls: tls(bundle).await? })
+        Ok(Http { proxies, tls_config: tls_config(bundle).await? })
     }
 
     pub(super) async fn get(&self, url: &str) -> Result<Response<Bytes>, Failure> {
@@ -88,7 +88,7 @@ impl Http {
 
     /// An error names the root cause and the proxy, but not the URL.
     pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
-        let proxy = self.proxies.to(request.uri());
+        let proxy = self.proxies.for_url(request.uri());
         let through = proxy.as_ref().and_then(|proxy| proxy.uri().authority());
         let through = through.map(|proxy| format!(" (through the proxy {proxy})")).unwrap_or_default();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_through(proxy, request)).await;
@@ -115,11 +115,12 @@ impl Http {
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
 
         let Some(proxy) = proxy else {
-            return exchange(with_tls(self.tls.clone(), tcp).call(url).await?, request).await;
+            return exchange(with_tls(self.tls_config.clone(), tcp).call(url).await?, request).await;
         };
 
         let is_secure = proxy.uri().scheme_str() == Some("https");
-        let mut to_proxy = with_tls(if is_secure { tls("").await? } else { self.tls.clone() }, tcp);
+        let mut to_proxy =
+            with_tls(if is_secure { tls_config("").await? } else { self.tls_config.clone() }, tcp);
         if url.scheme_str() == Some("http") {
             if let Some(value) = proxy.basic_auth() {
                 request.headers_mut().append(PROXY_AUTHORIZATION, value.clone());
@@ -133,7 +134,7 @@ impl Http {
             tunnel = tunnel.with_auth(value.clone());
         }
 
-        exchange(with_tls(self.tls.clone(), tunnel).call(url).await?, request).await
+        exchange(with_tls(self.tls_config.clone(), tunnel).call(url).await?, request).await
     }
 }
 
@@ -151,7 +152,7 @@ async fn exchange(
     Ok(Response::from_parts(head, Limited::new(body, MAX_BODY_BYTES).collect().await?.to_bytes()))
 }
 
-async fn tls(bundle: &str) -> Result<ClientConfig, Failure> {
+async fn tls_config(bundle: &str) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     let certificates = match bundle {
         "" => clock::blocking(|| rustls_native_certs::load_native_certs().certs).await.unwrap_or_default(),

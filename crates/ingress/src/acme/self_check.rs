@@ -47,7 +47,7 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
             }
 
             let location = if status.is_redirection() { response.headers().get(LOCATION) } else { None };
-            let next = location.and_then(|location| follow(&url, location.to_str().ok()?, token));
+            let next = location.and_then(|location| redirect_target(&url, location.to_str().ok()?, token));
             url = next.ok_or_else(|| SelfCheckError::WrongResponse {
                 name: name.into(),
                 status: status.as_u16(),
@@ -62,7 +62,7 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
 
 /// Follows only redirects to the same challenge on a standard port, so that a foreign server cannot make this
 /// node request arbitrary internal URLs.
-fn follow(from: &str, location: &str, token: &str) -> Option<String> {
+fn redirect_target(from: &str, location: &str, token: &str) -> Option<String> {
     let from: Uri = from.parse().ok()?;
     let next = match location.as_bytes() {
         [b'/', b'/', ..] => format!("{}:{location}", from.scheme()?),

@@ -40,7 +40,8 @@ impl Mock {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://user:pw@{}", listener.local_addr().unwrap());
         let proxies =
-            Proxies::of(|name| if name == "NO_PROXY" { String::new() } else { url.clone() }).unwrap();
+            Proxies::from_variables(|name| if name == "NO_PROXY" { String::new() } else { url.clone() })
+                .unwrap();
 
         let proxy = mock.clone();
         clock::spawn(async move {
@@ -96,7 +97,7 @@ fn directory() -> String {
     json!({"newNonce": url("nonce"), "newAccount": url("account"), "newOrder": url("order"), "renewalInfo": url("ari")}).to_string()
 }
 
-fn lasting(days: i64) -> Certificate {
+fn valid_for_days(days: i64) -> Certificate {
     Certificate { not_before: 0, not_after: days * DAY, id: Some("a2V5.c2VyaWFs".into()) }
 }
 
@@ -106,15 +107,15 @@ fn window(start: i64, end: i64) -> Window {
 }
 
 #[test]
-fn renewal_follows_the_ca_and_else_the_lifetime() {
-    assert_eq!((lasting(90).renews_at(None), lasting(6).renews_at(None)), (60 * DAY, 3 * DAY));
-    let renews_at = |start, end| lasting(90).renews_at(Some(&window(start * DAY, end * DAY)));
+fn renewal_follows_ari_or_else_the_lifetime() {
+    assert_eq!((valid_for_days(90).renews_at(None), valid_for_days(6).renews_at(None)), (60 * DAY, 3 * DAY));
+    let renews_at = |start, end| valid_for_days(90).renews_at(Some(&window(start * DAY, end * DAY)));
     assert!((10 * DAY + 1..12 * DAY).contains(&renews_at(10, 12)) && renews_at(70, 72) > 70 * DAY);
     assert_eq!(renews_at(100, 101), 75 * DAY, "a CA cannot postpone renewal until expiry");
 }
 
 #[test]
-fn failing_orders_stay_below_the_limits_of_lets_encrypt() {
+fn order_back_off_respects_lets_encrypt_limits() {
     let mut history = History::default();
     let mut times = Vec::new();
     while history.next_order_at() < 365 * DAY {
@@ -128,12 +129,12 @@ fn failing_orders_stay_below_the_limits_of_lets_encrypt() {
     assert_eq!(times[..4], [0, 60, 660, 6660]);
     assert!(times.len() <= 365 + 4);
 
-    history.order_started(Some(&lasting(1)), DAY / 2);
+    history.order_started(Some(&valid_for_days(1)), DAY / 2);
     assert!(history.next_order_at() < DAY, "a short-lived certificate is retried before it expires");
 }
 
 #[test]
-fn new_settings_end_the_back_off_but_not_the_delay_of_the_ca() {
+fn new_settings_reset_back_off_but_not_retry_after() {
     let mut history = History::default().continued("names".into(), "a".into(), 0);
     history.order_started(None, DAY);
     let next = |history: &History, names: &str, settings: &str, now| {
@@ -152,17 +153,17 @@ fn duplicates_are_limited_and_regular_renewals_are_not() {
     let mut regular = History::default();
     for count in 0..3 {
         assert!(duplicates.next_order_at() <= count);
-        duplicates.issued(&lasting(90), count);
-        regular.issued(&lasting(6), count * 3 * DAY);
+        duplicates.issued(&valid_for_days(90), count);
+        regular.issued(&valid_for_days(6), count * 3 * DAY);
     }
 
     assert_eq!((duplicates.next_order_at(), regular.next_order_at()), (7 * DAY, 6 * DAY));
 }
 
 #[test]
-fn only_an_overdue_certificate_is_ordered_without_a_self_check_and_only_three_times() {
+fn unchecked_orders_are_limited_to_overdue_renewals() {
     let mut history = History::default();
-    let current = lasting(90);
+    let current = valid_for_days(90);
     assert!(!history.may_order_unchecked(None, 0));
     assert_eq!(
         [74, 75, 90].map(|day| history.may_order_unchecked(Some(&current), day * DAY)),
@@ -178,7 +179,7 @@ fn only_an_overdue_certificate_is_ordered_without_a_self_check_and_only_three_ti
 }
 
 #[test]
-fn the_identifier_of_a_certificate_keeps_the_sign_byte_of_its_serial_number() {
+fn ari_identifier_keeps_the_serial_sign_byte() {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut fields = rcgen::CertificateParams::new(["a.test".into()]).unwrap();
     fields.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
@@ -196,12 +197,12 @@ fn the_identifier_of_a_certificate_keeps_the_sign_byte_of_its_serial_number() {
 }
 
 #[test]
-fn no_proxy_and_loopback_are_direct_and_an_invalid_proxy_is_reported() {
+fn proxy_selection_skips_no_proxy_and_loopback() {
     let of = |proxy: &str| {
-        Proxies::of(|name| if name == "NO_PROXY" { "lan.test,10.0.0.0/8" } else { proxy }.into())
+        Proxies::from_variables(|name| if name == "NO_PROXY" { "lan.test,10.0.0.0/8" } else { proxy }.into())
     };
     let proxies = of("http://proxy.test:3128").unwrap();
-    let is_proxied = |host| proxies.to(&format!("https://{host}/").parse().unwrap()).is_some();
+    let is_proxied = |host| proxies.for_url(&format!("https://{host}/").parse().unwrap()).is_some();
     assert_eq!(
         ["ca.test", "ca.lan.test", "10.1.1.1", "localhost"].map(is_proxied),
         [true, false, false, false]
@@ -210,7 +211,7 @@ fn no_proxy_and_loopback_are_direct_and_an_invalid_proxy_is_reported() {
 }
 
 #[tokio::test]
-async fn renewal_information_is_used_if_valid_and_polled_as_the_ca_requests() {
+async fn renewal_info_is_validated_and_polled() {
     let (http, _) = Mock::start(Arc::new(|target, _| {
         let suggest = |start, end| json!({"suggestedWindow": {"start": start, "end": end}}).to_string();
         let early = "1970-01-02T00:00:00Z";
@@ -244,7 +245,7 @@ async fn renewal_information_is_used_if_valid_and_polled_as_the_ca_requests() {
 }
 
 #[tokio::test]
-async fn an_order_is_repeated_without_replaces_unless_the_ca_throttles() {
+async fn order_retries_without_replaces_unless_throttled() {
     let (http, mock) = Mock::start(Arc::new(|target, seen| {
         let problem = |kind| json!({"type": format!("urn:ietf:params:acme:error:{kind}")}).to_string();
         match target {
@@ -269,7 +270,7 @@ async fn an_order_is_repeated_without_replaces_unless_the_ca_throttles() {
 }
 
 #[tokio::test]
-async fn the_self_check_needs_the_proof_and_follows_only_redirects_to_the_challenge() {
+async fn self_check_follows_only_challenge_redirects() {
     let (http, mock) = Mock::start(Arc::new(|target, _| {
         let redirect = |to: String| (301, vec![("location", to)], String::new());
         match target.split('/').nth(2).unwrap() {

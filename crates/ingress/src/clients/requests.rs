@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unread_http2_stream_is_reset_and_a_quiet_one_beside_it_is_not() {
+    async fn http2_resets_unread_streams_but_not_quiet_ones() {
         let limit = Duration::from_millis(100);
         let (client, server) = tokio::io::duplex(1 << 16);
 

@@ -15,7 +15,7 @@ fn authority(secret: &Object) -> Credential {
 }
 
 #[test]
-fn a_certificate_is_kept_until_its_spec_or_its_ca_changes() {
+fn certificate_is_kept_until_spec_or_ca_changes() {
     let root_spec = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "Ed25519"}});
     let root = issued(&root_spec, None, None, NOW);
     let middle = issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);

@@ -29,7 +29,7 @@ async fn targets_expand_as_in_nginx() {
         // nginx appends the query to the fragment.
         ("/r/(.*)", "https://b.test/$1#top", "/r/a?x", "Location: https://b.test/a?x#top\r"),
     ] {
-        Front::of(&[("rewrite-target", target)], path)
+        TestProxy::start(&[("rewrite-target", target)], path)
             .await
             .expect(&format!("GET {request}"), "|", expected)
             .await;
@@ -61,7 +61,7 @@ fn one_regular_expression_enables_them_for_its_host() {
 }
 
 #[test]
-fn a_default_backend_is_rewritten_like_the_root_path_of_its_rules() {
+fn default_backend_is_rewritten_like_the_root_path() {
     for (target, rules, expected) in
         [("/", &[" Prefix /a"][..], None), ("/b", &[" Prefix /a"], Some("/b")), ("/b", &[], None)]
     {

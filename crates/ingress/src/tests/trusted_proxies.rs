@@ -8,9 +8,9 @@ use crate::proxy_protocol::{V2_SIGNATURE, parse};
 const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n";
 const V1: &[u8] = b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n";
 
-async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&str, &str)]) -> Front {
+async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&str, &str)]) -> TestProxy {
     let ranges = Ranges::parse(ranges).unwrap();
-    Front::trusting(
+    TestProxy::start_trusting(
         TrustedProxies { ranges, use_forwarded_headers: headers, use_proxy_protocol: protocol },
         annotations,
         "/",
@@ -19,7 +19,7 @@ async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&st
 }
 
 /// The response, or nothing if the connection is reset.
-async fn exchange(front: &Front, parts: &[&[u8]]) -> String {
+async fn exchange(front: &TestProxy, parts: &[&[u8]]) -> String {
     let mut stream = front.send("").await;
     let mut response = String::new();
     stream.set_nodelay(true).unwrap();
@@ -77,7 +77,7 @@ async fn the_client_is_the_last_untrusted_forwarded_address() {
 }
 
 #[tokio::test]
-async fn redirects_and_source_ranges_believe_only_trusted_proxies() {
+async fn forwarded_headers_need_a_trusted_proxy() {
     let annotations = [("force-ssl-redirect", "true"), ("denylist-source-range", "192.0.2.1, 2001:db8::/32")];
     let trusting = behind("127.0.0.1", true, false, &annotations).await;
     let others = [
@@ -104,7 +104,7 @@ async fn redirects_and_source_ranges_believe_only_trusted_proxies() {
 }
 
 #[tokio::test]
-async fn proxy_protocol_headers_name_the_client_however_they_are_split() {
+async fn proxy_protocol_headers_may_be_split() {
     let front = behind("127.0.0.1", false, true, &[]).await;
     let addresses = [192, 0, 2, 1, 192, 0, 2, 2];
     let ipv6 = "2001:db8::1".parse::<std::net::Ipv6Addr>().unwrap().octets();
@@ -128,7 +128,7 @@ async fn proxy_protocol_headers_name_the_client_however_they_are_split() {
 }
 
 #[tokio::test]
-async fn a_client_behind_the_proxy_protocol_cannot_forge_forwarded_headers() {
+async fn proxy_protocol_client_cannot_forge_headers() {
     let front = behind("127.0.0.1, 192.0.2.7", true, true, &[]).await;
     for (source, expected) in [("192.0.2.1", "192.0.2.1"), ("192.0.2.7", "192.0.2.9")] {
         let request =
@@ -138,7 +138,7 @@ async fn a_client_behind_the_proxy_protocol_cannot_forge_forwarded_headers() {
 }
 
 #[tokio::test]
-async fn a_missing_malformed_or_slow_header_closes_the_connection() {
+async fn bad_proxy_protocol_header_closes_the_connection() {
     let front = behind("127.0.0.1", false, true, &[]).await;
     for (header, expected) in [
         (Vec::new(), "sent no PROXY"),
@@ -162,7 +162,7 @@ async fn a_missing_malformed_or_slow_header_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_full_proxy_sheds_the_heaviest_client_behind_the_load_balancer() {
+async fn shedding_uses_the_proxy_protocol_address() {
     let front = behind("127.0.0.1", false, true, &[]).await;
     let mut streams = Vec::new();
     for client in 0..16 {

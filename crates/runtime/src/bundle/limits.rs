@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use super::{BundleError, BundleInput, HostFacts};
 use crate::spec::Resources;
 
-const NOFILE: u64 = 65_536;
+const DEFAULT_NOFILE: u64 = 65_536;
 const PERIOD_MICROS: u64 = 100_000;
 
 const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
@@ -34,7 +34,7 @@ const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
 ];
 
 /// The highest limits that this process can set, by name. `may_raise` is whether it has `CAP_SYS_RESOURCE`.
-pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
+pub(crate) fn max_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
     let open_files =
         std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
     let highest = |resource| match (may_raise, resource, open_files) {
@@ -47,8 +47,8 @@ pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
 }
 
 impl HostFacts {
-    fn highest(&self, rlimit: &str) -> u64 {
-        self.highest_rlimits.get(rlimit).copied().unwrap_or(u64::MAX)
+    fn max_rlimit(&self, rlimit: &str) -> u64 {
+        self.max_rlimits.get(rlimit).copied().unwrap_or(u64::MAX)
     }
 
     /// Describes the limits that this host applies only in part.
@@ -56,7 +56,7 @@ impl HostFacts {
         let mut warnings = Vec::new();
 
         for limit in &wanted.rlimits {
-            let max = self.highest(&limit.name);
+            let max = self.max_rlimit(&limit.name);
             if limit.hard > max {
                 warnings.push(format!(
                     "The ulimit {} is lowered to {max}, the most that this node allows",
@@ -79,13 +79,13 @@ impl HostFacts {
 }
 
 pub(super) fn rlimits(wanted: &Resources, host: &HostFacts) -> Result<Vec<PosixRlimit>, BundleError> {
-    let mut all = BTreeMap::from([("nofile", (NOFILE, NOFILE))]);
+    let mut all = BTreeMap::from([("nofile", (DEFAULT_NOFILE, DEFAULT_NOFILE))]);
     all.extend(wanted.rlimits.iter().map(|limit| (limit.name.as_str(), (limit.soft, limit.hard))));
 
     let rlimit = |(name, (soft, hard)): (&str, (u64, u64))| {
         let found = RLIMITS.iter().find(|(known, ..)| *known == name);
         let (.., kind) = found.ok_or_else(|| BundleError::UnknownRlimit(name.into()))?;
-        let hard = hard.min(host.highest(name));
+        let hard = hard.min(host.max_rlimit(name));
         Ok(PosixRlimitBuilder::default().typ(*kind).soft(soft.min(hard)).hard(hard).build()?)
     };
 

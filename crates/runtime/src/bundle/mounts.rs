@@ -100,7 +100,7 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
         mounts.push(system(CGROUPS, "cgroup", &["nosuid", "noexec", "nodev", "relatime", mode]));
     }
 
-    for bind in binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
+    for bind in valid_binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
         if !allows_devices(input, bind) {
             options.push("rnodev");
@@ -120,7 +120,7 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
 }
 
 pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError> {
-    let all = binds(input)?;
+    let all = valid_binds(input)?;
     let mut late = LateMounts { has_console: input.spec.tty, ..LateMounts::default() };
     for bind in &all {
         let is_covered = all.iter().any(|dev| dev.is_dev() && bind.is_below(dev));
@@ -139,10 +139,10 @@ pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError
 }
 
 /// The valid binds. None is below a shared mount, from where it would propagate to the host and outlive the pod.
-fn binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError> {
+fn valid_binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError> {
     let mut valid = Vec::new();
     for bind in input.binds {
-        if !is_target(&bind.target) {
+        if !is_valid_target(&bind.target) {
             return Err(BundleError::BadTarget(bind.target.clone()));
         }
         if bind.propagation == Propagation::Bidirectional && !input.spec.security.privileged {
@@ -196,7 +196,7 @@ fn mount(target: &str, kind: &str, source: impl Into<PathBuf>, options: &[&str])
 }
 
 /// An absolute path below `/` without `..`.
-pub(super) fn is_target(target: &str) -> bool {
+pub(super) fn is_valid_target(target: &str) -> bool {
     let path = Path::new(target);
     let plain = path.components().all(|part| part != std::path::Component::ParentDir);
     path.is_absolute() && path.parent().is_some() && plain

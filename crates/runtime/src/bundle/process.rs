@@ -13,7 +13,7 @@ use super::{BundleError, BundleInput, capabilities, limits, user};
 use crate::spec::{ContainerSpec, ExecSpec, Security};
 use images::ImageConfig;
 
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// A terminal type that every terminal supports.
 const TERM: &str = "TERM=xterm";
 
@@ -63,13 +63,13 @@ pub(crate) fn exec_process(mut process: Process, exec: &ExecSpec) -> Result<Proc
         return Err(BundleError::NoCommand);
     }
 
-    process.set_args(Some(without_zeroes("args", &exec.args)?.to_vec())).set_terminal(Some(exec.tty));
+    process.set_args(Some(reject_nul_bytes("args", &exec.args)?.to_vec())).set_terminal(Some(exec.tty));
     let env = process.env_mut().get_or_insert_default();
     if exec.tty && !env.iter().any(|line| line.starts_with("TERM=")) {
         env.push(TERM.to_owned());
     }
 
-    merge(env, &exec.env)?;
+    merge_env(env, &exec.env)?;
     if let Some(cwd) = &exec.cwd {
         process.set_cwd(cwd.into());
     }
@@ -86,7 +86,7 @@ pub(crate) fn exec_as(
 ) -> Result<(), BundleError> {
     let user = user::resolve(root, &Security { added_groups, ..Security::default() }, user)?;
     process.set_user(oci_user(&user)?);
-    merge(process.env_mut().get_or_insert_default(), &[("HOME".into(), user.home)])
+    merge_env(process.env_mut().get_or_insert_default(), &[("HOME".into(), user.home)])
 }
 
 pub(super) fn command(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<String>, BundleError> {
@@ -102,7 +102,7 @@ pub(super) fn command(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<S
         return Err(BundleError::NoCommand);
     }
 
-    Ok(without_zeroes("command", &all)?.to_vec())
+    Ok(reject_nul_bytes("command", &all)?.to_vec())
 }
 
 fn environment(
@@ -111,20 +111,21 @@ fn environment(
     hostname: &str,
     home: &str,
 ) -> Result<Vec<String>, BundleError> {
-    let mut env = vec![format!("PATH={PATH}"), format!("HOSTNAME={hostname}"), format!("HOME={home}")];
+    let mut env =
+        vec![format!("PATH={DEFAULT_PATH}"), format!("HOSTNAME={hostname}"), format!("HOME={home}")];
     let pair = |line: &String| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
 
     if spec.tty {
         env.push(TERM.to_owned());
     }
 
-    merge(&mut env, &image.env.iter().filter_map(pair).collect::<Vec<_>>())?;
-    merge(&mut env, &spec.env)?;
+    merge_env(&mut env, &image.env.iter().filter_map(pair).collect::<Vec<_>>())?;
+    merge_env(&mut env, &spec.env)?;
     Ok(env)
 }
 
 /// For duplicate names, the last value wins and keeps the position of the first.
-fn merge(env: &mut Vec<String>, additions: &[(String, String)]) -> Result<(), BundleError> {
+fn merge_env(env: &mut Vec<String>, additions: &[(String, String)]) -> Result<(), BundleError> {
     for (name, value) in additions {
         let line = format!("{name}={value}");
         if line.contains('\0') {
@@ -141,7 +142,7 @@ fn merge(env: &mut Vec<String>, additions: &[(String, String)]) -> Result<(), Bu
     Ok(())
 }
 
-fn without_zeroes<'a>(what: &'static str, words: &'a [String]) -> Result<&'a [String], BundleError> {
+fn reject_nul_bytes<'a>(what: &'static str, words: &'a [String]) -> Result<&'a [String], BundleError> {
     if words.iter().any(|word| word.contains('\0')) {
         return Err(BundleError::ZeroByte { what });
     }

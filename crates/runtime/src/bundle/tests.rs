@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::mounts::is_target;
+use super::mounts::is_valid_target;
 use super::*;
 use crate::ids::ContainerName;
 use crate::spec::{ExecSpec, Propagation, Security};
@@ -15,7 +15,7 @@ fn host() -> HostFacts {
         unified_cgroups: true,
         filters_devices: true,
         swap_accounting: true,
-        highest_rlimits: [("nofile", 20_000)].into(),
+        max_rlimits: [("nofile", 20_000)].into(),
         online_cpus: "0-3,6".into(),
         capabilities: ALL_HELD,
         oom_score_adj_min: -5,
@@ -84,7 +84,7 @@ fn command_and_args_follow_kubernetes() {
 }
 
 #[test]
-fn the_last_duplicate_variable_wins_and_keeps_the_first_position() {
+fn duplicate_variable_keeps_the_first_position() {
     let config =
         config_of(|spec, _| spec.env = vec![("A".into(), "pod".into()), ("B".into(), "1=2".into())]).unwrap();
     assert_eq!(config["process"]["env"], json!(["PATH=/image", "HOSTNAME=h", "HOME=/", "A=pod", "B=1=2"]));
@@ -139,7 +139,7 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
 }
 
 #[test]
-fn restrictions_apply_by_default_and_not_when_privileged() {
+fn restrictions_apply_unless_privileged() {
     let config = config_of(|_, _| {}).unwrap();
     let process = &config["process"];
     assert_eq!(process["noNewPrivileges"], true);
@@ -156,7 +156,7 @@ fn restrictions_apply_by_default_and_not_when_privileged() {
 }
 
 #[test]
-fn without_a_device_filter_only_privileged_containers_get_devices_in_host_paths() {
+fn host_paths_are_nodev_without_a_device_filter() {
     for (privileged, filters_devices, is_nodev) in
         [(false, false, true), (false, true, false), (true, false, false)]
     {
@@ -169,7 +169,7 @@ fn without_a_device_filter_only_privileged_containers_get_devices_in_host_paths(
 }
 
 #[test]
-fn a_non_root_container_gets_no_id_that_leaves_it_root() {
+fn run_as_non_root_rejects_root_ids() {
     for (user, is_refused) in [("0", true), ("4294967295", true), ("1000", false)] {
         let config = config_of(|spec, _| {
             spec.security.user = Some(user.into());
@@ -218,10 +218,10 @@ fn invalid_mount_targets_and_nul_bytes_are_rejected() {
     ));
 
     for target in ["", "/", "relative", "/a/../../b"] {
-        assert!(!is_target(target), "{target:?}");
+        assert!(!is_valid_target(target), "{target:?}");
     }
 
-    assert!(is_target("/a/b"));
+    assert!(is_valid_target("/a/b"));
 }
 
 /// The whole `config.json` of a privileged container on a host that holds one capability.
@@ -258,7 +258,7 @@ fn privileged_document() -> Value {
 }
 
 #[test]
-fn no_default_of_the_builders_reaches_the_configuration() {
+fn builder_defaults_do_not_reach_the_config() {
     let config = config_of(|spec, host| {
         spec.security.privileged = true;
         host.capabilities = 1;

@@ -9,7 +9,7 @@ use crate::spec::Security;
 use images::read_in_root;
 
 /// Real user databases are a few kilobytes (CVE-2026-47262: unbounded parsing of an image's files).
-const DATABASE_MAX: u64 = 1 << 20;
+const MAX_DATABASE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
@@ -40,14 +40,14 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
     let text = security.user.as_deref().unwrap_or(image_user);
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     let user = if user.is_empty() { "0" } else { user };
-    let entry = find_user(&database(root, "/etc/passwd")?, user);
+    let entry = find_user(&read_database(root, "/etc/passwd")?, user);
     let (uid, primary_gid) = match (&entry, user.parse()) {
         (Some(entry), _) => (entry.uid, entry.gid),
         (None, Ok(uid)) => (uid, 0),
         (None, Err(_)) => return Err(UserError::NoUser(user.to_owned())),
     };
 
-    let groups = database(root, "/etc/group")?;
+    let groups = read_database(root, "/etc/group")?;
     let gid = match (security.group, group.filter(|group| !group.is_empty())) {
         (Some(gid), _) => gid,
         (None, Some(group)) => find_group(&groups, group)?,
@@ -73,8 +73,8 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
     Ok(User { uid, gid, groups: gids, home })
 }
 
-fn database(root: &OwnedFd, file: &'static str) -> Result<String, UserError> {
-    let bytes = read_in_root(root, Path::new(file), DATABASE_MAX)
+fn read_database(root: &OwnedFd, file: &'static str) -> Result<String, UserError> {
+    let bytes = read_in_root(root, Path::new(file), MAX_DATABASE_BYTES)
         .map_err(|source| UserError::Database { file, source })?;
     Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
 }

@@ -12,7 +12,7 @@ use crate::ids::{ContainerName, PodUid};
 /// Values from here up mean "unlimited", which cgroup v1 reports as a huge number.
 const NO_LIMIT: u64 = 1 << 60;
 /// Clock ticks per second in /proc on Linux.
-const TICKS: u64 = 100;
+const TICKS_PER_SECOND: u64 = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -119,7 +119,7 @@ fn parse_stat(text: &str) -> Option<(i32, u64, String)> {
     let name = before.split_once('(')?.1;
     let fields: Vec<&str> = after.split_whitespace().collect();
     let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-    Some((fields.get(1)?.parse().ok()?, ticks / TICKS, name.into()))
+    Some((fields.get(1)?.parse().ok()?, ticks / TICKS_PER_SECOND, name.into()))
 }
 
 #[cfg(test)]
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_may_be_called_anything() {
+    fn stat_parses_names_with_parentheses() {
         let stat = "42 (a) b (c) S 7 42 42 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
         assert_eq!(parse_stat(stat), Some((7, 3, "a) b (c".into())));
         assert_eq!(parse_stat("42 (a"), None);

@@ -108,7 +108,7 @@ fn start_watchdog() -> io::Result<()> {
 fn watch() {
     let mut idle = IdleTime::default();
 
-    while agent_stays_for_a_tick() {
+    while is_agent_connected_after_tick() {
         // In this order, a timeout is never applied to a call that had a longer one.
         let timeout_seconds = TIMEOUT_SECONDS.load(Relaxed);
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -123,7 +123,7 @@ fn watch() {
     let _ = raise(Signal::SIGKILL);
 }
 
-fn agent_stays_for_a_tick() -> bool {
+fn is_agent_connected_after_tick() -> bool {
     let socket = io::stdin();
     // A hang-up is reported without being requested.
     let hung_up = poll(&mut [PollFd::new(socket.as_fd(), PollFlags::empty())], TICK_MS);
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_is_idle_only_while_it_stays_in_one_blocked_call() {
+    fn idle_time_counts_a_single_blocked_call() {
         let mut idle = IdleTime::default();
         let samples = [("D", 1), ("D", 1), ("D", 1), ("D", 2), ("R", 2), ("R", 2), ("S", 3), ("S", 3)];
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use images::files;
 
 /// The maximum number of log files that a container keeps from earlier attempts.
-const FILES_MAX: usize = 1000;
+const MAX_FILES: usize = 1000;
 
 /// The files with their attempts, newest first.
 fn list(directory: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
@@ -36,7 +36,7 @@ pub(crate) fn prune(directory: &Path, latest: u32, budget: Option<u64>) -> io::R
     let mut bytes = 0;
     for (index, (attempt, path)) in list(directory)?.into_iter().enumerate() {
         bytes += path.symlink_metadata()?.len();
-        let fits = index < FILES_MAX && budget.is_some_and(|budget| bytes <= budget);
+        let fits = index < MAX_FILES && budget.is_some_and(|budget| bytes <= budget);
         if attempt.saturating_add(1) < latest && !fits {
             files::remove_file(&path)?;
         }

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cri_lines_parse_and_others_are_nothing() {
+    fn cri_lines_parse_and_torn_lines_are_ignored() {
         let line = LogLine::parse(b"1970-01-01T00:00:01.000000000Z stderr P a  b").unwrap();
         assert_eq!(
             (line.stream, line.partial, line.text.as_slice()),

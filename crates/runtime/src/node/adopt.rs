@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
-use super::client::{News, Shim, ShimError};
+use super::client::{Shim, ShimError, ShimEvent};
 use super::pod::Pod;
 use super::prepare::Record;
 use super::{Inner, OpenError, blocking, release, sandbox};
@@ -71,8 +71,8 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         return;
     }
 
-    if connected && let Ok(reports) = report(&pod).await {
-        apply(&pod, reports);
+    if connected && let Ok(reports) = fetch_reports(&pod).await {
+        apply_reports(&pod, reports);
         return kill_remaining(inner, &pod, uid).await;
     }
 
@@ -106,14 +106,14 @@ fn read_records(pod: &Pod, paths: &PodPaths) -> io::Result<()> {
     Ok(())
 }
 
-async fn report(pod: &Pod) -> Result<Vec<ContainerReport>, ShimError> {
+async fn fetch_reports(pod: &Pod) -> Result<Vec<ContainerReport>, ShimError> {
     match pod.shim().ok_or(ShimError::Gone)?.call(Call::Status).await? {
         Answer::Containers(reports) => Ok(reports),
         _ => Err(ShimError::Gone),
     }
 }
 
-fn apply(pod: &Pod, reports: Vec<ContainerReport>) {
+fn apply_reports(pod: &Pod, reports: Vec<ContainerReport>) {
     for ContainerReport { name, attempt, started, exit } in reports {
         let Some(mut state) = pod.container(&name).filter(|state| state.attempt == attempt) else { continue };
         state.status = match (exit, started) {
@@ -139,23 +139,23 @@ pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: 
     let Some(pid) = pod.shim().map(|shim| shim.pid) else { return };
     let inner = Arc::clone(inner);
     let task_uid = uid.clone();
-    if let Err(error) = blocking(move || inner.cgroups.take_shim(&task_uid, pid)).await {
+    if let Err(error) = blocking(move || inner.cgroups.move_shim(&task_uid, pid)).await {
         tracing::warn!(%uid, %error, "cannot move a shim out of the agent's cgroup: stopping the agent's systemd unit may kill its pod");
     }
 }
 
-fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, event: News) {
+fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, event: ShimEvent) {
     let Some(inner) = inner.upgrade() else { return };
     let Some(pod) = inner.find(uid) else { return };
 
     match event {
-        News::Exited { name, attempt, exit } => {
+        ShimEvent::Exited { name, attempt, exit } => {
             if pod.exited(&name, attempt, &exit) {
                 inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
             }
             spawn_kill_remaining(inner, pod, uid.clone());
         }
-        News::Disconnected | News::Died => recover(inner, pod, uid.clone()),
+        ShimEvent::Disconnected | ShimEvent::Died => spawn_recovery(inner, pod, uid.clone()),
     }
 }
 
@@ -194,7 +194,7 @@ fn spawn_kill_remaining(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     clippy::disallowed_methods,
     reason = "the task finishes by itself; the shim's reader task cannot do this work"
 )]
-fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
+fn spawn_recovery(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;
         // A removal that held the lock has stopped the shim in the meantime.
@@ -203,7 +203,7 @@ fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
         }
 
         if connect(&inner, &pod, &uid).is_ok()
-            && let Ok(reports) = report(&pod).await
+            && let Ok(reports) = fetch_reports(&pod).await
         {
             report_missed_exits(&inner, &pod, &uid, reports);
             return;

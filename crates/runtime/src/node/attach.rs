@@ -95,7 +95,7 @@ impl Runtime {
 impl AttachedEnd {
     /// The exit code, if it is known. Cancel-safe.
     pub async fn wait(&self) -> Option<i32> {
-        self.pod.code_of(&self.name, self.attempt).await
+        self.pod.wait_for_exit_code(&self.name, self.attempt).await
     }
 }
 

@@ -19,12 +19,12 @@ use tokio::task::AbortHandle;
 
 use crate::ids::ContainerName;
 use crate::paths::SHIM_SOCKET;
-use crate::shim::protocol::{self, Answer, Call, MESSAGE_MAX, Message, Refusal, Request};
+use crate::shim::protocol::{self, Answer, Call, MAX_MESSAGE_BYTES, Message, Refusal, Request};
 use crate::state::Exit;
 use crate::sys;
 
 /// Added to the OCI runtime call's timeout to get the timeout for the shim's response.
-const ANSWER_MARGIN: Duration = Duration::from_secs(5);
+const RESPONSE_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
@@ -42,22 +42,22 @@ pub(crate) struct Shim {
     socket: Arc<AsyncFd<OwnedFd>>,
     pidfd: Arc<AsyncFd<OwnedFd>>,
     pub pid: Pid,
-    next: AtomicU64,
-    waiting: Arc<Waiting>,
+    next_id: AtomicU64,
+    pending: Arc<Pending>,
     reader: AbortHandle,
 }
 
 /// A response and the file descriptors that came with it.
-type Told = (Answer, Vec<OwnedFd>);
+type Response = (Answer, Vec<OwnedFd>);
 
 #[derive(Default)]
-struct Waiting {
-    answers: Mutex<BTreeMap<u64, oneshot::Sender<Result<Told, Refusal>>>>,
+struct Pending {
+    responses: Mutex<BTreeMap<u64, oneshot::Sender<Result<Response, Refusal>>>>,
     sessions: Mutex<BTreeMap<u64, oneshot::Sender<i32>>>,
 }
 
 /// An event from the reader task.
-pub(super) enum News {
+pub(super) enum ShimEvent {
     Exited {
         name: ContainerName,
         attempt: u32,
@@ -70,35 +70,35 @@ pub(super) enum News {
 
 impl Shim {
     /// Connects to the shim that listens in `dir`. `on_event` is called for each event.
-    pub(super) fn connect(dir: &Path, on_event: impl Fn(News) + Send + 'static) -> io::Result<Self> {
+    pub(super) fn connect(dir: &Path, on_event: impl Fn(ShimEvent) + Send + 'static) -> io::Result<Self> {
         let socket = protocol::dial(dir, SHIM_SOCKET)?;
         let pid = Pid::from_raw(getsockopt(&socket, PeerCredentials)?.pid());
         let pidfd = Arc::new(sys::register(sys::pidfd_open(pid)?)?);
         let socket = Arc::new(sys::register(socket)?);
-        let pending = Arc::new(Waiting::default());
-        let reading = read(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&pending), on_event);
-        let reader = start(reading);
+        let pending = Arc::new(Pending::default());
+        let reading = read_messages(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&pending), on_event);
+        let reader = spawn_reader(reading);
 
-        Ok(Self { socket, pidfd, pid, next: AtomicU64::new(0), waiting: pending, reader })
+        Ok(Self { socket, pidfd, pid, next_id: AtomicU64::new(0), pending, reader })
     }
 
     pub async fn call(&self, call: Call) -> Result<Answer, ShimError> {
         Ok(self.call_with(call, &[]).await?.0)
     }
 
-    pub async fn call_with(&self, call: Call, fds: &[OwnedFd]) -> Result<Told, ShimError> {
+    pub async fn call_with(&self, call: Call, fds: &[OwnedFd]) -> Result<Response, ShimError> {
         let (sender, receiver) = oneshot::channel();
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let limit = call.limit() + ANSWER_MARGIN;
-        self.waiting.answers.lock().insert(id, sender);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let limit = call.limit() + RESPONSE_MARGIN;
+        self.pending.responses.lock().insert(id, sender);
 
         if let Err(error) = self.send(&Request { id, call }, fds).await {
-            self.waiting.answers.lock().remove(&id);
+            self.pending.responses.lock().remove(&id);
             return Err(error);
         }
 
         let Ok(answer) = tokio::time::timeout(limit, receiver).await else {
-            self.waiting.answers.lock().remove(&id);
+            self.pending.responses.lock().remove(&id);
             return Err(ShimError::Silent(self.pid.as_raw()));
         };
 
@@ -108,18 +108,18 @@ impl Shim {
     /// Allocates an exec session ID and a receiver for its exit code. Call it before sending the exec request.
     pub fn session(&self) -> (u64, oneshot::Receiver<i32>) {
         let (sender, receiver) = oneshot::channel();
-        let session = self.next.fetch_add(1, Ordering::Relaxed);
-        self.waiting.sessions.lock().insert(session, sender);
+        let session = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.pending.sessions.lock().insert(session, sender);
         (session, receiver)
     }
 
     pub fn forget_session(&self, session: u64) {
-        self.waiting.sessions.lock().remove(&session);
+        self.pending.sessions.lock().remove(&session);
     }
 
     /// Sends a request without blocking or waiting for the response, for use in destructors.
     pub fn send_now(&self, call: Call) {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let _ = protocol::send(self.socket.get_ref(), &Request { id, call }, &[]);
     }
 
@@ -158,21 +158,21 @@ impl Drop for Shim {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the driver of a shim's connection; aborted with it")]
-fn start(reading: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+fn spawn_reader(reading: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
     tokio::spawn(reading).abort_handle()
 }
 
-async fn read(
+async fn read_messages(
     socket: Arc<AsyncFd<OwnedFd>>,
     pidfd: Arc<AsyncFd<OwnedFd>>,
-    pending: Arc<Waiting>,
-    on_event: impl Fn(News),
+    pending: Arc<Pending>,
+    on_event: impl Fn(ShimEvent),
 ) {
-    let mut buffer = vec![0; MESSAGE_MAX];
-    while let Some((message, fds)) = next(&socket, &mut buffer).await {
+    let mut buffer = vec![0; MAX_MESSAGE_BYTES];
+    while let Some((message, fds)) = next_message(&socket, &mut buffer).await {
         match message {
             Message::Reply { id, answer } => {
-                if let Some(sender) = pending.answers.lock().remove(&id) {
+                if let Some(sender) = pending.responses.lock().remove(&id) {
                     // The caller may have timed out or been cancelled.
                     let _ = sender.send(answer.map(|answer| (answer, fds)));
                 }
@@ -182,19 +182,19 @@ async fn read(
                     let _ = sender.send(code);
                 }
             }
-            Message::Exited { name, attempt, exit } => on_event(News::Exited { name, attempt, exit }),
+            Message::Exited { name, attempt, exit } => on_event(ShimEvent::Exited { name, attempt, exit }),
         }
     }
 
     // Dropping the senders wakes all waiting callers.
-    pending.answers.lock().clear();
+    pending.responses.lock().clear();
     pending.sessions.lock().clear();
 
     let exited = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
-    on_event(if exited.is_ok() { News::Died } else { News::Disconnected });
+    on_event(if exited.is_ok() { ShimEvent::Died } else { ShimEvent::Disconnected });
 }
 
-async fn next(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, Vec<OwnedFd>)> {
+async fn next_message(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, Vec<OwnedFd>)> {
     debug_assert!(socket.get_ref().as_raw_fd() >= 0);
 
     loop {

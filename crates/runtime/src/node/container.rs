@@ -88,12 +88,12 @@ impl Runtime {
         let status = ContainerStatus::Creating;
         pod.put(ContainerState { name: name.clone(), attempt, image, image_name, status });
 
-        match run(&self.inner, &pod, uid, &spec).await {
+        match create_and_start(&self.inner, &pod, uid, &spec).await {
             Ok(started) => {
                 pod.started(&name, started);
                 Ok(started)
             }
-            Err(error) => Err(give_up(&self.inner, &pod, &spec, error).await),
+            Err(error) => Err(roll_back_start(&self.inner, &pod, &spec, error).await),
         }
     }
 
@@ -127,9 +127,9 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         blocking(move || {
-            inner.cgroups.weigh_pod(&uid, shares)?;
+            inner.cgroups.set_pod_weight(&uid, shares)?;
             for (name, shares) in &containers {
-                inner.cgroups.weigh_container(&uid, name, *shares)?;
+                inner.cgroups.set_container_weight(&uid, name, *shares)?;
             }
             Ok(())
         })
@@ -182,7 +182,7 @@ impl Runtime {
                 }
             }
 
-            if tokio::time::timeout(timeout, ends(&pod, &remaining)).await.is_ok() {
+            if tokio::time::timeout(timeout, wait_for_exits(&pod, &remaining)).await.is_ok() {
                 return Ok(());
             }
 
@@ -197,7 +197,9 @@ impl Runtime {
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
         }
 
-        tokio::time::timeout(KILL_WAIT, ends(&pod, &remaining)).await.map_err(|_| StopError::Unkillable)
+        tokio::time::timeout(KILL_WAIT, wait_for_exits(&pod, &remaining))
+            .await
+            .map_err(|_| StopError::Unkillable)
     }
 
     /// Kills the container if it is running and removes it, except for its logs and kept files. Idempotent.
@@ -233,13 +235,13 @@ fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32
     Ok(found)
 }
 
-async fn ends(pod: &Pod, containers: &[(ContainerName, i32)]) {
+async fn wait_for_exits(pod: &Pod, containers: &[(ContainerName, i32)]) {
     for (name, _) in containers {
         pod.end_of(name).await;
     }
 }
 
-async fn run(
+async fn create_and_start(
     inner: &Arc<Inner>,
     pod: &Arc<Pod>,
     uid: &PodUid,
@@ -272,7 +274,7 @@ async fn run(
         log_max_bytes,
         log_max_files,
         oom_file: inner.cgroups.oom_file(uid, &spec.name),
-        limit_ms: inner.limit_ms(),
+        limit_ms: inner.timeout_ms(),
         shared_pid: pod.spec().shared_pid,
         message_from_log: spec.message_from_log,
         awaits_viewer: spec.awaits_viewer,
@@ -302,7 +304,7 @@ async fn run(
         inner.cgroups.kill_together_on_oom(uid, &spec.name).map_err(PrepareError::from)?;
     }
     if let Some(shares) = pod.spec().cpu_shares {
-        inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;
+        inner.cgroups.set_pod_weight(uid, shares).map_err(PrepareError::from)?;
     }
     if let Some(limit) = pod.spec().pids_limit {
         inner.cgroups.limit_pids(uid, limit).map_err(PrepareError::from)?;
@@ -313,7 +315,7 @@ async fn run(
         return Err(StartError::Frozen);
     }
 
-    let start = Call::Start { name: spec.name.clone(), limit_ms: inner.limit_ms() };
+    let start = Call::Start { name: spec.name.clone(), limit_ms: inner.timeout_ms() };
     match shim.call(start).await? {
         Answer::Started(started) => Ok(started),
         _ => Err(ShimError::Gone.into()),
@@ -321,10 +323,15 @@ async fn run(
 }
 
 /// Cleans up after a failed start. A command that cannot be run is recorded as a normal exit.
-async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error: StartError) -> StartError {
+async fn roll_back_start(
+    inner: &Arc<Inner>,
+    pod: &Arc<Pod>,
+    spec: &ContainerSpec,
+    error: StartError,
+) -> StartError {
     let exit = match &error {
         StartError::Shim(ShimError::Refused(Refusal::Runtime { code, message })) => {
-            Exit::cannot_run(run_code(*code, message), message.clone(), clock::wall())
+            Exit::cannot_run(failure_exit_code(*code, message), message.clone(), clock::wall())
         }
         _ => {
             if let Err(cleanup) = discard(inner, pod, &spec.name, spec.keeps_files).await {
@@ -349,7 +356,7 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
 
 /// Maps a runtime failure to 127, 126 or 128. The built-in runtime reports the cause in its exit code, but
 /// crun and runc only in the message.
-pub(super) fn run_code(code: i32, message: &str) -> i32 {
+pub(super) fn failure_exit_code(code: i32, message: &str) -> i32 {
     let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
     if code == i32::from(oci::NOT_FOUND)
         || mentions(&["not found in $PATH", "executable file", "o such file or directory"])
@@ -376,7 +383,7 @@ async fn discard(
         let task_name = name.clone();
         blocking(move || task_inner.cgroups.remove_nested(&uid, &task_name)).await;
 
-        let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
+        let call = Call::Delete { name: name.clone(), limit_ms: inner.timeout_ms() };
         match shim.call(call).await {
             Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
             Err(error) => {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_logs_stay_within_the_limits_of_age_size_and_number() {
+    fn retention_limits_age_size_and_count() {
         assert_eq!(kept(&[("old", 60, 1), ("new", 59, 1), ("future", -60, 1), ("unwanted", 1, 1)]), ["new"]);
         assert_eq!(kept(&[("d", 4, 1), ("a", 1, 1), ("c", 3, 1), ("b", 2, 1)]), ["a", "b", "c"]);
         assert_eq!(kept(&[("huge", 1, 101), ("a", 2, 60), ("b", 3, 60), ("c", 4, 40)]), ["a", "c"]);

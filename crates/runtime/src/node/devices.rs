@@ -11,7 +11,7 @@ use crate::bundle::GrantedDevice;
 use crate::spec::Device;
 
 /// Entries in /dev that each container has its own instance of.
-const OWN: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
+const PER_CONTAINER: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
 
 pub(super) fn of_host() -> Vec<LinuxDevice> {
     below(Path::new("/dev"))
@@ -52,7 +52,9 @@ fn below(top: &Path) -> Vec<LinuxDevice> {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.metadata()) else { continue };
             // Hidden directories belong to udev and to container managers.
-            if name.starts_with('.') || directory == Path::new("/dev") && OWN.contains(&name.as_str()) {
+            if name.starts_with('.')
+                || directory == Path::new("/dev") && PER_CONTAINER.contains(&name.as_str())
+            {
                 continue;
             }
             if file.is_dir() {

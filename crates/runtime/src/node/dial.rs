@@ -11,7 +11,7 @@ use super::{Runtime, blocking, namespaces};
 use crate::ids::PodUid;
 
 /// The connect timeout. A listener on loopback accepts immediately.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Runtime {
     /// Connects to a port of the pod's loopback.
@@ -32,10 +32,10 @@ fn connect(port: u16) -> io::Result<std::net::TcpStream> {
     let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
 
-    let refused = match std::net::TcpStream::connect_timeout(&v4, PATIENCE) {
+    let refused = match std::net::TcpStream::connect_timeout(&v4, CONNECT_TIMEOUT) {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
 
-    std::net::TcpStream::connect_timeout(&v6, PATIENCE).map_err(|_| refused)
+    std::net::TcpStream::connect_timeout(&v6, CONNECT_TIMEOUT).map_err(|_| refused)
 }

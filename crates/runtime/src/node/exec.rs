@@ -12,7 +12,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 
 use super::client::{Shim, ShimError};
-use super::container::run_code;
+use super::container::failure_exit_code;
 use super::prepare::Record;
 use super::terminal::Terminal;
 use super::{Inner, Runtime, blocking};
@@ -114,7 +114,7 @@ impl Inner {
         let (ours, theirs) = open_pipes(wants_input && !tty)?;
         blocking(move || write_process(&paths, &destination, &exec)).await?;
 
-        let limit_ms = self.limit_ms();
+        let limit_ms = self.timeout_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty };
         let response = shim.call_with(call, &theirs).await;
         files::remove_file(&process)?;
@@ -134,7 +134,8 @@ impl Inner {
                     None => None,
                 };
 
-                let (code, message) = failure.map_or((run_code(code, &message), message), |why| (126, why));
+                let (code, message) =
+                    failure.map_or((failure_exit_code(code, &message), message), |why| (126, why));
                 return Err(ExecError::CannotRun { code, message });
             }
             Err(error) => return Err(error.into()),

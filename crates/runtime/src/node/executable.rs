@@ -11,8 +11,8 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-const SEAL_TRIES: u32 = 20;
-const SEAL_PAUSE: Duration = Duration::from_millis(50);
+const MAX_SEAL_RETRIES: u32 = 20;
+const SEAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
     let mut from = File::open(executable)?;
@@ -29,9 +29,9 @@ pub(super) fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
 
 /// The kernel refuses to seal while something still holds a page of the file, which on a loaded machine takes a moment after the copy.
 fn seal(file: &File, seals: SealFlag) -> io::Result<()> {
-    for _ in 0..SEAL_TRIES {
+    for _ in 0..MAX_SEAL_RETRIES {
         match fcntl(file, FcntlArg::F_ADD_SEALS(seals)) {
-            Err(Errno::EBUSY) => std::thread::sleep(SEAL_PAUSE),
+            Err(Errno::EBUSY) => std::thread::sleep(SEAL_RETRY_DELAY),
             done => return Ok(done.map(drop)?),
         }
     }

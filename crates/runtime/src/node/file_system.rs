@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 
 use super::pod::Pod;
-use super::prepare::{self, PrepareError, Record, at};
+use super::prepare::{self, PrepareError, Record, failed_to};
 use super::{Inner, Runtime, blocking, executable, mounts, nfs, volumes};
 use crate::bundle;
 use crate::helper::Helper;
@@ -110,7 +110,7 @@ impl Runtime {
 
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            running(&inner, &pod, &uid, &name)
+            open_running(&inner, &pod, &uid, &name)
         })
         .await
     }
@@ -137,13 +137,13 @@ impl Runtime {
         let uid = uid.clone();
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            match running(&inner, &pod, &uid, &spec.name) {
+            match open_running(&inner, &pod, &uid, &spec.name) {
                 Err(FileSystemError::NotRunning) => {
                     let paths = pod.paths.container(&spec.name, 0);
                     let records = [paths.record(), paths.kept_record()];
                     let record = records.iter().find_map(|path| files::read_json::<Record>(path).ok()?);
                     let image = record.ok_or(FileSystemError::NoFiles)?.image;
-                    stopped(&inner, &pod, &ContainerSpec { image, ..spec })
+                    open_stopped(&inner, &pod, &ContainerSpec { image, ..spec })
                 }
                 opened => opened,
             }
@@ -165,7 +165,7 @@ fn main_process(
     Ok((process, state.attempt))
 }
 
-fn running(
+fn open_running(
     inner: &Inner,
     pod: &Pod,
     uid: &PodUid,
@@ -177,19 +177,19 @@ fn running(
 
     let (main, attempt) = main_process(inner, pod, uid, name)?;
     // A helper that waits for a dead server would keep its mount alive.
-    nfs::probe(inner, uid).map_err(at("open the container's volumes"))?;
+    nfs::probe(inner, uid).map_err(failed_to("open the container's volumes"))?;
 
     let config = files::read_json::<Spec>(&pod.paths.container(name, attempt).bundle.join("config.json"));
-    let process = config.map_err(at("read the bundle"))?.and_then(|config| config.process().clone());
+    let process = config.map_err(failed_to("read the bundle"))?.and_then(|config| config.process().clone());
     let process = process.ok_or(FileSystemError::NotRunning)?;
     let user = (process.user().uid(), process.user().gid());
 
     open(inner, pod, Root::Running(main), process.cwd().clone(), user)
 }
 
-fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
+fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
     let last = prepare::last_attempt(&pod.paths.container(&spec.name, 0))
-        .map_err(at("list the container's files"))?;
+        .map_err(failed_to("list the container's files"))?;
     let paths = pod.paths.container(&spec.name, last.unwrap_or(0));
     let (layers, image) = inner.images.unpacked(&spec.image).map_err(PrepareError::from)?;
 
@@ -197,11 +197,11 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
         // After a reboot, overlayfs refuses the work directory of a volatile mount.
         let created = files::remove_tree(&paths.work())
             .and_then(|()| prepare::make_directories(&pod.paths, &paths, spec));
-        created.map_err(at("create the container's directories"))?;
+        created.map_err(failed_to("create the container's directories"))?;
         prepare::mount_root(&layers, &paths, spec, &image)?;
     }
 
-    let plain = mounts::handle(&paths.rootfs()).map_err(at("open the container's root"))?;
+    let plain = mounts::open_path(&paths.rootfs()).map_err(failed_to("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, spec);
     binds.retain(|bind| bind.source.is_file());
     binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec).map_err(PrepareError::from)?.binds);
@@ -232,5 +232,5 @@ fn open(
         let interrupt = Interrupt(pod.copies.0.subscribe());
         Ok(is_open.then_some(FileSystem { helper, stream: Some(stream), interrupt }))
     });
-    opened.map_err(at("open the container's files"))?.ok_or(FileSystemError::NotRunning)
+    opened.map_err(failed_to("open the container's files"))?.ok_or(FileSystemError::NotRunning)
 }

@@ -62,7 +62,7 @@ impl Job for Attach {
 }
 
 fn enter_and_attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
-    let trees = late.binds.iter().map(|late| clone_source(late).map_err(at(&late.bind.target)));
+    let trees = late.binds.iter().map(|late| clone_source(late).map_err(mount_error(&late.bind.target)));
     let trees: Vec<OwnedFd> = trees.collect::<Result<_, _>>()?;
     let entered = on_own_thread(|| {
         let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
@@ -96,12 +96,12 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
     for (target, recursive) in &late.private {
         let flags = MsFlags::MS_PRIVATE | if *recursive { MsFlags::MS_REC } else { MsFlags::empty() };
         let changed = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
-        changed.map_err(io::Error::from).map_err(at(target))?;
+        changed.map_err(io::Error::from).map_err(mount_error(target))?;
     }
 
     for LateBind { bind, .. } in late.binds.iter().filter(|late| late.replaces) {
         let point = std::fs::canonicalize(&bind.target);
-        point.and_then(|point| mounts::unmount(&point)).map_err(at(&bind.target))?;
+        point.and_then(|point| mounts::unmount(&point)).map_err(mount_error(&bind.target))?;
     }
 
     for (LateBind { bind, .. }, tree) in late.binds.iter().zip(trees) {
@@ -110,7 +110,7 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
             Origin::Implicit => attach_if_possible(tree, &bind.target),
             _ => sys::attach_mount(tree, Path::new(&bind.target)),
         };
-        attached.map_err(at(&bind.target))?;
+        attached.map_err(mount_error(&bind.target))?;
     }
 
     Ok(())
@@ -136,7 +136,7 @@ fn attach_if_possible(tree: &OwnedFd, target: &str) -> io::Result<()> {
     }
 }
 
-fn at(target: &str) -> impl FnOnce(io::Error) -> PrepareError {
+fn mount_error(target: &str) -> impl FnOnce(io::Error) -> PrepareError {
     move |source| match source.kind() {
         io::ErrorKind::NotFound if Path::new(target).starts_with("/dev") => {
             PrepareError::NoMountPoint { target: target.to_owned() }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use images::{durable, files};
 
 use super::client::ShimError;
-use super::container::run_code;
+use super::container::failure_exit_code;
 use super::exec::write_process;
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
@@ -138,7 +138,7 @@ impl Runtime {
 
         let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let session = DETACHED_SESSION;
-        let limit_ms = self.inner.limit_ms();
+        let limit_ms = self.inner.timeout_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty: false };
         let started = shim.call_with(call, &[null()?, null()?, null()?]).await;
         files::remove_file(&process)?;
@@ -146,7 +146,7 @@ impl Runtime {
         started.map(drop).map_err(|error| match error {
             ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,
             ShimError::Refused(Refusal::Runtime { code, message }) => {
-                ExecError::CannotRun { code: run_code(code, &message), message }
+                ExecError::CannotRun { code: failure_exit_code(code, &message), message }
             }
             error => error.into(),
         })

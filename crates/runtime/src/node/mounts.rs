@@ -19,13 +19,13 @@ use crate::thread::on_own_thread;
 use images::files;
 
 /// The kernel accepts one page of mount options.
-const OPTIONS_MAX: usize = 4000;
+const MAX_OPTIONS_BYTES: usize = 4000;
 
 /// Mounts a container's root: the layers, lowest first, under a new writable directory.
 pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
     let plain: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
     let length: usize = plain.iter().map(|layer| layer.len() + 1).sum();
-    if length < OPTIONS_MAX - 1000 {
+    if length < MAX_OPTIONS_BYTES - 1000 {
         return mount_overlay(&plain, paths, spec);
     }
 
@@ -58,7 +58,7 @@ pub(super) fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
 }
 
 /// Opens a path only as a reference (`O_PATH`).
-pub(crate) fn handle(path: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn open_path(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     Ok(nix::fcntl::open(path, flags, nix::sys::stat::Mode::empty())?)
 }
@@ -89,7 +89,7 @@ fn table() -> io::Result<Vec<Entry>> {
 
 /// The mount that a path is on.
 pub(super) fn containing(path: &Path) -> io::Result<Entry> {
-    let file = handle(path)?;
+    let file = open_path(path)?;
     let info = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd()))?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
     let found = table()?.into_iter().find(|entry| entry.id == id);

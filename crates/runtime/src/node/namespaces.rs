@@ -48,7 +48,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
         File::create(path)?;
     }
 
-    on_own_thread(|| make(paths, spec, &all))
+    on_own_thread(|| create_and_pin(paths, spec, &all))
 }
 
 /// The process of another pod whose PID namespace this pod's containers join.
@@ -96,7 +96,7 @@ fn is_pinned(path: &Path) -> bool {
 }
 
 /// Runs on a dedicated thread, so the namespace changes end when the thread exits.
-fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
+fn create_and_pin(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
     for (uses_host, joined_pod, file, flag) in [
         (spec.host_network, &spec.joined.network, "net", CloneFlags::CLONE_NEWNET),
         (spec.host_ipc, &spec.joined.ipc, "ipc", CloneFlags::CLONE_NEWIPC),

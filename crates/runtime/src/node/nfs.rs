@@ -23,7 +23,7 @@ use crate::nfs::Job;
 use crate::spec::NfsExport;
 
 /// The timeout for the next output from the NFS helper process.
-const SILENCE_MS: u16 = 20_000;
+const OUTPUT_TIMEOUT_MS: u16 = 20_000;
 
 impl Runtime {
     /// Fails the pending requests of a pod's NFS mounts whose servers are down, which discards unsent writes. A killed
@@ -74,7 +74,7 @@ fn abort(inner: &Inner, uid: &PodUid) -> bool {
 
 /// Runs a step that needs a pod's killed processes to be gone. If it fails and the pod has NFS mounts, aborts
 /// their pending requests and retries once.
-pub(super) fn despite_dead_servers<E>(
+pub(super) fn retry_after_abort<E>(
     inner: &Inner,
     uid: &PodUid,
     step: impl Fn() -> Result<(), E>,
@@ -124,7 +124,7 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
 
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut child = spawned.map_err(|error| format!("cannot start the NFS helper: {error}"))?;
-    let outcome = child.stdout.take().map_or(Ok(()), listen);
+    let outcome = child.stdout.take().map_or(Ok(()), read_outcome);
     let _ = child.kill();
     let _ = std::thread::Builder::new().name("nfs-reaper".into()).spawn(move || child.wait());
 
@@ -132,7 +132,7 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
 }
 
 /// Reads the helper's output up to its last line.
-fn listen(mut output: ChildStdout) -> Result<(), String> {
+fn read_outcome(mut output: ChildStdout) -> Result<(), String> {
     let mut received = Vec::new();
     let mut chunk = [0; 512];
     let interruption = loop {
@@ -140,10 +140,10 @@ fn listen(mut output: ChildStdout) -> Result<(), String> {
             break None;
         }
 
-        match poll(&mut [PollFd::new(output.as_fd(), PollFlags::POLLIN)], SILENCE_MS) {
+        match poll(&mut [PollFd::new(output.as_fd(), PollFlags::POLLIN)], OUTPUT_TIMEOUT_MS) {
             Err(Errno::EINTR) => continue,
             Ok(0) => {
-                let seconds = Duration::from_millis(SILENCE_MS.into()).as_secs();
+                let seconds = Duration::from_millis(OUTPUT_TIMEOUT_MS.into()).as_secs();
                 break Some(format!(
                     "the NFS server did not answer within {seconds} s: check that it is up and that the node can reach it"
                 ));

@@ -19,12 +19,12 @@ pub(crate) struct Pod {
     /// Held during create, start and remove, but never while waiting for a container to exit.
     pub changing: tokio::sync::Mutex<()>,
     pub copies: Copies,
-    known: Mutex<Known>,
+    locked: Mutex<State>,
     /// Incremented on every change, to wake waiters.
     version: watch::Sender<u64>,
 }
 
-struct Known {
+struct State {
     spec: PodSpec,
     shim: Option<Arc<Shim>>,
     released: bool,
@@ -33,19 +33,19 @@ struct Known {
 
 impl Pod {
     pub fn new(spec: PodSpec, paths: PodPaths) -> Self {
-        let current = Known { spec, shim: None, released: false, containers: BTreeMap::new() };
+        let current = State { spec, shim: None, released: false, containers: BTreeMap::new() };
         let changing = tokio::sync::Mutex::default();
         Self {
             paths,
             changing,
             copies: Copies::default(),
-            known: Mutex::new(current),
+            locked: Mutex::new(current),
             version: watch::Sender::new(0),
         }
     }
 
     pub fn state(&self) -> PodState {
-        let current = self.known();
+        let current = self.locked();
         let containers = current.containers.values().cloned().collect();
         PodState {
             spec: current.spec.clone(),
@@ -56,55 +56,55 @@ impl Pod {
     }
 
     pub fn spec(&self) -> PodSpec {
-        self.known().spec.clone()
+        self.locked().spec.clone()
     }
 
     pub fn set_spec(&self, spec: PodSpec) {
-        self.known().spec = spec;
+        self.locked().spec = spec;
     }
 
     pub fn container(&self, name: &ContainerName) -> Option<ContainerState> {
-        self.known().containers.get(name).cloned()
+        self.locked().containers.get(name).cloned()
     }
 
     pub fn shim(&self) -> Option<Arc<Shim>> {
-        self.known().shim.clone()
+        self.locked().shim.clone()
     }
 
     pub fn set_shim(&self, shim: Option<Arc<Shim>>) {
         // Drop the old shim outside the lock. This aborts its reader task.
-        let old = std::mem::replace(&mut self.known().shim, shim);
+        let old = std::mem::replace(&mut self.locked().shim, shim);
         drop(old);
-        self.changed();
+        self.notify();
     }
 
     pub fn set_released(&self, released: bool) {
-        self.known().released = released;
-        self.changed();
+        self.locked().released = released;
+        self.notify();
     }
 
     pub fn put(&self, state: ContainerState) {
-        self.known().containers.insert(state.name.clone(), state);
-        self.changed();
+        self.locked().containers.insert(state.name.clone(), state);
+        self.notify();
     }
 
     pub fn remove(&self, name: &ContainerName) {
-        self.known().containers.remove(name);
-        self.changed();
+        self.locked().containers.remove(name);
+        self.notify();
     }
 
     pub fn started(&self, name: &ContainerName, started: Started) {
-        if let Some(state) = self.known().containers.get_mut(name)
+        if let Some(state) = self.locked().containers.get_mut(name)
             && matches!(state.status, ContainerStatus::Creating)
         {
             state.status = ContainerStatus::Running(started);
         }
-        self.changed();
+        self.notify();
     }
 
     /// Records an attempt's exit. Returns `false` if it was already recorded or the attempt is not the current one.
     pub fn exited(&self, name: &ContainerName, attempt: u32, exit: &Exit) -> bool {
-        let mut current = self.known();
+        let mut current = self.locked();
         let Some(state) = current.containers.get_mut(name).filter(|state| state.attempt == attempt) else {
             return false;
         };
@@ -114,7 +114,7 @@ impl Pod {
 
         state.status = ContainerStatus::Exited(exit.clone());
         drop(current);
-        self.changed();
+        self.notify();
 
         true
     }
@@ -136,7 +136,7 @@ impl Pod {
     }
 
     /// Waits for this attempt's exit code. Returns `None` if the attempt has been replaced or removed.
-    pub async fn code_of(&self, name: &ContainerName, attempt: u32) -> Option<i32> {
+    pub async fn wait_for_exit_code(&self, name: &ContainerName, attempt: u32) -> Option<i32> {
         let mut version = self.version.subscribe();
         loop {
             version.borrow_and_update();
@@ -148,11 +148,11 @@ impl Pod {
         }
     }
 
-    fn changed(&self) {
+    fn notify(&self) {
         self.version.send_modify(|version| *version += 1);
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    fn locked(&self) -> MutexGuard<'_, State> {
+        self.locked.lock()
     }
 }

@@ -45,7 +45,7 @@ pub enum PrepareError {
     )]
     NoMountPoint { target: String },
     #[error("cannot mount {}, which is a {kind}, at {target}, which is not: mount a {other} there. A missing source is created as a directory", path.display())]
-    OtherKind { path: PathBuf, target: String, kind: &'static str, other: &'static str },
+    FileTypeMismatch { path: PathBuf, target: String, kind: &'static str, other: &'static str },
     #[error("cannot add the device {path}: {what}")]
     Device { path: PathBuf, what: &'static str },
     #[error("invalid image: /{name} must be a directory, not a symlink or file")]
@@ -89,10 +89,10 @@ pub(super) fn prepare(
     let (layers, image) = inner.images.unpacked(&spec.image)?;
 
     if !paths.kept().is_dir() && !spec.filled.is_empty() {
-        mark_unfilled(&paths).map_err(at("record the container"))?;
+        mark_unfilled(&paths).map_err(failed_to("record the container"))?;
     }
 
-    make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
+    make_directories(&pod_paths, &paths, spec).map_err(failed_to("create the container's directories"))?;
 
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let image_name = spec.image_name.clone();
@@ -104,17 +104,18 @@ pub(super) fn prepare(
     let keeps_files = spec.keeps_files;
     let record =
         Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
-    durable::write_json(&paths.record(), &record).map_err(at("record the container"))?;
+    durable::write_json(&paths.record(), &record).map_err(failed_to("record the container"))?;
 
     let logs = pod_paths.logs(&spec.name);
     let (size, count) = inner.log_limits(spec);
     let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
-    crate::logs::prune(&logs, attempt, budget).map_err(at("remove the container's old logs"))?;
+    crate::logs::prune(&logs, attempt, budget).map_err(failed_to("remove the container's old logs"))?;
 
     let root = mount_root(&layers, &paths, spec, &image)?;
     let mut binds = pod_binds(&pod_paths, spec);
     if let Some(target) = spec.message_path.clone() {
-        files::replace(&paths.message(), b"", 0o666).map_err(at("create the termination message file"))?;
+        files::replace(&paths.message(), b"", 0o666)
+            .map_err(failed_to("create the termination message file"))?;
         binds.push(BindMount::implicit(paths.message(), target));
     }
 
@@ -123,7 +124,7 @@ pub(super) fn prepare(
 
     if paths.unfilled().exists() {
         fill_volumes(inner, pod, &paths, spec, &binds)
-            .map_err(at("copy the image's files into a new volume"))?;
+            .map_err(failed_to("copy the image's files into a new volume"))?;
     }
 
     let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
@@ -131,10 +132,10 @@ pub(super) fn prepare(
 
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
-    check_kinds(&root, &binds, &resolved.directories)?;
+    check_file_types(&root, &binds, &resolved.directories)?;
 
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
-    let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
+    let joined = namespaces::joined_process(inner, pod).map_err(failed_to("join the PID namespace"))?;
     let pid_namespace = match joined.or(target_pid) {
         _ if pod.host_pid => None,
         _ if pod.shared_pid => Some(pod_paths.shared_pid()),
@@ -164,7 +165,7 @@ pub(super) fn prepare(
     };
 
     let config = bundle::config(&input)?;
-    files::write_json(&paths.bundle.join("config.json"), &config).map_err(at("write the bundle"))?;
+    files::write_json(&paths.bundle.join("config.json"), &config).map_err(failed_to("write the bundle"))?;
     Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
 }
 
@@ -201,7 +202,7 @@ fn fill_volumes(
 }
 
 /// Explains why a directory cannot be mounted on a file of the image, or the reverse. The OCI runtime does not.
-fn check_kinds(
+fn check_file_types(
     root: &OwnedFd,
     binds: &[BindMount],
     directories: &BTreeSet<PathBuf>,
@@ -215,7 +216,7 @@ fn check_kinds(
             && target.is_dir() != directories.contains(&bind.source)
         {
             let (kind, other) = if target.is_dir() { ("file", "directory") } else { ("directory", "file") };
-            return Err(PrepareError::OtherKind {
+            return Err(PrepareError::FileTypeMismatch {
                 path: bind.source.clone(),
                 target: bind.target.clone(),
                 kind,
@@ -242,7 +243,7 @@ pub(super) fn last_attempt(container: &ContainerPaths) -> io::Result<Option<u32>
 }
 
 /// Preserves the files that the container has written. The latest attempt has all of them.
-fn set_aside(container: &ContainerPaths) -> io::Result<()> {
+fn keep_files(container: &ContainerPaths) -> io::Result<()> {
     let Some(last) = last_attempt(container)? else { return Ok(()) };
     if container.record().exists() {
         fs::rename(container.record(), container.kept_record())?;
@@ -259,7 +260,7 @@ fn set_aside(container: &ContainerPaths) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn at(action: &'static str) -> impl FnOnce(io::Error) -> PrepareError {
+pub(super) fn failed_to(action: &'static str) -> impl FnOnce(io::Error) -> PrepareError {
     move |source| PrepareError::Io { action, source }
 }
 
@@ -292,16 +293,16 @@ pub(super) fn mount_root(
 ) -> Result<OwnedFd, PrepareError> {
     let empty = [paths.attempt.join("empty")];
     let layers = if layers.is_empty() {
-        files::open_dir(&empty[0]).map_err(at("create the container's directories"))?;
+        files::open_dir(&empty[0]).map_err(failed_to("create the container's directories"))?;
         &empty
     } else {
         layers
     };
 
-    mounts::overlay(layers, paths, spec).map_err(at("mount the container's root (overlayfs)"))?;
+    mounts::overlay(layers, paths, spec).map_err(failed_to("mount the container's root (overlayfs)"))?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let root = nix::fcntl::open(&paths.rootfs(), flags, nix::sys::stat::Mode::empty());
-    let root = root.map_err(|error| at("open the container's root")(error.into()))?;
+    let root = root.map_err(|error| failed_to("open the container's root")(error.into()))?;
 
     for name in ["dev", "proc", "sys", "etc"] {
         real_directory(&root, name).map_err(|_| PrepareError::UnsafeRoot { name })?;
@@ -338,14 +339,14 @@ pub(super) fn discard(
     let paths = inner.paths.pod(&pod.uid).container(name, 0);
     inner.cgroups.kill_container(&pod.uid, name)?;
     inner.cgroups.remove_container(&pod.uid, name)?;
-    volumes::unmount_below(inner, &paths.data).map_err(at("unmount the container's root"))?;
-    files::remove_tree(&paths.bundle).map_err(at("remove the bundle"))?;
+    volumes::unmount_below(inner, &paths.data).map_err(failed_to("unmount the container's root"))?;
+    files::remove_tree(&paths.bundle).map_err(failed_to("remove the bundle"))?;
 
     if keeps_files {
-        set_aside(&paths).map_err(at("keep the container's files"))?;
+        keep_files(&paths).map_err(failed_to("keep the container's files"))?;
     } else {
-        files::remove_tree(&paths.kept()).map_err(at("remove the container's files"))?;
+        files::remove_tree(&paths.kept()).map_err(failed_to("remove the container's files"))?;
     }
 
-    files::remove_tree(&paths.data).map_err(at("remove the container's files"))
+    files::remove_tree(&paths.data).map_err(failed_to("remove the container's files"))
 }

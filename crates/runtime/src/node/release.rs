@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::pod::Pod;
-use super::sandbox::{at, end_shim, let_go};
+use super::sandbox::{failed_to, free_kernel_resources, stop_shim};
 use super::{Inner, Runtime, SandboxError, adopt, blocking};
 use crate::ids::{ContainerName, PodUid};
 use crate::paths::PodPaths;
@@ -28,24 +28,24 @@ impl Runtime {
 
 /// The caller must hold the pod's lock, or otherwise have exclusive access to the pod.
 pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
-    files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as terminated"))?;
-    end_shim(inner, pod, uid).await?;
+    files::replace(&pod.paths.released(), b"", 0o600).map_err(failed_to(uid, "mark it as terminated"))?;
+    stop_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
 
     let task_inner = Arc::clone(inner);
     let task_uid = uid.clone();
-    blocking(move || give_back(&task_inner, &task_uid)).await?;
+    blocking(move || free_resources(&task_inner, &task_uid)).await?;
     pod.set_released(true);
 
     Ok(())
 }
 
-fn give_back(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
+fn free_resources(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
-    let_go(inner, uid)?;
-    files::remove_tree(&paths.run).map_err(at(uid, "remove its files"))?;
-    remove_directories(&paths.data, &KEPT).map_err(at(uid, "remove its files"))?;
-    strip_containers(&paths).map_err(at(uid, "remove its containers' files"))
+    free_kernel_resources(inner, uid)?;
+    files::remove_tree(&paths.run).map_err(failed_to(uid, "remove its files"))?;
+    remove_directories(&paths.data, &KEPT).map_err(failed_to(uid, "remove its files"))?;
+    strip_containers(&paths).map_err(failed_to(uid, "remove its containers' files"))
 }
 
 /// Removes each attempt's subdirectories, keeping its exit record.

@@ -21,8 +21,8 @@ use crate::spec::PodSpec;
 use images::{durable, files};
 
 /// With `QUIT_RETRY_DELAY`, how long a shim may take to accept `Quit` once its containers are killed.
-const QUIT_ROUNDS: u32 = 100;
-const QUIT_PAUSE: Duration = Duration::from_millis(10);
+const MAX_QUIT_ATTEMPTS: u32 = 100;
+const QUIT_RETRY_DELAY: Duration = Duration::from_millis(10);
 const SHM_BYTES: u64 = 64 << 20;
 
 /// A pod's shared environment, ready for containers and for network setup.
@@ -69,9 +69,9 @@ impl Runtime {
             pod.set_spec(task_spec.clone());
 
             let task_inner = Arc::clone(inner);
-            blocking(move || make(&task_inner, &task_spec)).await?;
+            blocking(move || create_sandbox(&task_inner, &task_spec)).await?;
             pod.set_released(false);
-            adopt::connect(inner, &pod, &spec.uid).map_err(at(&spec.uid, "connect to its shim"))?;
+            adopt::connect(inner, &pod, &spec.uid).map_err(failed_to(&spec.uid, "connect to its shim"))?;
             adopt::move_shim_to_own_cgroup(inner, &pod, &spec.uid).await;
         }
 
@@ -87,10 +87,10 @@ impl Runtime {
         let write = move || {
             std::fs::write(
                 path,
-                hosts(&task_spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()),
+                hosts_file(&task_spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()),
             )
         };
-        blocking(write).await.map_err(at(&spec.uid, "update /etc/hosts"))
+        blocking(write).await.map_err(failed_to(&spec.uid, "update /etc/hosts"))
     }
 
     /// Kills the pod and removes its cgroups, mounts, namespaces and files, and its logs unless
@@ -105,7 +105,7 @@ impl Runtime {
 
         if let Some(pod) = &pod {
             pod.copies.end(Duration::ZERO).await;
-            end_shim(inner, pod, uid).await?;
+            stop_shim(inner, pod, uid).await?;
             let inner = Arc::clone(inner);
             let state = pod.state();
             blocking(move || deleted::keep(&inner, state)).await;
@@ -120,27 +120,27 @@ impl Runtime {
     }
 }
 
-pub(super) fn at(uid: &PodUid, action: &'static str) -> impl FnOnce(io::Error) -> SandboxError {
+pub(super) fn failed_to(uid: &PodUid, action: &'static str) -> impl FnOnce(io::Error) -> SandboxError {
     let uid = uid.clone();
     move |source| SandboxError::Io { uid, action, source }
 }
 
-fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
+fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let uid = &spec.uid;
-    write_files(inner, spec).map_err(at(uid, "write its files"))?;
-    namespaces::pin(&inner.paths, spec).map_err(at(uid, "create its namespaces"))?;
+    write_files(inner, spec).map_err(failed_to(uid, "write its files"))?;
+    namespaces::pin(&inner.paths, spec).map_err(failed_to(uid, "create its namespaces"))?;
 
     let shm = inner.paths.pod(uid).shm();
     // After a lost shim, remount it to discard what the old containers left in it.
-    mounts::unmount(&shm).map_err(at(uid, "mount /dev/shm"))?;
+    mounts::unmount(&shm).map_err(failed_to(uid, "mount /dev/shm"))?;
 
     let mounted = match &spec.joined.ipc {
         Some(other) => {
-            mounts::handle(&inner.paths.pod(other).shm()).and_then(|source| mounts::bind(&source, &shm))
+            mounts::open_path(&inner.paths.pod(other).shm()).and_then(|source| mounts::bind(&source, &shm))
         }
         None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
     };
-    mounted.map_err(at(uid, "mount /dev/shm"))?;
+    mounted.map_err(failed_to(uid, "mount /dev/shm"))?;
 
     spawn_shim(inner, uid)
 }
@@ -157,13 +157,13 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
 
     let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     files::replace(&paths.etc("hostname"), format!("{}\n", spec.hostname).as_bytes(), 0o644)?;
-    files::replace(&paths.etc("hosts"), hosts(spec, &node_hosts).as_bytes(), 0o644)?;
+    files::replace(&paths.etc("hosts"), hosts_file(spec, &node_hosts).as_bytes(), 0o644)?;
 
     files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)
 }
 
 /// A pod on the host's network gets the node's entries first. Programs recognize a generated file by its first line.
-fn hosts(spec: &PodSpec, node_hosts: &str) -> String {
+fn hosts_file(spec: &PodSpec, node_hosts: &str) -> String {
     let mut text = if spec.host_network {
         format!("# Kubernetes-managed hosts file (host network).\n{}\n", node_hosts.trim_end())
     } else {
@@ -210,7 +210,7 @@ fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
         command.arg("--oci-runtime").arg(program);
     }
 
-    let output = command.stdin(Stdio::null()).output().map_err(at(uid, "start its shim"))?;
+    let output = command.stdin(Stdio::null()).output().map_err(failed_to(uid, "start its shim"))?;
     if output.status.success() {
         return Ok(());
     }
@@ -220,11 +220,11 @@ fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
 }
 
 /// Kills the containers, lets the shim reap them and exit, and kills the shim if it does not.
-pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
+pub(super) async fn stop_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
     let Some(shim) = pod.shim() else { return Ok(()) };
     if matches!(inner.config.oci_runtime, OciRuntime::Program(_)) {
         for container in pod.state().containers {
-            let call = Call::Delete { name: container.name, limit_ms: inner.limit_ms() };
+            let call = Call::Delete { name: container.name, limit_ms: inner.timeout_ms() };
             // Errors are ignored, because any leftovers are removed below.
             let _ = shim.call(call).await;
         }
@@ -233,16 +233,16 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
     let task_inner = Arc::clone(inner);
     let task_uid = uid.clone();
     blocking(move || {
-        nfs::despite_dead_servers(&task_inner, &task_uid, || task_inner.cgroups.kill_pod(&task_uid))
+        nfs::retry_after_abort(&task_inner, &task_uid, || task_inner.cgroups.kill_pod(&task_uid))
     })
     .await?;
 
-    for _ in 0..QUIT_ROUNDS {
+    for _ in 0..MAX_QUIT_ATTEMPTS {
         // The shim refuses to quit until it has reaped the killed containers.
         if !matches!(shim.call(Call::Quit).await, Err(ShimError::Refused(_))) {
             break;
         }
-        tokio::time::sleep(QUIT_PAUSE).await;
+        tokio::time::sleep(QUIT_RETRY_DELAY).await;
     }
 
     // A shim exits right after `Quit`. An unresponsive one is killed.
@@ -254,16 +254,16 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
 }
 
 /// Frees the kernel resources of a pod without a shim: processes, cgroups, namespaces and mounts. Blocks.
-pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
+pub(super) fn free_kernel_resources(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
-    nfs::despite_dead_servers(inner, uid, || {
+    nfs::retry_after_abort(inner, uid, || {
         inner.cgroups.kill_pod(uid).and_then(|()| inner.cgroups.remove_pod(uid))
     })?;
-    nfs::unmount_all(inner, uid).map_err(at(uid, "unmount its NFS volumes"))?;
-    namespaces::unpin(&inner.paths, uid).map_err(at(uid, "release its namespaces"))?;
+    nfs::unmount_all(inner, uid).map_err(failed_to(uid, "unmount its NFS volumes"))?;
+    namespaces::unpin(&inner.paths, uid).map_err(failed_to(uid, "release its namespaces"))?;
 
     for directory in [&paths.data, &paths.run] {
-        volumes::unmount_below(inner, directory).map_err(at(uid, "unmount"))?;
+        volumes::unmount_below(inner, directory).map_err(failed_to(uid, "unmount"))?;
     }
 
     Ok(())
@@ -272,18 +272,18 @@ pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
 /// Removes all resources and files of a pod without a shim. Blocks.
 pub(super) fn clear(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
-    let_go(inner, uid)?;
+    free_kernel_resources(inner, uid)?;
 
     // Remove the record last, so that after a crash the next agent knows that cleanup is unfinished.
-    for name in files::names(&paths.data).map_err(at(uid, "list its files"))? {
+    for name in files::names(&paths.data).map_err(failed_to(uid, "list its files"))? {
         let path = paths.data.join(name);
         if path != paths.spec() && path.is_dir() {
-            files::remove_tree(&path).map_err(at(uid, "remove its files"))?;
+            files::remove_tree(&path).map_err(failed_to(uid, "remove its files"))?;
         }
     }
 
-    files::remove_tree(&paths.run).map_err(at(uid, "remove its files"))?;
-    files::remove_tree(&paths.data).map_err(at(uid, "remove its files"))
+    files::remove_tree(&paths.run).map_err(failed_to(uid, "remove its files"))?;
+    files::remove_tree(&paths.data).map_err(failed_to(uid, "remove its files"))
 }
 
 #[cfg(test)]
@@ -291,15 +291,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_on_the_hosts_network_has_the_machines_hosts_and_its_own_behind() {
+    fn host_network_pod_gets_the_nodes_hosts_first() {
         let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
         spec.hosts.push(([10, 0, 0, 9].into(), vec!["alias".into()]));
         let node_hosts = "127.0.0.1 localhost\n10.0.0.1 here";
-        assert!(!hosts(&spec, node_hosts).contains("here"));
+        assert!(!hosts_file(&spec, node_hosts).contains("here"));
 
         spec.host_network = true;
         assert_eq!(
-            hosts(&spec, node_hosts),
+            hosts_file(&spec, node_hosts),
             format!("# Kubernetes-managed hosts file (host network).\n{node_hosts}\n10.0.0.9\talias\n")
         );
     }

@@ -31,7 +31,7 @@ pub(super) fn write(
 ) -> io::Result<()> {
     files::open_dir(volume)?;
     let current = fs::read_link(volume.join(DATA)).ok();
-    if current.as_ref().is_some_and(|current| holds(&volume.join(current), contents)) {
+    if current.as_ref().is_some_and(|current| has_contents(&volume.join(current), contents)) {
         return Ok(());
     }
 
@@ -59,7 +59,7 @@ pub(super) fn write(
     files::remove_file(&new)?;
     symlink(&name, &new)?;
     fs::rename(&new, volume.join(DATA))?;
-    name_files(volume, contents)?;
+    update_links(volume, contents)?;
 
     if let Some(current) = current {
         files::remove_tree(&volume.join(current))?;
@@ -67,24 +67,24 @@ pub(super) fn write(
     Ok(())
 }
 
-fn holds(directory: &Path, contents: &BTreeMap<String, VolumeFile>) -> bool {
+fn has_contents(directory: &Path, contents: &BTreeMap<String, VolumeFile>) -> bool {
     let same = |(path, file): (&String, &VolumeFile)| {
         fs::read(directory.join(path)).is_ok_and(|old| old == file.bytes)
     };
-    contents.iter().all(same) && count(directory).is_ok_and(|count| count == contents.len())
+    contents.iter().all(same) && count_files(directory).is_ok_and(|count| count == contents.len())
 }
 
-fn count(directory: &Path) -> io::Result<usize> {
+fn count_files(directory: &Path) -> io::Result<usize> {
     let mut files = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        files += if entry.file_type()?.is_dir() { count(&entry.path())? } else { 1 };
+        files += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
     }
     Ok(files)
 }
 
 /// Updates the top-level symlinks that point through `..data`.
-fn name_files(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::Result<()> {
+fn update_links(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::Result<()> {
     let top: BTreeSet<&str> = contents.keys().filter_map(|path| path.split('/').next()).collect();
     for old in files::names(volume)? {
         if !old.starts_with("..") && !top.contains(old.as_str()) {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_replaced_as_one_and_keep_their_names() {
+    fn files_are_replaced_atomically() {
         let volume = std::env::temp_dir().join(format!("skein-volume-files-{}", std::process::id()));
         let read = |path: &str| fs::read_to_string(volume.join(path));
         write(&volume, &files(&[("a", "one"), ("conf.d/b", "two")]), None).unwrap();

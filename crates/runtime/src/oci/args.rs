@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn crun_s_command_lines_are_understood() {
+    fn crun_command_lines_parse() {
         let create =
             read("--root /r --log=/l --log-format json create --bundle /b --pid-file /p c-0").unwrap();
         assert_eq!(create.log, Some("/l".into()));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_named() {
+    fn errors_name_the_missing_or_unknown_argument() {
         assert!(read("create --bundle /b c").unwrap_err().contains("--root"));
         assert!(read("--root /r create c").unwrap_err().contains("--bundle"));
         assert!(read("--root /r start").unwrap_err().contains("container ID"));

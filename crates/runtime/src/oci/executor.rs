@@ -19,7 +19,7 @@ pub(super) const NOT_FOUND_TEXT: &str = "not found in the container";
 pub(super) const NOT_EXECUTABLE_TEXT: &str = "cannot be executed in the container";
 
 #[derive(Clone, Default)]
-pub(super) struct OurExecutor {
+pub(super) struct ContainerExecutor {
     /// For exec processes, whose filter libcontainer does not install.
     seccomp: Option<LinuxSeccomp>,
     /// For exec processes with a terminal: the user who must own it to reopen /dev/stdout.
@@ -28,7 +28,7 @@ pub(super) struct OurExecutor {
     capabilities: Option<LinuxCapabilities>,
 }
 
-impl OurExecutor {
+impl ContainerExecutor {
     pub fn for_init() -> Self {
         Self::default()
     }
@@ -78,13 +78,13 @@ fn restore_working_dir(spec: &Spec) -> std::io::Result<()> {
     std::env::current_dir().map(drop)
 }
 
-impl Executor for OurExecutor {
+impl Executor for ContainerExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let args = args_of(spec).ok_or(ExecutorError::InvalidArg)?;
         self.confine()?;
         restore_working_dir(spec).map_err(other)?;
 
-        let program = find(spec, args).map_err(other)?;
+        let program = find_program(spec, args).map_err(other)?;
         let strings: Result<Vec<CString>, NulError> =
             args.iter().map(|arg| CString::new(arg.as_str())).collect();
         let strings = strings.map_err(|_| ExecutorError::InvalidArg)?;
@@ -110,7 +110,7 @@ impl Executor for OurExecutor {
 
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let args = args_of(spec).ok_or(ExecutorValidationError::CantHandle("skein"))?;
-        find(spec, args).map(drop)
+        find_program(spec, args).map(drop)
     }
 }
 
@@ -118,7 +118,7 @@ fn args_of(spec: &Spec) -> Option<&[String]> {
     spec.process().as_ref()?.args().as_deref().filter(|args| !args.is_empty())
 }
 
-fn find(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidationError> {
+fn find_program(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidationError> {
     let error = |text: String| ExecutorValidationError::ArgValidationError(text);
     let name = args.first().map(String::as_str).unwrap_or_default();
 

@@ -14,7 +14,7 @@ use nix::unistd::{Pid, pipe2};
 use super::log::{Lines, LogFile, Stream};
 use super::protocol::{ContainerReport, Create};
 use super::viewers::Viewers;
-use crate::cgroup::oom_seen;
+use crate::cgroup::was_oom_killed;
 use crate::clock::{self, Timestamp};
 use crate::logs;
 use crate::paths::MESSAGE;
@@ -22,9 +22,9 @@ use crate::state::{Exit, Started};
 use images::durable;
 
 /// The size limit for a container's termination message, as in Kubernetes.
-const MESSAGE_MAX: u64 = 4 << 10;
+const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4 << 10;
 /// The maximum number of reads from one pipe before the others are served.
-const TURN_MAX: usize = 8;
+const MAX_READS_PER_TURN: usize = 8;
 
 pub(super) struct Container {
     pub create: Create,
@@ -142,7 +142,7 @@ impl Container {
 
     pub fn read_pipe(&mut self, index: usize, buffer: &mut [u8]) {
         if let Some(output) = &mut self.output {
-            output.read(index, buffer, TURN_MAX, &mut self.viewers);
+            output.read(index, buffer, MAX_READS_PER_TURN, &mut self.viewers);
         }
     }
 
@@ -158,12 +158,12 @@ impl Container {
         }
 
         self.input = None;
-        let oom = self.create.oom_file.as_deref().is_some_and(oom_seen);
+        let oom = self.create.oom_file.as_deref().is_some_and(was_oom_killed);
         let mut exit = Exit::of_process(code, signal, oom, self.started_at, clock::wall());
-        exit.message = last_message(&self.create.exit_file.with_file_name(MESSAGE));
+        exit.message = termination_message(&self.create.exit_file.with_file_name(MESSAGE));
 
         if exit.message.is_empty() && code != 0 && self.create.message_from_log {
-            exit.message = logs::last_words(&self.create.log).unwrap_or_default();
+            exit.message = logs::read_tail(&self.create.log).unwrap_or_default();
         }
 
         // If the write fails, the shim still has the exit status in memory.
@@ -175,10 +175,10 @@ impl Container {
 }
 
 /// Reads the start of the termination message file. Empty if the container has none.
-fn last_message(file: &Path) -> String {
+fn termination_message(file: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = File::open(file) {
-        let _ = file.take(MESSAGE_MAX).read_to_end(&mut bytes);
+        let _ = file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -37,7 +37,7 @@ pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
     let cgroups = Cgroups::detect(cgroup_parent).map_err(io::Error::other)?;
     let Some(lock) = try_lock(&paths)? else { return Ok(()) };
 
-    cgroups.take_guard(nix::unistd::getpid()).map_err(io::Error::other)?;
+    cgroups.move_guard(nix::unistd::getpid()).map_err(io::Error::other)?;
     if sys::fork_single_threaded()?.is_some() {
         // Dropping it would unlock the file for the child as well.
         std::mem::forget(lock);
@@ -45,7 +45,7 @@ pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
     }
 
     super::detach(c"skein-guard", "-1000")?;
-    sys::give_memory_back();
+    sys::release_memory();
 
     let mut lock = Some(lock);
     while lock.is_some() {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::clock::Timestamp;
 
 /// Longer lines are split into parts tagged `P`, as in containerd.
-const LINE_MAX: usize = 16 << 10;
+const MAX_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stream {
@@ -107,8 +107,8 @@ impl Lines {
     pub fn feed(&mut self, stream: Stream, now: Timestamp, chunk: &[u8], out: &mut Vec<u8>) {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             let mut rest = part;
-            while self.partial.len() + rest.len() > LINE_MAX {
-                let (fits, more) = rest.split_at(LINE_MAX - self.partial.len());
+            while self.partial.len() + rest.len() > MAX_LINE_BYTES {
+                let (fits, more) = rest.split_at(MAX_LINE_BYTES - self.partial.len());
                 if more == b"\n" {
                     break;
                 }
@@ -159,15 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn pieces_become_lines() {
+    fn chunks_become_lines() {
         assert_eq!(lines(&[b"a\nb", b"c\n\n", b"d"]), "F a\nF bc\nF \nP d\n");
         assert_eq!(lines(&[]), "");
     }
 
     #[test]
     fn long_lines_are_cut_and_marked() {
-        let long = vec![b'x'; LINE_MAX];
-        assert_eq!(lines(&[&long, b"\n"]).len(), LINE_MAX + 3, "exactly as long as allowed: one line");
+        let long = vec![b'x'; MAX_LINE_BYTES];
+        assert_eq!(lines(&[&long, b"\n"]).len(), MAX_LINE_BYTES + 3, "exactly as long as allowed: one line");
 
         let cut = lines(&[&long, b"y\n"]);
         assert!(cut.starts_with("P xxx") && cut.ends_with("x\nF y\n"));

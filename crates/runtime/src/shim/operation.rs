@@ -18,7 +18,7 @@ use crate::ids::ContainerName;
 use crate::paths::oci_root;
 use images::files;
 
-const LOG_MAX: u64 = 64 << 10;
+const MAX_LOG_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -180,7 +180,7 @@ impl Operation {
 
     /// The last error the runtime has logged.
     fn message(&self, code: i32) -> String {
-        let log = File::open(&self.log).and_then(|file| files::read_bounded(file, LOG_MAX));
+        let log = File::open(&self.log).and_then(|file| files::read_bounded(file, MAX_LOG_BYTES));
         let log = log.unwrap_or_default();
         let line = log.split(|byte| *byte == b'\n').rev().find_map(|line| {
             let value: serde_json::Value = serde_json::from_slice(line).ok()?;

@@ -60,8 +60,8 @@ pub(super) fn run() -> io::Result<()> {
     // With SIGCHLD ignored, the kernel reaps children automatically.
     sys::ignore_signal(Signal::SIGCHLD)?;
     prctl::set_name(c"pause")?;
-    shut_in()?;
-    sys::give_memory_back();
+    isolate()?;
+    sys::release_memory();
     io::stdout().write_all(b"\n")?;
     io::copy(&mut io::stdin(), &mut io::sink())?;
 
@@ -69,7 +69,7 @@ pub(super) fn run() -> io::Result<()> {
 }
 
 /// Isolates this process: an empty root, no network and no capabilities.
-fn shut_in() -> io::Result<()> {
+fn isolate() -> io::Result<()> {
     let namespaces = [CloneFlags::CLONE_NEWNS, CloneFlags::CLONE_NEWNET, CloneFlags::CLONE_NEWIPC];
     unshare(namespaces.into_iter().collect())?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;

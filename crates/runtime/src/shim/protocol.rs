@@ -19,9 +19,9 @@ use crate::ids::ContainerName;
 use crate::state::{Exit, Started};
 
 /// The receive buffer size on both sides. Real messages are far smaller.
-pub(crate) const MESSAGE_MAX: usize = 32 << 10;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 32 << 10;
 /// Standard input, output and error of an exec.
-const DESCRIPTORS: usize = 3;
+const MAX_DESCRIPTORS: usize = 3;
 
 /// The session of processes that keep running when the agent disconnects. Shims before 0.2.0 kill them too.
 pub(crate) const DETACHED_SESSION: u64 = u64::MAX;
@@ -211,7 +211,7 @@ fn address(directory: &File, name: &str) -> io::Result<UnixAddr> {
 
 pub(crate) fn send(socket: impl AsFd, message: &impl Serialize, fds: &[BorrowedFd]) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
-    if bytes.len() > MESSAGE_MAX {
+    if bytes.len() > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "message too long for a shim"));
     }
 
@@ -237,7 +237,7 @@ pub(crate) fn receive<T: DeserializeOwned>(
 }
 
 fn receive_bytes(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd>)> {
-    let mut control = nix::cmsg_space!([RawFd; DESCRIPTORS]);
+    let mut control = nix::cmsg_space!([RawFd; MAX_DESCRIPTORS]);
     let mut slices = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let received = recvmsg::<()>(socket.as_fd().as_raw_fd(), &mut slices, Some(&mut control), flags)?;

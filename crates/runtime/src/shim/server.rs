@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 use super::container::Container;
 use super::operation::{self, Caller, Kind, Operation, Plan};
 use super::pause::Pause;
-use super::protocol::{self, Answer, Call, Create, MESSAGE_MAX, Message, Refusal, Request};
+use super::protocol::{self, Answer, Call, Create, MAX_MESSAGE_BYTES, Message, Refusal, Request};
 use crate::clock;
 use crate::ids::ContainerName;
 use crate::paths::SHARED_PID;
@@ -42,7 +42,7 @@ pub(super) struct Server {
     pause: Option<Pause>,
     /// Exits of processes whose PID no finished runtime call has reported yet. Cleared when no call is in
     /// progress.
-    early: Vec<(Pid, End)>,
+    early_exits: Vec<(Pid, ProcessExit)>,
     buffer: Vec<u8>,
     quit: bool,
 }
@@ -53,7 +53,7 @@ struct Session {
 }
 
 #[derive(Clone, Copy)]
-struct End {
+struct ProcessExit {
     code: i32,
     signal: Option<i32>,
 }
@@ -92,8 +92,8 @@ impl Server {
             operations: BTreeMap::new(),
             sessions: BTreeMap::new(),
             pause: None,
-            early: Vec::new(),
-            buffer: vec![0; MESSAGE_MAX],
+            early_exits: Vec::new(),
+            buffer: vec![0; MAX_MESSAGE_BYTES],
             quit: false,
         }
     }
@@ -159,7 +159,7 @@ impl Server {
         let mut polled = poll(&mut fds, self.timeout());
         if polled == Ok(0) && self.operations.is_empty() {
             // Every pod has a shim and most are idle, so release memory just before a long wait.
-            crate::sys::give_memory_back();
+            crate::sys::release_memory();
             polled = poll(&mut fds, PollTimeout::NONE);
         }
 
@@ -343,10 +343,10 @@ impl Server {
 
         loop {
             let (pid, end) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, End { code, signal: None }),
+                Ok(WaitStatus::Exited(pid, code)) => (pid, ProcessExit { code, signal: None }),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => {
                     let signal = signal as i32;
-                    (pid, End { code: 128 + signal, signal: Some(signal) })
+                    (pid, ProcessExit { code: 128 + signal, signal: Some(signal) })
                 }
                 Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => break,
                 Ok(_) | Err(Errno::EINTR) => continue,
@@ -354,23 +354,23 @@ impl Server {
             };
 
             match self.operations.remove(&pid) {
-                Some(operation) => self.operation_ended(&operation, end),
-                None => self.process_ended(pid, end),
+                Some(operation) => self.handle_operation_exit(&operation, end),
+                None => self.handle_process_exit(pid, end),
             }
         }
 
         if self.operations.is_empty() {
-            self.early.clear();
+            self.early_exits.clear();
         }
 
         Ok(())
     }
 
-    fn operation_ended(&mut self, operation: &Operation, end: End) {
+    fn handle_operation_exit(&mut self, operation: &Operation, end: ProcessExit) {
         let outcome = operation.finish(end.code);
         let pid = *outcome.as_ref().unwrap_or(&None);
         let answer = outcome.and_then(|pid| {
-            let answer = self.operation_done(operation, pid);
+            let answer = self.apply_operation(operation, pid);
             let terminal = operation.terminal()?;
             match (&operation.kind, terminal) {
                 (Kind::Create { name }, Some(terminal)) => {
@@ -395,7 +395,7 @@ impl Server {
         }
     }
 
-    fn operation_done(&mut self, operation: &Operation, pid: Option<Pid>) -> Answer {
+    fn apply_operation(&mut self, operation: &Operation, pid: Option<Pid>) -> Answer {
         match (&operation.kind, pid) {
             (Kind::Create { name }, Some(pid)) => {
                 if let Some(container) = self.containers.get_mut(name) {
@@ -427,13 +427,13 @@ impl Server {
 
     /// Handles a process that exited before its PID was known.
     fn handle_early_exit(&mut self, pid: Pid) {
-        if let Some(at) = self.early.iter().position(|(known, _)| *known == pid) {
-            let (_, end) = self.early.remove(at);
-            self.process_ended(pid, end);
+        if let Some(at) = self.early_exits.iter().position(|(known, _)| *known == pid) {
+            let (_, end) = self.early_exits.remove(at);
+            self.handle_process_exit(pid, end);
         }
     }
 
-    fn process_ended(&mut self, pid: Pid, end: End) {
+    fn handle_process_exit(&mut self, pid: Pid, end: ProcessExit) {
         if let Some(Session { connection, session }) = self.sessions.remove(&pid) {
             self.send_message(connection, &Message::SessionExited { session, code: end.code });
             return;
@@ -446,7 +446,7 @@ impl Server {
 
         let found = self.containers.values_mut().find(|container| container.pid == Some(pid));
         let Some(container) = found else {
-            self.early.push((pid, end));
+            self.early_exits.push((pid, end));
             return;
         };
 

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use nix::poll::PollFlags;
 
 /// The limit on held output per stream, which is the maximum capacity of a pipe.
-const HELD_MAX: usize = 1 << 20;
+const MAX_HELD_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Viewers {
@@ -20,15 +20,15 @@ pub(super) struct Viewers {
 struct Viewer {
     stream: usize,
     pipe: File,
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     /// Whether the stream has ended, so that the pipe is closed once `pending` is written.
-    last: bool,
+    has_ended: bool,
 }
 
 impl Viewers {
     /// `pipe` must be non-blocking.
     pub fn add(&mut self, stream: usize, pipe: OwnedFd) {
-        self.all.push(Viewer { stream, pipe: pipe.into(), waiting: Vec::new(), last: false });
+        self.all.push(Viewer { stream, pipe: pipe.into(), pending: Vec::new(), has_ended: false });
     }
 
     /// Buffers all further output until a client attaches.
@@ -44,30 +44,30 @@ impl Viewers {
     pub fn hand_over(&mut self, pipes: [OwnedFd; 2]) {
         let held = self.held.take().unwrap_or_default();
         for (stream, (pipe, pending)) in pipes.into_iter().zip(held).enumerate() {
-            self.all.push(Viewer { stream, pipe: pipe.into(), waiting: pending, last: true });
+            self.all.push(Viewer { stream, pipe: pipe.into(), pending, has_ended: true });
         }
         self.flush();
     }
 
     pub fn is_behind(&self) -> bool {
-        self.all.iter().any(|viewer| !viewer.waiting.is_empty())
+        self.all.iter().any(|viewer| !viewer.pending.is_empty())
     }
 
     /// The events to poll for: `POLLOUT` if a client has pending output. `poll` always reports a disconnect.
     pub fn polled(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
         self.all.iter().map(|viewer| {
-            let flags = if viewer.waiting.is_empty() { PollFlags::empty() } else { PollFlags::POLLOUT };
+            let flags = if viewer.pending.is_empty() { PollFlags::empty() } else { PollFlags::POLLOUT };
             (flags, viewer.pipe.as_fd())
         })
     }
 
     pub fn show(&mut self, stream: usize, bytes: &[u8]) {
-        if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < HELD_MAX) {
+        if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < MAX_HELD_BYTES) {
             held[stream].extend_from_slice(bytes);
         }
 
         for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
-            viewer.waiting.extend_from_slice(bytes);
+            viewer.pending.extend_from_slice(bytes);
         }
 
         self.flush();
@@ -76,7 +76,7 @@ impl Viewers {
     /// Ends a stream. Its clients see EOF after the pending output.
     pub fn end(&mut self, stream: usize) {
         for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
-            viewer.last = true;
+            viewer.has_ended = true;
         }
         self.flush();
     }
@@ -86,16 +86,17 @@ impl Viewers {
     }
 
     pub fn flush(&mut self) {
-        self.all.retain_mut(|viewer| viewer.write().is_ok() && !(viewer.last && viewer.waiting.is_empty()));
+        self.all
+            .retain_mut(|viewer| viewer.write().is_ok() && !(viewer.has_ended && viewer.pending.is_empty()));
     }
 }
 
 impl Viewer {
     fn write(&mut self) -> io::Result<()> {
-        while !self.waiting.is_empty() {
-            match self.pipe.write(&self.waiting) {
+        while !self.pending.is_empty() {
+            match self.pipe.write(&self.pending) {
                 Ok(count) => {
-                    self.waiting.drain(..count);
+                    self.pending.drain(..count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -103,7 +104,7 @@ impl Viewer {
             }
         }
 
-        self.waiting = Vec::new();
+        self.pending = Vec::new();
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use runtime::{PrepareError, StartError};
 use crate::harness::on_host;
 
 #[test]
-fn the_default_profile_applies_where_it_can_be_loaded_and_allows_mounts() {
+fn default_profile_applies_and_allows_mounts() {
     on_host(async |host| {
         let is_available = apparmor::is_enabled() && apparmor::ensure_default().is_ok();
         let script = "grep -c skein-default /proc/self/attr/current; mount -t tmpfs x /tmp && echo mounted";
@@ -40,7 +40,7 @@ pub fn use_missing_profile(spec: &mut ContainerSpec) {
 }
 
 #[test]
-fn a_container_does_not_start_without_the_profile_that_it_names() {
+fn missing_named_profile_prevents_the_start() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "true");

@@ -10,7 +10,7 @@ use crate::harness::{container, on_host, until};
 use crate::images;
 
 #[test]
-fn a_container_runs_to_its_end_with_code_and_output() {
+fn container_reports_exit_code_and_output() {
     on_host(async |host| {
         let (log, exit) = host.output("p1", |_| {}, "echo out; echo err >&2; exit 7").await;
         assert_eq!((exit.code, exit.reason, exit.signal), (7, ExitReason::Error, None));
@@ -25,7 +25,7 @@ fn a_container_runs_to_its_end_with_code_and_output() {
 }
 
 #[test]
-fn command_arguments_environment_and_directory_follow_the_rules() {
+fn process_merges_the_image_and_the_spec() {
     on_host(async |host| {
         let image = host.load(&images::busybox(json!({
             "Entrypoint": ["/bin/echo", "entry"], "Cmd": ["cmd"],
@@ -63,7 +63,7 @@ fn command_arguments_environment_and_directory_follow_the_rules() {
 }
 
 #[test]
-fn a_command_that_is_not_there_is_127_and_one_that_is_no_program_126() {
+fn unrunnable_command_exits_with_127_or_126() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         for (name, command, code) in
@@ -88,7 +88,7 @@ fn a_command_that_is_not_there_is_127_and_one_that_is_no_program_126() {
 }
 
 #[test]
-fn stopping_is_graceful_and_then_is_not() {
+fn stop_kills_after_the_grace_period() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let polite =
@@ -113,7 +113,7 @@ fn stopping_is_graceful_and_then_is_not() {
 }
 
 #[test]
-fn a_restart_has_a_fresh_root_and_keeps_the_log_before() {
+fn restart_has_a_fresh_root_and_a_previous_log() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         for attempt in 0..3 {

@@ -9,7 +9,7 @@ use runtime::spec::{ContainerSpec, PodSpec};
 use crate::harness::{container, on_host, on_v2_host};
 
 #[test]
-fn a_container_sees_its_limit_and_only_a_privileged_one_creates_cgroups() {
+fn cgroups_are_read_only_unless_privileged() {
     on_host(async |host| {
         let script = "exec 2>&1; cd /sys/fs/cgroup; [ -d memory ] && cd memory; \
             cat memory.max memory.limit_in_bytes 2>/dev/null; mkdir nested && echo created";
@@ -45,7 +45,7 @@ fn a_pod_with_frozen_nested_v1_cgroups_is_removed() {
 }
 
 #[test]
-fn exec_works_after_a_container_has_enabled_v2_controllers_for_its_children() {
+fn exec_joins_a_nested_v2_cgroup() {
     on_v2_host(async |host| {
         let uid = host.pod("p1").await;
         // What docker:dind does first, and a threaded cgroup, whose processes cannot be listed.
@@ -70,7 +70,7 @@ fn exec_works_after_a_container_has_enabled_v2_controllers_for_its_children() {
 }
 
 #[test]
-fn a_v1_hierarchy_on_a_v2_host_does_not_affect_starting_and_pausing() {
+fn v1_hierarchy_on_a_v2_host_is_ignored() {
     on_v2_host(async |host| {
         // A hierarchy without controllers takes none away from the machine.
         let extra = host.tmpfs("v1");

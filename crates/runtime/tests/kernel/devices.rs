@@ -108,7 +108,7 @@ fn snapshot(directory: &Path) -> (Vec<(PathBuf, u64)>, Vec<PathBuf>) {
 }
 
 #[test]
-fn a_volume_at_dev_shows_new_devices_keeps_terminals_and_is_not_changed() {
+fn volume_at_dev_keeps_terminals_and_is_unchanged() {
     on_host(async |host| {
         host.share_mounts();
         let (_, disk) = disk(host);

@@ -13,7 +13,7 @@ fn shell(script: &str) -> ExecSpec {
 }
 
 #[test]
-fn exec_has_input_output_code_and_the_same_confinement() {
+fn exec_has_streams_exit_code_and_confinement() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "exec sleep 1000");
@@ -75,7 +75,7 @@ fn exec_has_input_output_code_and_the_same_confinement() {
 }
 
 #[test]
-fn a_dropped_session_ends_its_process_and_not_the_container() {
+fn dropped_session_kills_only_its_process() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();

@@ -63,7 +63,7 @@ fn run_test(test: impl AsyncFnOnce(&mut Host)) {
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let name = format!("rt-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
     let cleanup =
-        Clean { dir: Path::new(BASE).join(format!("skein-{name}")), cgroup: format!("/skein-test/{name}") };
+        Cleanup { dir: Path::new(BASE).join(format!("skein-{name}")), cgroup: format!("/skein-test/{name}") };
     tokio.block_on(async {
         let mut host = Host::new(&cleanup).await;
         test(&mut host).await;
@@ -73,12 +73,12 @@ fn run_test(test: impl AsyncFnOnce(&mut Host)) {
     });
 }
 
-struct Clean {
+struct Cleanup {
     dir: PathBuf,
     cgroup: String,
 }
 
-impl Drop for Clean {
+impl Drop for Cleanup {
     fn drop(&mut self) {
         remove_leftovers(&self.dir, &self.cgroup);
     }
@@ -205,7 +205,7 @@ fn remove_cgroup(cgroup: &Path) {
 }
 
 impl Host {
-    async fn new(cleanup: &Clean) -> Self {
+    async fn new(cleanup: &Cleanup) -> Self {
         let dir = cleanup.dir.clone();
         fs::create_dir_all(dir.join("run")).unwrap();
         mount(Some("tmpfs"), &dir.join("run"), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
@@ -271,10 +271,10 @@ impl Host {
     pub async fn run(&self, uid: &PodUid, spec: ContainerSpec) -> Exit {
         let name = spec.name.clone();
         self.runtime().start_container(uid, spec).await.unwrap();
-        self.end(uid, &name).await
+        self.wait_for_exit(uid, &name).await
     }
 
-    pub async fn end(&self, uid: &PodUid, name: &ContainerName) -> Exit {
+    pub async fn wait_for_exit(&self, uid: &PodUid, name: &ContainerName) -> Exit {
         // Poll the status, so that the exit event is left for the test.
         until(&format!("{name} ends"), async || match self.status(uid, name).await {
             ContainerStatus::Exited(exit) => Some(exit),

@@ -7,7 +7,7 @@ use runtime::state::ExitReason;
 use crate::harness::on_host;
 
 #[test]
-fn more_memory_than_allowed_is_an_oom_kill() {
+fn memory_limit_causes_an_oom_kill() {
     on_host(async |host| {
         let limit = |spec: &mut runtime::spec::ContainerSpec| {
             spec.resources.memory_limit_bytes = Some(16 << 20);
@@ -27,7 +27,7 @@ pub fn limit_memory_as_a_group(spec: &mut ContainerSpec) {
 }
 
 #[test]
-fn an_oom_kill_of_a_child_ends_the_whole_container_on_v2() {
+fn oom_kill_ends_the_whole_container_on_v2() {
     on_host(async |host| {
         // The pause keeps the shell from exiting between the kernel's two kills.
         let (_, exit) = host.output("p1", limit_memory_as_a_group, "tail /dev/zero; sleep 1").await;
@@ -41,7 +41,7 @@ fn an_oom_kill_of_a_child_ends_the_whole_container_on_v2() {
 }
 
 #[test]
-fn more_processes_than_allowed_are_refused() {
+fn pids_limit_refuses_forks() {
     on_host(async |host| {
         let script = "for i in $(seq 50); do sleep 5 & done; echo all";
         let (log, exit) = host.output("p1", |spec| spec.resources.pids_limit = Some(10), script).await;

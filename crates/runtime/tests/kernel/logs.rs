@@ -6,7 +6,7 @@ use runtime::spec::ContainerSpec;
 use crate::harness::{container, on_host};
 
 #[test]
-fn who_fails_without_a_message_is_told_by_the_end_of_its_output() {
+fn termination_message_falls_back_to_the_log() {
     on_host(async |host| {
         let from_log = |spec: &mut ContainerSpec| {
             spec.message_path = Some("/dev/termination-log".into());
@@ -26,7 +26,7 @@ fn who_fails_without_a_message_is_told_by_the_end_of_its_output() {
 }
 
 #[test]
-fn following_loses_nothing_across_rotations_and_ends_with_the_container() {
+fn follow_crosses_rotations_and_ends_on_exit() {
     on_host(async |host| {
         host.kill_agent();
         host.config.log_max_bytes = 20_000;

@@ -23,7 +23,7 @@ fn empty_dir(name: &str, target: &str, memory: bool) -> Mount {
 }
 
 #[test]
-fn containers_of_a_pod_share_network_name_ipc_and_volumes() {
+fn containers_share_namespaces_and_volumes() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let show = "for n in net uts ipc; do readlink /proc/self/ns/$n; done; hostname; ls /dev/shm /tmp/v";
@@ -58,7 +58,7 @@ fn containers_of_a_pod_share_network_name_ipc_and_volumes() {
 }
 
 #[test]
-fn containers_may_share_their_processes() {
+fn containers_may_share_a_pid_namespace() {
     on_host(async |host| {
         let mut pod = PodSpec::new(PodUid::new("p1").unwrap(), "default", "web-0");
         pod.shared_pid = true;
@@ -87,7 +87,7 @@ fn containers_may_share_their_processes() {
         host.open().await.unwrap();
         let signal = "kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}')";
         assert_eq!(host.run(&uid, host.shell("third", signal)).await.code, 0);
-        assert_eq!(host.end(&uid, &first.name).await.code, 3);
+        assert_eq!(host.wait_for_exit(&uid, &first.name).await.code, 3);
 
         let link = std::fs::read_link(host.config.run.join("pods/p1/pidns")).unwrap();
         let pause = link.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
@@ -109,7 +109,7 @@ fn containers_may_share_their_processes() {
 }
 
 #[test]
-fn the_pod_s_files_are_there() {
+fn etc_files_follow_the_pod_spec() {
     on_host(async |host| {
         let mut spec = PodSpec::new("p1".parse().unwrap(), "default", "db-0");
         spec.dns.servers = vec!["10.0.0.10".parse().unwrap()];
@@ -130,7 +130,7 @@ fn the_pod_s_files_are_there() {
 }
 
 #[test]
-fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
+fn volumes_mount_and_sub_paths_cannot_escape() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let shared = host.dir.join("shared");
@@ -252,7 +252,7 @@ fn pss(pid: i32) -> u64 {
 }
 
 #[test]
-fn a_pod_weighs_what_its_containers_ask_for() {
+fn pod_cpu_weight_follows_its_requests() {
     on_host(async |host| {
         let mut spec = PodSpec::new(PodUid::new("p1").unwrap(), "default", "p1");
         spec.cpu_shares = Some(512);

@@ -43,7 +43,7 @@ fn later_mounts_propagate_as_each_volume_specifies() {
 }
 
 #[test]
-fn removing_a_pod_leaves_the_hosts_mounts_and_files_alone() {
+fn pod_removal_keeps_host_mounts_and_files() {
     on_host(async |host| {
         host.share_mounts();
         let uid = host.pod("p1").await;

@@ -52,7 +52,7 @@ fn the_default_profile_denies_with_eperm() {
 }
 
 #[test]
-fn who_is_not_root_writes_to_the_log_by_its_file_and_listens_at_low_ports() {
+fn non_root_reopens_stdout_and_binds_low_ports() {
     on_host(async |host| {
         let nobody = |spec: &mut ContainerSpec| {
             spec.security.user = Some("101".into());
@@ -124,7 +124,7 @@ fn with_privileged_programs(host: &Host) -> ContainerSpec {
 }
 
 #[test]
-fn setuid_programs_work_in_exec_exactly_if_they_work_in_the_container() {
+fn setuid_in_exec_matches_the_container() {
     on_host(async |host| {
         let mut spec = with_privileged_programs(host);
         let script = "setuid-id -u; grep -E '^(Seccomp|CapBnd):' /proc/self/status";
@@ -147,7 +147,7 @@ fn setuid_programs_work_in_exec_exactly_if_they_work_in_the_container() {
 }
 
 #[test]
-fn kernel_crypto_sockets_are_refused_unless_seccomp_is_unconfined() {
+fn seccomp_refuses_kernel_crypto_sockets() {
     on_host(async |host| {
         let perl = Path::new("/usr/bin/perl");
         let mut spec = with_privileged_programs(host);
@@ -206,7 +206,7 @@ fn ping_works_unless_net_raw_is_dropped() {
 }
 
 #[test]
-fn images_with_symlinks_where_the_runtime_writes_are_refused() {
+fn symlinked_system_directories_are_refused() {
     on_host(async |host| {
         let canary = host.dir.join("canary");
         std::fs::create_dir(&canary).unwrap();

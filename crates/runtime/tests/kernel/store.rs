@@ -66,7 +66,7 @@ fn a_loaded_image_is_complete_and_named() {
 }
 
 #[test]
-fn every_cut_of_an_archive_is_refused_and_leaves_nothing() {
+fn truncated_archive_is_refused_and_leaves_nothing() {
     let dir = Dir::new("cut");
     let store = dir.open();
     let tar = small().tar();
@@ -148,7 +148,7 @@ fn blobs_from_peers_are_verified() {
 }
 
 #[test]
-fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place() {
+fn damaged_blob_is_quarantined_and_replaced() {
     let dir = Dir::new("damaged");
     let store = dir.open();
     let archive = small();
@@ -199,7 +199,7 @@ fn an_archive_whose_name_is_refused_leaves_nothing() {
 }
 
 #[test]
-fn leftovers_of_a_crash_are_cleared_and_garbage_is_collected() {
+fn crash_leftovers_and_garbage_are_removed() {
     let dir = Dir::new("crash");
     drop(dir.open());
     std::fs::write(dir.0.join("staging/0"), "half a blob").unwrap();

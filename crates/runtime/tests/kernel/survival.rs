@@ -44,7 +44,7 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         host.open().await.unwrap();
 
         // The shim may not have recorded the exit yet.
-        let exit = host.end(&uid, &spec.name).await;
+        let exit = host.wait_for_exit(&uid, &spec.name).await;
         assert_eq!((exit.code, exit.started_at), (9, Some(started.started_at)));
         assert_eq!(host.log(&uid, "main").await, "begun\nended\n");
 
@@ -87,7 +87,7 @@ fn shims_have_cgroups_of_their_own() {
 }
 
 #[test]
-fn a_killed_shim_takes_its_pod_along_and_is_reported() {
+fn lost_shim_kills_its_pod_and_is_reported() {
     on_host(async |host| {
         for agent_lives in [true, false] {
             let uid = host.pod("p1").await;
@@ -132,7 +132,7 @@ fn a_killed_shim_takes_its_pod_along_and_is_reported() {
 }
 
 #[test]
-fn a_reboot_empties_the_run_directory_and_loses_no_volume() {
+fn reboot_keeps_volumes() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "echo kept >> /v/file; echo written; exec sleep 1000");
@@ -182,7 +182,7 @@ fn a_reboot_empties_the_run_directory_and_loses_no_volume() {
 }
 
 #[test]
-fn removals_and_creations_that_were_cut_off_are_finished() {
+fn interrupted_removal_is_finished() {
     on_host(async |host| {
         let spec = PodSpec::new("p1".parse().unwrap(), "default", "web");
         host.runtime().create_pod(spec.clone()).await.unwrap();
@@ -201,7 +201,7 @@ fn removals_and_creations_that_were_cut_off_are_finished() {
 
 /// Another OCI runtime with crun's command line, where one is installed (Debian's runc).
 #[test]
-fn another_oci_runtime_takes_the_place_of_ours() {
+fn runc_can_replace_the_built_in_runtime() {
     // Debian's runc, or that of Docker's containerd.io.
     let candidates = ["/usr/sbin/runc", "/usr/bin/runc"].map(std::path::Path::new);
     let Some(runc) = candidates.into_iter().find(|path| path.exists()) else {
@@ -234,14 +234,14 @@ fn another_oci_runtime_takes_the_place_of_ours() {
 }
 
 #[test]
-fn a_runtime_call_that_hangs_is_killed_and_leaves_nothing() {
+fn hanging_runtime_call_is_killed() {
     on_host(async |host| {
         host.kill_agent();
         let hanging = host.dir.join("hanging");
         std::fs::write(&hanging, "#!/bin/sh\nsleep 1000\n").unwrap();
         std::fs::set_permissions(&hanging, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         host.config.oci_runtime = runtime::OciRuntime::Program(hanging);
-        host.config.operation_limit = Duration::from_millis(200);
+        host.config.operation_timeout = Duration::from_millis(200);
         host.open().await.unwrap();
 
         let uid = host.pod("p1").await;
@@ -271,7 +271,7 @@ fn a_stopped_shim_cannot_hold_up_removal() {
 }
 
 #[test]
-fn a_release_that_was_cut_off_is_finished_and_logs_and_exits_outlive_it() {
+fn interrupted_release_keeps_logs_and_exits() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let exit = host.run(&uid, host.shell("main", "echo said; exit 4")).await;
@@ -321,7 +321,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
 }
 
 #[test]
-fn a_pod_of_an_older_agent_keeps_single_oom_kills_and_ignores_a_named_apparmor_profile() {
+fn older_pod_keeps_its_oom_and_apparmor_defaults() {
     on_host(async |host| {
         host.pod("p1").await;
         host.kill_agent();

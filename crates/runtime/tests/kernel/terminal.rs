@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use crate::harness::{container, on_host};
 
 /// Reads until the output contains the text.
-async fn until_said(output: &mut (impl AsyncRead + Unpin), text: &str) -> String {
+async fn read_until(output: &mut (impl AsyncRead + Unpin), text: &str) -> String {
     let mut received = String::new();
     while !received.contains(text) {
         let mut buffer = [0; 1024];
@@ -19,7 +19,7 @@ async fn until_said(output: &mut (impl AsyncRead + Unpin), text: &str) -> String
 }
 
 #[test]
-fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
+fn terminal_passes_size_and_control_keys() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
@@ -34,13 +34,13 @@ fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
         };
 
         let mut session = host.runtime().exec(&uid, &container("main"), spec).await.unwrap();
-        let received = until_said(&mut session.stdout, "xterm").await;
+        let received = read_until(&mut session.stdout, "xterm").await;
         assert!(received.starts_with("/dev/pts/"), "{received:?}");
 
         session.terminal.as_ref().unwrap().resize(123, 45).unwrap();
         let stdin = session.stdin.as_mut().unwrap();
         stdin.write_all(b"\n").await.unwrap();
-        until_said(&mut session.stdout, "45 123\r\nready").await;
+        read_until(&mut session.stdout, "45 123\r\nready").await;
 
         // Control-C.
         stdin.write_all(&[3]).await.unwrap();
@@ -49,7 +49,7 @@ fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
 }
 
 #[test]
-fn clients_come_and_go_at_a_containers_first_process() {
+fn attach_serves_several_clients() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "while read line; do echo got $line; done; echo over; exit 3");
@@ -66,7 +66,7 @@ fn clients_come_and_go_at_a_containers_first_process() {
         stdin.pipe.write_all(b"one\n").await.unwrap();
 
         for client in [&mut watching, &mut talking] {
-            assert_eq!(until_said(&mut client.stdout, "\n").await, "got one\n");
+            assert_eq!(read_until(&mut client.stdout, "\n").await, "got one\n");
         }
 
         drop(watching);
@@ -79,7 +79,7 @@ fn clients_come_and_go_at_a_containers_first_process() {
 }
 
 #[test]
-fn a_container_with_a_terminal_is_attached_to_and_logged() {
+fn terminal_output_is_attached_and_logged() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "read x; tty; stty size; read y; exit 4");
@@ -93,7 +93,7 @@ fn a_container_with_a_terminal_is_attached_to_and_logged() {
 
         let mut stdin = client.stdin.take().unwrap();
         stdin.pipe.write_all(b"\n").await.unwrap();
-        until_said(&mut client.stdout, "25 80").await;
+        read_until(&mut client.stdout, "25 80").await;
         stdin.pipe.write_all(b"\n").await.unwrap();
         assert_eq!(client.end.wait().await, Some(4));
 
@@ -108,7 +108,7 @@ fn a_container_with_a_terminal_is_attached_to_and_logged() {
 }
 
 #[test]
-fn a_user_without_capabilities_can_reopen_its_terminal() {
+fn unprivileged_user_can_reopen_its_terminal() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "set -e; echo reopened > /dev/stdout; exec sleep 1000");

@@ -10,7 +10,7 @@ pub const OFFSET_LINK: &CStr = c"/etc/skein-testbed-clock-offset";
 const DAY_S: i64 = 86_400;
 const UNITS: [(char, i64); 4] = [('d', DAY_S), ('h', 3600), ('m', 60), ('s', 1)];
 /// Less than the time since 1970, before which no clock can be set.
-const MOST_DAYS: i64 = 20_000;
+const MAX_DAYS: i64 = 20_000;
 
 /// The error of a node's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,11 +42,11 @@ impl FromStr for Offset {
         let in_unit =
             |(unit, size): (char, i64)| text.strip_suffix(unit)?.parse::<i64>().ok()?.checked_mul(size);
         match UNITS.into_iter().find_map(in_unit) {
-            Some(seconds) if (-MOST_DAYS * DAY_S..=MOST_DAYS * DAY_S).contains(&seconds) => {
+            Some(seconds) if (-MAX_DAYS * DAY_S..=MAX_DAYS * DAY_S).contains(&seconds) => {
                 Ok(Offset::Seconds(seconds))
             }
             _ => Err(format!(
-                "expected up to {MOST_DAYS} days ahead or behind, such as +400d, -2h, +5m or -90s; or 1970; or 0s to end the fault"
+                "expected up to {MAX_DAYS} days ahead or behind, such as +400d, -2h, +5m or -90s; or 1970; or 0s to end the fault"
             )),
         }
     }

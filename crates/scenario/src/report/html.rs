@@ -3,7 +3,7 @@
 use super::timeline::{self, escape};
 use super::{Report, Verdict, span, terminal, timestamp};
 
-const DETAILS: usize = 20;
+const MAX_DETAILS: usize = 20;
 const STYLE: &str = "
 body{font:15px/1.45 system-ui,sans-serif;color:#1f2430;background:#fff;max-width:1100px;margin:24px auto;padding:0 16px}
 h1{font-size:24px;margin:0}h2{font-size:17px;margin:22px 0 6px}p{margin:4px 0;color:#566}
@@ -69,9 +69,9 @@ fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]
 fn checks(report: &Report) -> String {
     let rows = report.checks.iter().map(|check| {
         let mut details: String =
-            check.details.iter().take(DETAILS).map(|line| format!("<li>{}", escape(line))).collect();
-        if check.details.len() > DETAILS {
-            details += &format!("<li>and {} more in report.json", check.details.len() - DETAILS);
+            check.details.iter().take(MAX_DETAILS).map(|line| format!("<li>{}", escape(line))).collect();
+        if check.details.len() > MAX_DETAILS {
+            details += &format!("<li>and {} more in report.json", check.details.len() - MAX_DETAILS);
         }
 
         let list = if details.is_empty() { details } else { format!("<ul>{details}</ul>") };

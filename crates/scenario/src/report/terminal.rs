@@ -10,7 +10,7 @@ pub const YELLOW: &str = "33";
 pub const BLUE: &str = "34";
 pub const BOLD: &str = "1";
 pub const DIM: &str = "2";
-const DETAILS: usize = 8;
+const MAX_DETAILS: usize = 8;
 
 pub fn paint(color: &str, text: &str) -> String {
     let colors = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -76,12 +76,12 @@ pub fn summary(report: &Report) {
         };
 
         print(&format!("{mark} {:14} {}", check.name, check.summary));
-        for detail in check.details.iter().take(DETAILS) {
+        for detail in check.details.iter().take(MAX_DETAILS) {
             print(&format!("    {detail}"));
         }
 
-        if check.details.len() > DETAILS {
-            print(&format!("    and {} more in the report", check.details.len() - DETAILS));
+        if check.details.len() > MAX_DETAILS {
+            print(&format!("    and {} more in the report", check.details.len() - MAX_DETAILS));
         }
     }
 

@@ -3,11 +3,11 @@
 use super::{Event, EventKind, Outage, Report, span, timestamp};
 
 const STRIP_MS: u64 = 300_000;
-const LEFT: f64 = 90.0;
+const LEFT_MARGIN: f64 = 90.0;
 const WIDTH: f64 = 990.0;
-const LANE: usize = 28;
-const AXIS: usize = 16;
-const CHARACTER: f64 = 6.2;
+const LANE_HEIGHT: usize = 28;
+const AXIS_HEIGHT: usize = 16;
+const CHARACTER_WIDTH: f64 = 6.2;
 /// The lane of steps that name no node.
 const CLUSTER: &str = "cluster";
 
@@ -93,7 +93,7 @@ fn marks(report: &Report) -> Vec<Mark> {
 
 fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u64) -> String {
     let end = start + length;
-    let x = |ms: u64| LEFT + (ms.clamp(start, end) - start) as f64 / length as f64 * WIDTH;
+    let x = |ms: u64| LEFT_MARGIN + (ms.clamp(start, end) - start) as f64 / length as f64 * WIDTH;
     let visible: Vec<&Mark> = marks.iter().filter(|mark| mark.from_ms < end && mark.to_ms >= start).collect();
 
     // A long run replaces many nodes, so its strips omit the lanes of idle ones.
@@ -103,12 +103,12 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
     let short = report.duration_ms <= STRIP_MS;
     let shown = (0..lanes.len()).filter(|&lane| is_probe(lane) || used(lane) || (short && lane > 0));
     let mut body = String::new();
-    let mut top = AXIS;
+    let mut top = AXIS_HEIGHT;
     for lane in shown {
         let name: String = lanes[lane].chars().take(13).collect();
         let class = if is_probe(lane) { "up" } else { "lane" };
         body += &format!(
-            "<text x='0' y='{}'>{}</text><rect class='{class}' x='{LEFT}' y='{top}' width='{WIDTH}' height='25'/>",
+            "<text x='0' y='{}'>{}</text><rect class='{class}' x='{LEFT_MARGIN}' y='{top}' width='{WIDTH}' height='25'/>",
             top + 16,
             escape(&name)
         );
@@ -117,7 +117,7 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
             body += &draw(mark, x(mark.from_ms), x(mark.to_ms), top);
         }
 
-        top += LANE;
+        top += LANE_HEIGHT;
     }
 
     let step =
@@ -154,7 +154,7 @@ fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
     );
 
     let first_word = mark.text.split(' ').next().unwrap_or_default();
-    let fits = |label: &&str| label.chars().count() as f64 * CHARACTER + 4.0 < width;
+    let fits = |label: &&str| label.chars().count() as f64 * CHARACTER_WIDTH + 4.0 < width;
     if mark.class == "fault"
         && let Some(label) = [mark.text.as_str(), first_word].into_iter().find(fits)
     {

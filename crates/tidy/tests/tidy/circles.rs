@@ -100,7 +100,7 @@ fn expand(tree: &str, before: &str, paths: &mut Vec<String>) {
 }
 
 /// The groups of modules that can all reach each other through imports.
-pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<Module>> {
+pub fn find(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<Module>> {
     let reached = |from: &Module| {
         let mut seen = BTreeSet::new();
         let mut next = vec![from.clone()];
@@ -126,7 +126,7 @@ pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<M
 }
 
 #[test]
-fn a_circle_is_found_through_trees_of_imports_and_not_between_a_file_and_its_folder() {
+fn cycles_follow_use_trees_and_ignore_parents() {
     let files = [
         ("lib.rs", "mod a;"),
         ("a.rs", "use crate::{b::{self, X}, c}; fn f() { inner::g() }"),
@@ -137,11 +137,11 @@ fn a_circle_is_found_through_trees_of_imports_and_not_between_a_file_and_its_fol
         ("e.rs", "use crate::d;"),
     ];
 
-    let found = circles(&uses(files.into_iter()));
+    let found = find(&uses(files.into_iter()));
     assert_eq!(found, BTreeSet::new(), "a/inner imports only from its parent");
 
     let closed =
         files.map(|(path, text)| (path, if path == "a/inner.rs" { "use crate::b::X;" } else { text }));
     let cycle = ["a::inner", "b", "c"].map(|name| name.split("::").map(String::from).collect());
-    assert_eq!(circles(&uses(closed.into_iter())), BTreeSet::from([BTreeSet::from(cycle)]));
+    assert_eq!(find(&uses(closed.into_iter())), BTreeSet::from([BTreeSet::from(cycle)]));
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use crate::{nothing, root};
+use crate::{assert_none, root};
 
 /// Each crate in skein with its features, when these packages are built together.
 fn crates_of_skein(packages: &[&str]) -> BTreeSet<String> {
@@ -31,7 +31,7 @@ fn the_testbed_adds_no_feature_to_skein() {
     let together = crates_of_skein(&["cli", "testbed"]);
     assert!(alone.len() > 100, "{alone:?}");
 
-    nothing(
+    assert_none(
         "crates that the testbed's dependencies change in skein:",
         together.difference(&alone).cloned().collect(),
     );

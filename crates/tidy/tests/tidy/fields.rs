@@ -9,7 +9,7 @@ use api::kinds::KINDS;
 use api::schema::{Schema, Shape};
 
 /// Written by the cluster itself, or ordinary metadata.
-const OURS: [&str; 4] = ["metadata", "status", "apiVersion", "kind"];
+const IGNORED_FIELDS: [&str; 4] = ["metadata", "status", "apiVersion", "kind"];
 
 pub fn unread(code: &str) -> Vec<String> {
     let cluster_managed = ["Node", "Event", "EndpointSlice", "Lease"];
@@ -24,7 +24,7 @@ pub fn unread(code: &str) -> Vec<String> {
             continue;
         }
 
-        let fields = kind.fields.values().filter(|field| !OURS.contains(&field.name.as_str()));
+        let fields = kind.fields.values().filter(|field| !IGNORED_FIELDS.contains(&field.name.as_str()));
         for field in fields.filter(|field| field.idle.is_none()) {
             if is_named(code, &field.name) {
                 types.extend(type_of(&field.shape))
@@ -73,7 +73,7 @@ fn a_field_is_read_where_its_accessor_is_called() {
 }
 
 #[test]
-fn a_field_is_read_where_its_name_is_a_string_or_part_of_a_path() {
+fn a_field_is_read_where_a_string_names_it() {
     for code in ["spec[\"tty\"]", "(\"/spec/tty\")", "\"/tty/x\"", "\"spec.tty[0]\""] {
         assert!(is_named(code, "tty"), "{code}");
     }

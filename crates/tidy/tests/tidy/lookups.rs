@@ -1,6 +1,6 @@
 //! Checks that code reads fields and kinds through `api::typed`, not by strings.
 
-use super::{File, nothing, rust_files};
+use super::{File, assert_none, rust_files};
 
 /// The prefixes of the paths that are checked.
 const TYPED: &[&str] = &[
@@ -35,7 +35,7 @@ fn no_field_or_kind_is_looked_up_by_a_string() {
         }
     }
 
-    nothing("use the views and constants of api::typed:", found);
+    assert_none("use the views and constants of api::typed:", found);
 }
 
 fn is_lookup(line: &str) -> bool {

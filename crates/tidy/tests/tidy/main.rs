@@ -64,7 +64,7 @@ const CRATES: &[(&str, &[&str])] = &[
 const MAX_CODE_LINES: usize = 600;
 
 /// The most files of a crate in one import cycle. To understand one of them, a reader must read them all.
-const CIRCLE: usize = 8;
+const MAX_CYCLE_FILES: usize = 8;
 
 /// Paths that exist only on one machine. Written in two halves, so that this file passes.
 const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tmp/bash", "_jobs")];
@@ -114,10 +114,10 @@ fn files() -> Vec<File> {
         for entry in entries.map(|entry| entry.expect("the workspace can be read")) {
             let path = directory.join(entry.file_name());
             let kind = entry.file_type().expect("the workspace can be read");
-            if kind.is_dir() && !is_made(&path) {
+            if kind.is_dir() && !is_generated(&path) {
                 directories.push(path);
             } else if kind.is_file()
-                && !is_made(&path)
+                && !is_generated(&path)
                 && let Ok(text) = fs::read_to_string(root().join(&path))
             {
                 found.push(File { path: path.to_string_lossy().into_owned(), text });
@@ -132,7 +132,7 @@ fn files() -> Vec<File> {
 }
 
 /// In a worktree `.git` is a file.
-fn is_made(path: &Path) -> bool {
+fn is_generated(path: &Path) -> bool {
     [".git", "target", ".cache", ".vagrant", "node_modules", "cli/console/dist"]
         .iter()
         .any(|generated| path.ends_with(generated))
@@ -147,7 +147,7 @@ fn pages() -> Vec<File> {
 }
 
 #[track_caller]
-fn nothing(rule: &str, violations: Vec<String>) {
+fn assert_none(rule: &str, violations: Vec<String>) {
     assert!(violations.is_empty(), "{rule}\n  {}", violations.join("\n  "));
 }
 
@@ -171,7 +171,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn crates_use_only_crates_that_the_layout_lets_them_use() {
+fn crate_dependencies_follow_the_layout() {
     let allowed: BTreeMap<&str, &[&str]> = CRATES
         .iter()
         .map(|(directory, allowed)| (directory.trim_start_matches("crates/"), *allowed))
@@ -188,7 +188,7 @@ fn crates_use_only_crates_that_the_layout_lets_them_use() {
         violations.extend(wrong.map(|used| format!("{user} uses {used}")));
     }
 
-    nothing("dependencies that the layout does not allow:", violations);
+    assert_none("dependencies that the layout does not allow:", violations);
 }
 
 #[test]
@@ -196,11 +196,11 @@ fn the_agents_modules_import_only_downward() {
     let files = rust_files();
     let sources = files.iter().filter_map(|file| Some((file.path.strip_prefix("agent/src/")?, &file.text)));
     let violations = sources.flat_map(|(path, text)| layers::violations(path, text));
-    nothing("imports in agent/src that break the layers of ARCHITECTURE.md:", violations.collect());
+    assert_none("imports in agent/src that break the layers of ARCHITECTURE.md:", violations.collect());
 }
 
 #[test]
-fn few_files_use_each_other_in_a_circle() {
+fn import_cycles_are_small() {
     let files = rust_files();
     let mut violations = Vec::new();
     for (name, _) in CRATES {
@@ -208,14 +208,14 @@ fn few_files_use_each_other_in_a_circle() {
         let sources =
             files.iter().filter_map(|file| Some((file.path.strip_prefix(&source)?, file.text.as_str())));
         let uses = circles::uses(sources.filter(|(path, _)| !path.contains("test")));
-        let long = circles::circles(&uses).into_iter().filter(|cycle| cycle.len() > CIRCLE);
+        let long = circles::find(&uses).into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_FILES);
         violations.extend(long.map(|cycle| {
             let files: Vec<String> = cycle.iter().map(|module| module.join("::")).collect();
             format!("{name}, {} files: {}", files.len(), files.join(", "))
         }));
     }
 
-    nothing("import cycles with too many files:", violations);
+    assert_none("import cycles with too many files:", violations);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn fields_that_users_may_write_are_read_or_marked() {
     let code = sources.filter(|file| !file.path.contains("test"));
     let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());
     let code = code.collect::<Vec<_>>().join("\n");
-    nothing(
+    assert_none(
         "fields that nobody reads; act upon them or mark them `idle` in crates/api/schema:",
         fields::unread(&code),
     );
@@ -245,24 +245,27 @@ fn fields_that_users_may_write_are_read_or_marked() {
 fn every_crate_inherits_the_lints_of_the_workspace() {
     let members: Vec<File> = files().into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
     let violations = members.iter().filter(|file| !file.text.contains("[lints]\nworkspace = true"));
-    nothing(
+    assert_none(
         "manifests without `[lints] workspace = true`:",
         violations.map(|file| file.path.clone()).collect(),
     );
 }
 
 #[test]
-fn every_module_opens_with_what_it_is() {
+fn every_module_starts_with_a_doc_comment() {
     let files = rust_files();
     let violations = files.iter().filter(|file| !file.text.starts_with("//! "));
-    nothing("modules that do not open with `//!`:", violations.map(|file| file.path.clone()).collect());
+    assert_none("modules that do not open with `//!`:", violations.map(|file| file.path.clone()).collect());
 }
 
 #[test]
 fn modules_are_files_beside_their_directory() {
     let files = rust_files();
     let violations = files.iter().filter(|file| file.name() == "mod.rs");
-    nothing("write foo.rs beside foo/, not foo/mod.rs:", violations.map(|file| file.path.clone()).collect());
+    assert_none(
+        "write foo.rs beside foo/, not foo/mod.rs:",
+        violations.map(|file| file.path.clone()).collect(),
+    );
 }
 
 #[test]
@@ -275,7 +278,7 @@ fn no_file_is_too_long() {
         }
     }
 
-    nothing("files that must be split:", violations);
+    assert_none("files that must be split:", violations);
 }
 
 /// Paragraphs, comments and tests help the reader, so they do not count.
@@ -289,7 +292,10 @@ fn count_code_lines(text: &str) -> usize {
 fn unsafe_code_is_in_files_named_sys_only() {
     let files = rust_files();
     let others = files.iter().filter(|file| file.name() != "sys.rs");
-    nothing("unsafe code outside of sys.rs:", others.flat_map(|file| file.lines_where(has_unsafe)).collect());
+    assert_none(
+        "unsafe code outside of sys.rs:",
+        others.flat_map(|file| file.lines_where(has_unsafe)).collect(),
+    );
 }
 
 /// Whether a line of code begins something unsafe. The word is allowed in comments and messages.
@@ -311,9 +317,9 @@ fn is_word(c: char) -> bool {
 }
 
 #[test]
-fn no_file_names_a_place_of_one_machine() {
+fn no_file_names_a_machine_specific_path() {
     let files = files();
-    nothing(
+    assert_none(
         "machine-specific paths:",
         files.iter().flat_map(|file| file.lines_where(names_machine_path)).collect(),
     );
@@ -326,10 +332,13 @@ fn names_machine_path(line: &str) -> bool {
 }
 
 #[test]
-fn no_file_names_a_host_that_packages_come_from() {
+fn no_file_names_a_package_registry_host() {
     let files = files();
     let named = |line: &str| REGISTRY_HOSTS.iter().any(|host| line.contains(host));
-    nothing("hosts of package registries:", files.iter().flat_map(|file| file.lines_where(named)).collect());
+    assert_none(
+        "hosts of package registries:",
+        files.iter().flat_map(|file| file.lines_where(named)).collect(),
+    );
 }
 
 #[test]
@@ -338,7 +347,7 @@ fn the_lock_file_takes_everything_from_crates_io() {
     let sources = lock.lines().filter_map(|line| line.strip_prefix("source = "));
     let others =
         sources.filter(|source| *source != "\"registry+https://github.com/rust-lang/crates.io-index\"");
-    nothing("sources in Cargo.lock that are not crates.io:", others.map(String::from).collect());
+    assert_none("sources in Cargo.lock that are not crates.io:", others.map(String::from).collect());
 }
 
 #[test]
@@ -348,7 +357,7 @@ fn decisions_have_a_title_and_a_date() {
         pages.iter().filter(|page| page.path.starts_with("docs/decisions/") && page.name() != "README.md");
     let violations =
         decisions.filter(|page| !page.text.starts_with("# ") || !page.text.lines().any(is_date_line));
-    nothing(
+    assert_none(
         "decisions without `# title` first or without a line `Date: YYYY-MM-DD`:",
         violations.map(|page| page.path.clone()).collect(),
     );
@@ -369,5 +378,5 @@ fn the_architecture_page_names_modules_that_exist() {
         CRATES.iter().any(|(name, _)| word.strip_prefix(name).is_some_and(|rest| rest.starts_with('/')))
     });
     let missing = ours.filter(|path| !root().join(path).exists());
-    nothing("ARCHITECTURE.md names files that do not exist:", missing.map(String::from).collect());
+    assert_none("ARCHITECTURE.md names files that do not exist:", missing.map(String::from).collect());
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use super::{files, nothing, pages, root, rust_files};
+use super::{assert_none, files, pages, root, rust_files};
 
 /// Each English page with its translation.
 const TRANSLATIONS: [(&str, &str); 2] =
@@ -71,7 +71,7 @@ fn commands(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn fenced_blocks_have_commands_but_no_links_or_headings() {
+fn fenced_blocks_have_no_links_or_headings() {
     let page =
         "# A node's `IP`, 0.1\n[a](b.md#c) [d](https://example.com)\n  ```sh\n# [e](f)\nls   # list\n  ```\n";
 
@@ -101,7 +101,7 @@ fn links_lead_to_files_and_headings_that_exist() {
         }
     }
 
-    nothing("broken links:", broken);
+    assert_none("broken links:", broken);
 }
 
 #[test]
@@ -119,14 +119,14 @@ fn every_page_is_in_an_index() {
 
     let paths = pages().into_iter().map(|page| page.path);
     let missing = paths.filter(|path| path.starts_with("docs/") && !listed.contains(path));
-    nothing(
+    assert_none(
         "pages without a row in the README.md of docs, docs/decisions or docs/formats:",
         missing.collect(),
     );
 }
 
 #[test]
-fn messages_rules_and_comments_name_pages_that_exist() {
+fn referenced_pages_exist() {
     let names_missing_page = |line: &str| {
         let words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"/-.".contains(c));
         let mut paths = words.map(|word| word.trim_end_matches('.'));
@@ -134,7 +134,7 @@ fn messages_rules_and_comments_name_pages_that_exist() {
     };
 
     let broken = files().into_iter().flat_map(|file| file.lines_where(names_missing_page));
-    nothing("names of pages that do not exist:", broken.collect());
+    assert_none("names of pages that do not exist:", broken.collect());
 }
 
 #[test]
@@ -160,5 +160,5 @@ fn the_list_of_annotations_is_complete() {
             missing.push(format!("{}: skein.dev/{name}", file.path));
         }
     }
-    nothing("names that docs/reference/annotations.md lacks:", missing);
+    assert_none("names that docs/reference/annotations.md lacks:", missing);
 }

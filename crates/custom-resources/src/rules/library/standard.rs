@@ -59,7 +59,7 @@ pub fn cannot_convert(text: &str, to: &str) -> Error {
     failed(format!("cannot convert '{}' to {to}", shorten(text)))
 }
 
-fn whole(value: &Val) -> Result<i128, Error> {
+fn to_integer(value: &Val) -> Result<i128, Error> {
     match value {
         Val::Int(number) | Val::Duration(number) => Ok((*number).into()),
         Val::Uint(number) => Ok((*number).into()),
@@ -72,18 +72,18 @@ fn whole(value: &Val) -> Result<i128, Error> {
 }
 
 fn int<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
-    whole(&args[0])?.try_into().map(Val::Int).map_err(|_| overflow())
+    to_integer(&args[0])?.try_into().map(Val::Int).map_err(|_| overflow())
 }
 
 fn uint<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
-    whole(&args[0])?.try_into().map(Val::Uint).map_err(|_| overflow())
+    to_integer(&args[0])?.try_into().map(Val::Uint).map_err(|_| overflow())
 }
 
 fn double<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
     match &args[0] {
         Val::Double(number) => Ok(Val::Double(*number)),
         Val::String(text) => text.parse().map(Val::Double).map_err(|_| cannot_convert(text, "double")),
-        other => Ok(Val::Double(whole(other)? as f64)),
+        other => Ok(Val::Double(to_integer(other)? as f64)),
     }
 }
 

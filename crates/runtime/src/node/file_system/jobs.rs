@@ -22,7 +22,7 @@ use crate::sys;
 use crate::thread::on_own_thread;
 
 /// The kernel's limit on a chain of symlinks.
-const LINKS_MAX: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// What a copy does with a path in the container.
@@ -95,7 +95,7 @@ impl Job for Remount {
 
     fn run(self) -> io::Result<()> {
         // Connecting to a socket needs no writable mount.
-        let tree = detached(&self.source, true)?;
+        let tree = detached_copy(&self.source, true)?;
 
         self.process.enter(|| {
             // Nothing can be mounted on a deleted file. After an interrupted attempt, there is no mount.
@@ -134,7 +134,7 @@ impl Job for CopyFiles {
 
     fn run(self) -> io::Result<()> {
         let root = match self.root {
-            Root::Running(process) => process.enter(|| detached(Path::new("/"), false))?,
+            Root::Running(process) => process.enter(|| detached_copy(Path::new("/"), false))?,
             Root::Stopped { rootfs, binds, read_only } => {
                 Some(on_own_thread(|| assemble(&rootfs, &binds, read_only))?)
             }
@@ -169,17 +169,17 @@ fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<O
     unshare(CloneFlags::CLONE_NEWNS)?;
     mounts::make_private(Path::new("/"))?;
 
-    let root = mounts::handle(rootfs)?;
+    let root = mounts::open_path(rootfs)?;
     for bind in binds {
         let attach = || {
             let point = mount_point(&root, Path::new(&bind.target), bind.source.is_dir())?;
             let point = format!("/proc/self/fd/{}", point.as_raw_fd());
-            sys::attach_mount(&detached(&bind.source, bind.read_only)?, Path::new(&point))
+            sys::attach_mount(&detached_copy(&bind.source, bind.read_only)?, Path::new(&point))
         };
         attach().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", bind.target)))?;
     }
 
-    detached(rootfs, read_only)
+    detached_copy(rootfs, read_only)
 }
 
 fn mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<OwnedFd> {
@@ -194,7 +194,7 @@ fn mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<
 }
 
 /// A private copy of the mounts at a path, in which no device can be opened.
-fn detached(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
+fn detached_copy(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
     let tree = sys::clone_mount(path, true)?;
     sys::set_mount_attributes(&tree, true, libc::MOUNT_ATTR_NODEV, MsFlags::MS_PRIVATE)?;
 
@@ -251,7 +251,7 @@ impl Files {
         }
 
         let mut path = self.absolute(path);
-        for _ in 0..LINKS_MAX {
+        for _ in 0..MAX_SYMLINKS {
             let link = open_in_root(&self.root, &path, OFlag::O_PATH | OFlag::O_NOFOLLOW);
             let Ok(target) = link.and_then(|link| Ok(readlinkat(link, "")?)) else { break };
             path.pop();

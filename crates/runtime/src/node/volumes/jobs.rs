@@ -119,7 +119,7 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
         return Err(io::Error::new(ErrorKind::InvalidInput, "must be relative and without '..'"));
     }
 
-    let volume = mounts::handle(volume)?;
+    let volume = mounts::open_path(volume)?;
     let opened = match open_in_root(&volume, sub_path, OFlag::O_PATH) {
         Err(error) if error.kind() == ErrorKind::NotFound => create_sub_path(&volume, sub_path)?,
         opened => opened?,

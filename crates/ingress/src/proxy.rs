@@ -1,6 +1,6 @@
 //! Handles a request: routing, access checks, then the backend.
 
-mod answer;
+mod response;
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -33,7 +33,7 @@ use crate::settings::{Protocol, REQUEST_URI, Settings};
 use crate::table::Table;
 use crate::upstream::{Dialer, Endpoints};
 use crate::{clock, target};
-use answer::{Download, Source, own};
+use response::{Download, Source, own};
 
 const BAD_REQUEST: StatusCode = StatusCode::BAD_REQUEST;
 

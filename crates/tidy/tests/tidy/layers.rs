@@ -1,6 +1,6 @@
 //! Checks that the agent's modules import only from their own folder and from those below them.
 
-use super::circles;
+use super::cycles;
 
 /// The agent's top-level modules, from the bottom up. Each may use all that come before it.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -25,7 +25,7 @@ fn position(module: &str) -> Option<(usize, &'static str)> {
 
 /// The imports that point upward in a file below `agent/src`, including those of its tests.
 pub fn violations(path: &str, text: &str) -> Vec<String> {
-    let module = circles::module(path);
+    let module = cycles::module(path);
     let Some(own) = module.first() else { return Vec::new() };
     let Some((own_index, own_layer)) = position(own) else {
         return vec![format!("{path}: add `{own}` to LAYERS in crates/tidy/tests/tidy/layers.rs")];
@@ -39,7 +39,7 @@ pub fn violations(path: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
 
     for (text, depth) in [(code, module.len()), (tests, module.len() + 1)] {
-        for import in circles::paths(&circles::without_comments(text)) {
+        for import in cycles::paths(&cycles::without_comments(text)) {
             let Some(target) = top_level_target(&import, depth) else { continue };
             match position(target) {
                 Some((index, _)) if index <= own_index => {}

@@ -1,6 +1,6 @@
 //! Checks the repository's conventions in every file, and lists all violations with file and line.
 
-mod circles;
+mod cycles;
 mod features;
 mod fields;
 mod layers;
@@ -207,8 +207,8 @@ fn import_cycles_are_small() {
         let source = format!("{name}/src/");
         let sources =
             files.iter().filter_map(|file| Some((file.path.strip_prefix(&source)?, file.text.as_str())));
-        let uses = circles::uses(sources.filter(|(path, _)| !path.contains("test")));
-        let long = circles::find(&uses).into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_FILES);
+        let uses = cycles::uses(sources.filter(|(path, _)| !path.contains("test")));
+        let long = cycles::find(&uses).into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_FILES);
         violations.extend(long.map(|cycle| {
             let files: Vec<String> = cycle.iter().map(|module| module.join("::")).collect();
             format!("{name}, {} files: {}", files.len(), files.join(", "))

@@ -432,9 +432,10 @@ fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
     let mut file_system = file_system.split(' ');
     let kind = file_system.next().filter(|kind| matches!(*kind, "cgroup" | "cgroup2"))?;
     let controllers: Vec<_> = file_system.nth(1)?.split(',').map(str::to_owned).collect();
-    let tracks = kind == "cgroup2" || controllers.iter().any(|controller| controller.starts_with("name="));
+    let tracks_processes =
+        kind == "cgroup2" || controllers.iter().any(|controller| controller.starts_with("name="));
 
-    Some((kind.to_owned(), Hierarchy { mount: PathBuf::from(mount), controllers, tracks_processes: tracks }))
+    Some((kind.to_owned(), Hierarchy { mount: PathBuf::from(mount), controllers, tracks_processes }))
 }
 
 fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), CgroupError> {

@@ -73,8 +73,8 @@ pub struct Http {
 }
 
 impl Http {
-    pub fn new(proxies: Proxies, tls: ClientConfig) -> Http {
-        Http { proxies, tls_config: tls }
+    pub fn new(proxies: Proxies, tls_config: ClientConfig) -> Http {
+        Http { proxies, tls_config }
     }
 
     /// Trusts the CAs of a base64-encoded PEM bundle, or those of this node if it is empty.

@@ -28,8 +28,8 @@ fn write_seeds() {
 }
 
 libfuzzer_sys::fuzz_target!(init: write_seeds(), |bytes: &[u8]| {
-        let (name, _, check) = *TARGET;
-        if let Err(finding) = check(bytes) {
-            panic!("{name}: {finding}");
-        }
+    let (name, _, check) = *TARGET;
+    if let Err(finding) = check(bytes) {
+        panic!("{name}: {finding}");
+    }
 });

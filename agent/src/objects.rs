@@ -130,9 +130,6 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The maximum number of attempts at a write that conflicts with others.
-const MAX_ATTEMPTS: usize = 8;
-
 /// The objects of the cluster as the API sees them.
 #[derive(Clone)]
 pub struct Objects {

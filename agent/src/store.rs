@@ -20,6 +20,7 @@ mod session_pool;
 pub(crate) mod sessions;
 pub(crate) mod subscriptions;
 mod ticks;
+mod update;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,11 +35,8 @@ use tokio::sync::{oneshot, watch};
 use crate::clock;
 use crate::mesh::Mesh;
 use crate::timing;
-pub use decode::{all, decode_object, shared_object};
-
-/// The prefix of the keys that store streams may write. Other keys hold API objects, which must pass admission.
-pub const STREAM_KEYS: &[u8] = b"stream/";
 use deadline::Deadline;
+pub use decode::{all, decode_object, shared_object};
 use forward::Forward;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
@@ -49,6 +47,10 @@ use serving::Serving;
 use session_pool::SessionPool;
 pub use subscriptions::Subscription;
 use subscriptions::Subscriptions;
+pub use update::Attempts;
+
+/// The prefix of the keys that store streams may write. Other keys hold API objects, which must pass admission.
+pub const STREAM_KEYS: &[u8] = b"stream/";
 
 /// A request to the replica thread.
 pub enum ReplicaRequest {

@@ -35,7 +35,7 @@ use crate::identity::roster;
 use crate::images::Images;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Objects};
-use crate::store::Subscription;
+use crate::store::{Attempts, Subscription};
 use crate::volumes;
 use crate::volumes::jobs::Remove;
 use record::object;
@@ -46,8 +46,6 @@ use target::Target;
 const TICK: Duration = Duration::from_millis(500);
 /// The same for the removal of its discarded directories.
 const REMOVAL_TICK: Duration = Duration::from_secs(30);
-/// How often a request is planned again after a conflict.
-const ATTEMPTS: usize = 5;
 
 /// A directory to fill with the data of an origin.
 pub struct Filling {
@@ -95,7 +93,8 @@ impl Mover {
         let id = format!("{:012x}", clock::random_u64() >> 16);
         let epoch = self.cluster.identity.epoch;
         let blank = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
-        for _ in 0..ATTEMPTS {
+        let mut attempts = Attempts::default();
+        while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
             if view.version() < features::VOLUME_MOVES {
                 let why = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
@@ -123,7 +122,8 @@ impl Mover {
 
     /// Fails a move unless it has ended. Returns it as it is then.
     pub async fn cancel(&self, id: &str) -> Result<VolumeMove, ApiError> {
-        for _ in 0..ATTEMPTS {
+        let mut attempts = Attempts::default();
+        while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
             let found = moves::get(&view, id).ok_or_else(|| not_found(id))?;
             if found.phase.has_ended() {

@@ -16,14 +16,12 @@ use super::admission::{self, DrillError};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::monitor::history;
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, Store, TransactError, TransactionBuilder, decode_object};
 use crate::{clock, timing};
 
 /// Followed by the node's name.
 pub const PREFIX: &str = "c/drills/";
 const SETTING: &str = "s/drills";
-/// Attempts of a write that conflicts with others.
-pub const ATTEMPTS: usize = 8;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -89,8 +87,10 @@ fn change_setting(view: &View, setting: &Setting) -> TransactionBuilder {
 }
 
 pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(), DrillError> {
-    let mut attempts = 1..ATTEMPTS;
+    let mut attempts = Attempts::default();
     loop {
+        attempts.next().await;
+
         let view = store.linearizable().await.ok_or_else(DrillError::no_leader)?;
         if is_enabled(&view) == enabled {
             return Ok(());
@@ -103,7 +103,7 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
             .transact(history::append(plan, &view, event, "", &format!("by {user}")).build(), None)
             .await
         {
-            Err(TransactError::CompareFailed { .. }) if attempts.next().is_some() => {}
+            Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
             result => return Ok(result.map(drop)?),
         }
     }
@@ -126,7 +126,8 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
 /// Deletes the record of a drill that has ended, if the store accepts writes.
 pub async fn finish(cluster: &Cluster, drill: &Drill) {
     let key = key(&drill.node);
-    for _ in 0..ATTEMPTS {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let Some(view) = cluster.store.linearizable().await else { return };
         let Some(record) = of_node(&view, &drill.node).filter(|record| record.drill.id == drill.id) else {
             return;

@@ -23,7 +23,7 @@ use crate::cluster::Cluster;
 use crate::members::fitness::unable_to_write;
 use crate::mesh::wire::Response;
 use crate::pods::processes;
-use crate::store::TransactError;
+use crate::store::{Attempts, TransactError};
 use crate::{clock, restart, timing};
 
 fn failed(error: impl ToString) -> DrillError {
@@ -73,8 +73,10 @@ impl Drills {
         let mut stop_token = StopToken::default();
         clock::fill_random(&mut stop_token);
 
-        let mut attempts = 1..records::ATTEMPTS;
+        let mut attempts = Attempts::default();
         loop {
+            attempts.next().await;
+
             let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
@@ -94,7 +96,7 @@ impl Drills {
             let stored =
                 if request.dry_run { Ok(()) } else { records::create(&self.cluster, &view, &record).await };
             match stored {
-                Err(TransactError::CompareFailed { .. }) if attempts.next().is_some() => {}
+                Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
                 stored => return Ok(stored.map(|()| (record, admitted.effects))?),
             }
         }

@@ -22,12 +22,12 @@ use crate::clock;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::Freshness;
 use crate::store::object_cache::Key;
-use crate::store::{TransactError, TransactionBuilder};
+use crate::store::{Attempts, TransactError, TransactionBuilder};
 
 /// The maximum number of manifests in one index.
 const MANIFESTS_MAX: usize = 1_000;
 /// Attempts to write a record while others push the same name.
-const ATTEMPTS: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 const CONTENDED: &str = "too many concurrent pushes to the same name: try again";
 
 /// The blobs that a manifest needs, starting with itself.
@@ -272,7 +272,8 @@ impl Images {
         // The manifest's own digest comes first.
         let manifests = ImageSpec::new(spec).blobs().filter(|blob| blob.is_manifest());
         let brought: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
-        for _ in 0..ATTEMPTS {
+        let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
+        while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
             let reference = reference(repository, name);
             let image = image_object(&reference, spec, status);
@@ -326,7 +327,8 @@ impl Images {
 
     /// Deletes a tag, or a manifest with all its names.
     pub async fn delete_manifest(&self, repository: &str, name: &ManifestName) -> Result<(), Fault> {
-        for _ in 0..ATTEMPTS {
+        let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
+        while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
             let plan = self.without(&view, repository, name)?;
             match self.cluster.store.transact(plan.build(), None).await {

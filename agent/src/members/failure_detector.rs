@@ -11,7 +11,7 @@ use std::time::Duration;
 use api::typed::Node;
 use api::{Object, keys};
 use control::features;
-use raft_store::{Epoch, NodeId};
+use raft_store::{Entry, Epoch, NodeId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
@@ -24,7 +24,7 @@ use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
 use crate::mesh::wire::{Found, Request, Response};
-use crate::store::{Store, TransactionBuilder, decode_object};
+use crate::store::{Store, TransactError, decode_object};
 use crate::timing;
 use control::health::{self, Health};
 use ordering::{Detector, Effect, Input, Write};
@@ -191,33 +191,33 @@ async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) ->
 
     info!(node = %member.name, ?health, "a majority of the voters had no response from the node's agent for {} ms", timing::DEATH_SILENCE.get().as_millis());
 
-    for _ in 0..8 {
-        let view = cluster.store.view();
-        let Some(entry) = view.get(key.as_bytes()) else { return true };
-        let Ok(node) = decode_object(entry) else { return true };
-
+    let mut updated_node = None;
+    let with_health = |entry: Option<&Entry>| {
+        let node = decode_object(entry?).ok()?;
         if Health::of(&node) >= health {
-            return true;
+            return None;
         }
 
         let mut new = health::with_health(&node.clone().without_resource_version(), health, clock::agreed());
         api::managed::system::record(Node::KIND, &node, &mut new, clock::agreed());
+        updated_node = Some(node);
+        Some(new.to_vec())
+    };
 
-        let plan =
-            TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec());
-        match cluster.store.transact(plan.build(), Some(epoch)).await {
-            Ok(_) => {
+    match cluster.store.update(&key, Some(epoch), with_health).await {
+        Ok(revision) => {
+            if revision.is_some()
+                && let Some(node) = updated_node
+            {
                 let message = format!("{}: {message}", member.name);
                 Report::warning(Node::KIND, &node, reason, &message).send(cluster).await;
-                return true;
             }
-            Err(crate::store::TransactError::CompareFailed { .. }) => {}
-            Err(error) => {
-                warn!(%error, "cannot write the node's health to the store");
-                return false;
-            }
+            true
+        }
+        Err(TransactError::CompareFailed { .. }) => false,
+        Err(error) => {
+            warn!(%error, "cannot write the node's health to the store");
+            false
         }
     }
-
-    false
 }

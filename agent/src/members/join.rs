@@ -20,7 +20,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::node_settings::{self, NodeSettings};
 use crate::mesh::wire::{JoinAnswer, JoinRequest};
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, Store, TransactError, TransactionBuilder, decode_object};
 use crate::timing;
 use control::health::{Health, nodes_with_health};
 
@@ -143,7 +143,8 @@ async fn add(
     hash: [u8; 32],
     (token, no_voter): (&str, bool),
 ) -> Result<Member, JoinError> {
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let listed = in_view(&view);
 
@@ -225,7 +226,8 @@ pub enum RemoveError {
 
 /// Removes a member from the list. Its key is rejected from then on, and the leader removes it from the voters.
 pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), RemoveError> {
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let listed = in_view(&view);
         let member = listed.iter().find(|member| member.name == name);

@@ -14,11 +14,10 @@ use api::typed::Pod;
 use api::{Object, containers, keys};
 use raft_store::{Entry, NodeId, View};
 
-use crate::store::{Store, TransactError, TransactionBuilder, shared_object};
+use crate::store::{Attempts, Store, TransactError, TransactionBuilder, shared_object};
 
 /// The address follows. The value is `NODE UID KEY`, of the pod.
 pub const PREFIX: &str = "a/fixed-addresses/";
-const ATTEMPTS: usize = 8;
 const RETRY: Duration = Duration::from_secs(5);
 
 struct Claim<'a> {
@@ -85,7 +84,8 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
     let mut view = store.view();
     let unavailable = |why: &dyn std::fmt::Display| format!("cannot reserve address {address}: {why}");
 
-    for _ in 0..ATTEMPTS {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         if view.get(key.as_bytes()).is_some_and(|entry| entry.value() == value.as_bytes()) {
             return Ok(());
         }

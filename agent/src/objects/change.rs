@@ -8,10 +8,10 @@ use api::{Object, idle, managed, patch};
 
 use super::guards::Write;
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Part, Target, WriteOptions, Written};
+use super::{Objects, Part, Target, WriteOptions, Written};
 use super::{admission, check_identity, commit, delete, write_error};
 use crate::clock;
-use crate::store::TransactError;
+use crate::store::{Attempts, TransactError};
 
 impl Objects {
     /// PUT: replaces the object, or its status. A `resourceVersion` in the body must be the current one.
@@ -90,9 +90,9 @@ impl Objects {
         let rules = Rules::of(target.kind);
         let opener = self.opener(target.kind).await?;
         let hooks = self.admission(&model, Operation::Update, target.namespace, options);
-        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
-            let view =
-                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        while let Some(attempt) = attempts.next().await {
+            let view = self.view_for_attempt(attempt).await?;
             let Some(entry) = view.get(target.key().as_bytes()) else {
                 if attempt == 0 {
                     continue;

@@ -3,10 +3,10 @@
 use api::errors::ApiError;
 use api::{Object, managed};
 use raft_store::limits::VALUE_BYTES;
-use raft_store::{Compare, Expect, Transaction};
+use raft_store::{Compare, Expect, Transaction, View};
 
 use super::sealed::Opener;
-use super::{Objects, WriteOptions};
+use super::{Freshness, Objects, WriteOptions};
 use crate::store::TransactError;
 
 /// The stored form of an object. One that fits only without its managed fields loses them, unless it is applied.
@@ -22,6 +22,11 @@ pub(super) fn encode(opener: &Opener, object: &Object, options: WriteOptions) ->
 }
 
 impl Objects {
+    /// The view on which to plan a write: the local one at first, and the newest one for each retry.
+    pub(super) async fn view_for_attempt(&self, attempt: usize) -> Result<View, ApiError> {
+        if attempt == 0 { Ok(self.store.view()) } else { self.view(Freshness::Linearizable).await }
+    }
+
     /// For a dry run: checks a transaction's conditions against the newest state.
     pub(super) async fn check_conditions(&self, transaction: Transaction) -> Result<(), TransactError> {
         let view = self.store.linearizable().await.ok_or(TransactError::NoLeader)?;

@@ -14,10 +14,10 @@ use serde_json::json;
 
 use super::guards::pod_security;
 use super::{Freshness, Objects, Target, volume_writers, write_error};
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 /// Attempts to write while the container's node updates its status.
-const TRIES: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// `seconds` overrides the container's stop timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,8 @@ pub async fn submit(
     action: Action,
 ) -> Result<Object, ApiError> {
     let name = target.name;
-    for _ in 0..TRIES {
+    let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
+    while attempts.next().await.is_some() {
         let view = objects.view(Freshness::Linearizable).await?;
         let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
         let pod = decode_object(entry)?;

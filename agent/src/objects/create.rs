@@ -11,10 +11,10 @@ use serde_json::json;
 use super::container_claims::Locks;
 use super::guards::Write;
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Part, WriteOptions, Written};
+use super::{Freshness, Objects, Part, WriteOptions, Written};
 use super::{admission, check_identity, commit, namespace, write_error};
 use crate::clock;
-use crate::store::TransactError;
+use crate::store::{Attempts, TransactError};
 
 impl Objects {
     pub async fn create(
@@ -49,7 +49,8 @@ impl Objects {
         let opener = self.opener(kind).await?;
         let hooks = self.admission(&model, Operation::Create, namespace, options);
 
-        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
+        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        while let Some(attempt) = attempts.next().await {
             if object.name().is_empty() && !generated.is_empty() {
                 object
                     .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
@@ -117,11 +118,6 @@ impl Objects {
                 }
                 // The namespace is gone, or an address was allocated concurrently. Retry with a newer view.
                 Err(TransactError::CompareFailed { .. }) => {
-                    // Random backoff spreads out competing writers.
-                    tokio::time::sleep(std::time::Duration::from_millis(
-                        clock::random_u64() % (16 << attempt),
-                    ))
-                    .await;
                     self.view(Freshness::Linearizable).await?;
                 }
                 Err(error) => return Err(write_error(error)),

@@ -10,9 +10,9 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Target, WriteOptions, budget, references, write_error};
+use super::{Objects, Target, WriteOptions, budget, references, write_error};
 use crate::clock;
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 /// `DeleteOptions` of a request.
 #[derive(Debug, Clone, Default)]
@@ -125,9 +125,9 @@ impl Objects {
         let model = self.model(target.kind).await?;
         let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
         let hooks = self.admission(&model, Operation::Delete, target.namespace, write);
-        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
-            let view =
-                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        while let Some(attempt) = attempts.next().await {
+            let view = self.view_for_attempt(attempt).await?;
             let Some(entry) = view.get(target.key().as_bytes()) else {
                 if attempt == 0 {
                     continue;

@@ -12,9 +12,10 @@ use serde_json::{Map, Value};
 
 use super::model::Model;
 use super::rules::Rules;
-use super::{FieldValidation, MAX_ATTEMPTS, Objects, Part, Target, WriteOptions, Written, check_identity};
+use super::{FieldValidation, Objects, Part, Target, WriteOptions, Written, check_identity};
 use crate::access::Attributes;
 use crate::clock;
+use crate::store::Attempts;
 
 /// Who owns the fields that a request changes.
 #[derive(Debug, Clone)]
@@ -128,7 +129,8 @@ impl Objects {
         let writer = self.writer(&model, &topology, options.part);
         let merge =
             |live: Option<&Object>| writer.apply(live, &config.0, force).map(|new| Document::from(new.0));
-        for _ in 0..MAX_ATTEMPTS {
+        let mut attempts = Attempts::default();
+        while attempts.next().await.is_some() {
             let make = |live: &Object| {
                 let mut new = model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0;
                 if options.part == Part::Status {

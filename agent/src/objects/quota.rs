@@ -12,13 +12,15 @@ use control::quota::{self, Census, Transition};
 use raft_store::{Revision, View};
 use tokio::sync::Mutex;
 
-use super::{Freshness, Objects};
+use super::Objects;
 use crate::clock;
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 pub const KINDS: [&Kind; 2] = [ResourceQuota::KIND, LimitRange::KIND];
 /// Each node has one charge of a namespace in flight, so few writers compete.
-const MAX_CHARGES: u32 = 48;
+const MAX_CHARGES: usize = 48;
+/// Short, because the other writers of the namespace on this node wait meanwhile.
+const MAX_BACKOFF: Duration = Duration::from_millis(32);
 
 /// A quota's key, its revision, and its new content.
 type Charge = (String, u64, Object);
@@ -85,9 +87,9 @@ impl Objects {
             return Err(contended());
         };
 
-        for attempt in 0..MAX_CHARGES {
-            let view =
-                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+        let mut attempts = Attempts::up_to(MAX_CHARGES).with_max_backoff(MAX_BACKOFF);
+        while let Some(attempt) = attempts.next().await {
+            let view = self.view_for_attempt(attempt).await?;
             let charges = match charges(&view, write) {
                 Err(_) if attempt == 0 => continue,
                 charges => charges?,
@@ -101,8 +103,6 @@ impl Objects {
                     if charges.iter().any(|(own, ..)| key.0.as_ref() == own.as_bytes()) => {}
                 outcome => return Ok(outcome),
             }
-
-            tokio::time::sleep(Duration::from_millis(clock::random_u64() % (2 << attempt.min(4)))).await;
         }
 
         Err(contended())

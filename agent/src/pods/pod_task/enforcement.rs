@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::typed::{Pod, StorageMedium};
 use api::{Object, containers, keys};
+use raft_store::Entry;
 use runtime::Runtime;
 use runtime::ids::{PodUid, VolumeName};
 use runtime::spec::PodSpec;
@@ -18,7 +19,7 @@ use crate::config::Config;
 use crate::events::Report;
 use crate::pods::limits;
 use crate::pods::spec::SpecError;
-use crate::store::{TransactionBuilder, decode_object};
+use crate::store::decode_object;
 
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -90,22 +91,23 @@ impl PodTask {
         };
 
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
-        let view = self.cluster.store.view();
-        let entry = view.get(key.as_bytes())?;
-        let mut current = decode_object(entry).ok()?.without_resource_version();
-        if current.uid() == pod.uid() && containers::stopped(&current).is_none() {
-            let old = current.clone();
-            current.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
-            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+        let mark_stopped = |entry: Option<&Entry>| {
+            let old = decode_object(entry?).ok()?.without_resource_version();
+            if old.uid() != pod.uid() || containers::stopped(&old).is_some() {
+                return None;
+            }
 
-            let write = TransactionBuilder::new()
-                .expect_revision(&key, entry.mod_revision().0)
-                .put(&key, current.to_vec());
-            match self.cluster.store.transact(write.build(), None).await {
-                Ok(_) => Report::warning(Pod::KIND, pod, "Stopped", &message).send_later(&self.cluster),
-                Err(error) => {
-                    warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space")
-                }
+            let mut new = old.clone();
+            new.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
+            api::managed::system::record(Pod::KIND, &old, &mut new, crate::clock::wall());
+            Some(new.to_vec())
+        };
+
+        match self.cluster.store.update(&key, None, mark_stopped).await {
+            Ok(Some(_)) => Report::warning(Pod::KIND, pod, "Stopped", &message).send_later(&self.cluster),
+            Ok(None) => {}
+            Err(error) => {
+                warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space")
             }
         }
 

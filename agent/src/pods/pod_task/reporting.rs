@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::typed::{Pod, PodPhase};
 use api::{Object, containers, keys};
+use raft_store::Entry;
 use runtime::state::PodState;
 use serde_json::Value;
 use tracing::warn;
@@ -17,7 +18,7 @@ use crate::pods::plan;
 use crate::pods::plan::Facts;
 use crate::pods::status;
 use crate::pods::status::{Observed, Reason, Waiting};
-use crate::store::{TransactionBuilder, decode_object};
+use crate::store::{TransactError, decode_object};
 
 /// A lasting failure is reported again after this time, because events expire.
 const REPEAT_MS: u64 = 300_000;
@@ -138,39 +139,33 @@ impl PodTask {
     async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActError> {
         let mut pod = pod.clone();
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
-        for _ in 0..8 {
-            let view = self.cluster.store.view();
-            let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
-
-            let mut current = decode_object(entry).map_err(failed)?.without_resource_version();
+        let with_status = |entry: Option<&Entry>| {
+            let mut current = decode_object(entry?).ok()?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
             let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
             Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
 
             let status = self.status(&pod, state);
             if is_other || *Pod::of(&current).status().json() == status {
-                return Ok(());
+                return None;
             }
 
             let old = current.clone();
             Pod::edit(&mut current).status().set_json(status);
             api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+            Some(current.to_vec())
+        };
 
-            let plan = TransactionBuilder::new()
-                .expect_revision(&key, entry.mod_revision().0)
-                .put(&key, current.to_vec());
-            match self.cluster.store.transact(plan.build(), None).await {
-                Ok(revision) => {
-                    let _ = self.cluster.store.at_least(revision).await;
-                    return Ok(());
-                }
-                Err(crate::store::TransactError::CompareFailed { actual: Some(actual), .. }) => {
-                    let _ = self.cluster.store.at_least(actual).await;
-                }
-                Err(error) => return Err(failed(error)),
+        match self.cluster.store.update(&key, None, with_status).await {
+            Ok(Some(revision)) => {
+                let _ = self.cluster.store.at_least(revision).await;
+                Ok(())
             }
+            Ok(None) => Ok(()),
+            Err(TransactError::CompareFailed { .. }) => {
+                Err(failed("the write conflicted with other writes eight times in a row"))
+            }
+            Err(error) => Err(failed(error)),
         }
-
-        Err(failed("the write conflicted with other writes eight times in a row"))
     }
 }

@@ -23,7 +23,7 @@ use crate::keyring::signing::{self, SignError};
 use crate::members::duplicate_members;
 use crate::members::incarnations::{Incarnations, MayReplace};
 use crate::mesh::wire::{JoinAnswer, JoinRequest, Response};
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
 
 /// A node's request to rejoin under a new key.
 pub struct RejoinRequest {
@@ -90,7 +90,8 @@ async fn replace(
     rejoin: &RejoinRequest,
 ) -> Result<JoinAnswer, ReplaceError> {
     let cluster = &keyring.cluster;
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let mut listed = in_view(&view);
         let at = listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;

@@ -42,7 +42,7 @@ use crate::identity::roster::Member;
 use crate::images::Images;
 use crate::keyring::data_keys::DataKeyError;
 use crate::objects::{Freshness, Objects, write_error};
-use crate::store::TransactionBuilder;
+use crate::store::{self, TransactionBuilder};
 use catalog::{Manifest, Removal, Snapshot};
 use directory::Tunnel;
 use jobs::Job;
@@ -160,7 +160,7 @@ fn summaries(snapshots: &[Snapshot]) -> Vec<BackupSummary> {
 
 /// The snapshots that volumes wait for. `None` while a volume is moved, because that may be a restore.
 fn in_use(view: &View) -> Option<Vec<String>> {
-    let volumes = selection::all(view, PersistentVolume::KIND);
+    let volumes = store::list(view, PersistentVolume::KIND, None);
     let awaited = volumes.iter().filter_map(pending::of).map(|copy| copy.snapshot);
     (!volumes.iter().any(is_moving)).then(|| awaited.collect())
 }
@@ -366,7 +366,7 @@ fn check_idle(view: &View) -> Result<(), BackupError> {
 }
 
 fn status(view: &View) -> BackupStatus {
-    let volumes = selection::all(view, PersistentVolume::KIND);
+    let volumes = store::list(view, PersistentVolume::KIND, None);
     let waiting = volumes.iter().filter(|volume| pending::of(volume).is_some());
     let restoring =
         waiting.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));

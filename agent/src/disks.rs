@@ -27,7 +27,7 @@ use crate::images::Images;
 use crate::images::build_cache;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, Objects, Target, holds};
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// Kubernetes' name for the taint that keeps new pods away.
 pub const TAINT: &str = "node.kubernetes.io/disk-pressure";
@@ -139,7 +139,7 @@ pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool
 
     let prefix = keys::prefix(images::images(), None);
     let records = view.prefix(prefix.as_bytes(), None);
-    let live = records.map(|entry| images::digests(&decode_object(entry).ok()?)).collect::<Option<Vec<_>>>();
+    let live = records.map(|entry| images::digests(&read_object(entry)?)).collect::<Option<Vec<_>>>();
     let Some(live) = live else { return };
 
     let pushed = images.catalog.uploads.needed();
@@ -196,7 +196,7 @@ async fn handle_waiting_pods(
 /// The pods of a node that have not started any container.
 fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
     let prefix = keys::prefix(Pod::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
 
     let waits = |pod: &Object| {
         let spec = Pod::of(pod).spec();
@@ -224,7 +224,7 @@ fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
         && owners.any(|owner| {
             let Some(kind) = owner.replicating_kind() else { return false };
             let key = keys::object(kind, pod.namespace(), owner.name());
-            let set = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+            let set = view.get(key.as_bytes()).and_then(read_object);
             set.is_some_and(|set| ReplicaSet::of(&set).spec().template().spec().node_name().is_empty())
         })
 }

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{Store, TransactError, TransactionBuilder, read_object};
 use crate::timing;
 
 /// An event to record.
@@ -97,14 +97,13 @@ impl Report {
         let now = duration::rfc3339(clock::agreed());
 
         let old = view.get(key.as_bytes());
-        let (mut event, plan) = match old
-            .and_then(|entry| decode_object(entry).ok().map(|event| (event, entry.mod_revision())))
-        {
-            Some((event, revision)) => {
-                (event.without_resource_version(), plan.expect_revision(&key, revision.0))
-            }
-            None => (self.new_event(&now, source), plan.expect_absent(&key)),
-        };
+        let (mut event, plan) =
+            match old.and_then(|entry| read_object(entry).map(|event| (event, entry.mod_revision()))) {
+                Some((event, revision)) => {
+                    (event.without_resource_version(), plan.expect_revision(&key, revision.0))
+                }
+                None => (self.new_event(&now, source), plan.expect_absent(&key)),
+            };
 
         let count = Event::of(&event).count() + 1;
         Event::edit(&mut event).count().set(count);

@@ -28,7 +28,7 @@ use crate::cluster::Cluster;
 use crate::objects::Objects;
 use crate::objects::image_records::by_name;
 pub use crate::objects::image_records::{has_digest, object_names};
-use crate::store::{TransactError, decode_object};
+use crate::store::{TransactError, read_object};
 
 /// An image operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -134,7 +134,7 @@ pub fn find(view: &View, reference: &str) -> Option<Object> {
     let prefix = keys::prefix(images(), None);
 
     view.prefix(prefix.as_bytes(), None)
-        .find_map(|entry| decode_object(entry).ok().filter(|image| has_digest(image, digest)))
+        .find_map(|entry| read_object(entry).filter(|image| has_digest(image, digest)))
 }
 
 /// Resolves a user's argument: the image with this name, or else all names of the image with this ID prefix.
@@ -144,7 +144,7 @@ pub fn meant(view: &View, text: &str) -> Result<Vec<Object>, ImageError> {
     }
 
     let prefix = keys::prefix(images(), None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
     with_id(all, text).map_err(|error| of_podman(view, text).unwrap_or(error))
 }
 

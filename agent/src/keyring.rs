@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 use crate::clock;
 pub use crate::identity::pki;
 use crate::identity::{self, IdentityError};
+use crate::store;
 use holders::Keys;
 use seal::{SealKey, SealPublic};
 pub use secrets::Secrets;
@@ -111,7 +112,7 @@ impl Ring {
 
     /// The keyring in the store.
     pub fn in_view(view: &View) -> Option<Ring> {
-        serde_json::from_slice(view.get(KEY.as_bytes())?.value()).ok()
+        store::get_json(view, KEY)
     }
 
     /// The nodes that it is sealed to.

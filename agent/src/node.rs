@@ -35,7 +35,7 @@ use crate::network::ingress_state::{IngressState, Listening};
 use crate::network::paths::Paths;
 use crate::network::paths::tracker;
 use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL};
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{TransactError, TransactionBuilder, read_object};
 use control::health::{self, Health};
 
 /// The condition of a node whose network another program's rules drop.
@@ -131,7 +131,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
         return Some(plan.put(&key, new.to_vec()));
     };
 
-    let old = decode_object(entry).ok()?.without_resource_version();
+    let old = read_object(entry)?.without_resource_version();
     let mut new = with_current_status(sources, &old, problems);
     (new != old).then(|| {
         api::managed::system::record(Node::KIND, &old, &mut new, crate::clock::agreed());

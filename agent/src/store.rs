@@ -36,7 +36,9 @@ use crate::clock;
 use crate::mesh::Mesh;
 use crate::timing;
 use deadline::Deadline;
-pub use decode::{all, decode_object, shared_object};
+pub use decode::{
+    all, decode_object, get, get_json, list, read_json, read_object, read_unversioned, shared_object,
+};
 use forward::Forward;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;

@@ -1,10 +1,9 @@
 //! Reports the role bindings, Pod Security labels, autoscalers, quotas and LimitRanges that an upgrade puts into effect.
 //! Before cluster version 5 they were only stored.
 
-use api::kinds::Kind;
+use api::Object;
 use api::skein_v1::AccessStatus;
 use api::typed::{ClusterRole, ClusterRoleBinding, LimitRange, Namespace, ResourceQuota, RoleBinding};
-use api::{Object, keys};
 use control::features;
 use jiff::Timestamp;
 use raft_store::View;
@@ -13,7 +12,7 @@ use super::default_roles::{self, is_default};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::store::{TransactionBuilder, decode_object};
+use crate::store::{self, TransactionBuilder, read_json};
 
 /// The store key of the [`AccessStatus`] at the time of the upgrade, in JSON.
 const KEY: &str = "access/activated";
@@ -22,14 +21,10 @@ const SHOWN_S: i64 = 7 * 86_400;
 /// The number of names in each list.
 const NAMED: usize = 20;
 
-fn all(view: &View, kind: &Kind) -> Vec<Object> {
-    view.prefix(keys::prefix(kind, None).as_bytes(), None)
-        .filter_map(|entry| decode_object(entry).ok())
-        .collect()
-}
-
 fn survey(view: &View) -> AccessStatus {
-    let bindings = [all(view, ClusterRoleBinding::KIND), all(view, RoleBinding::KIND)].concat();
+    let bindings =
+        [store::list(view, ClusterRoleBinding::KIND, None), store::list(view, RoleBinding::KIND, None)]
+            .concat();
     let bindings = bindings.iter().filter(|binding| !is_default(binding));
 
     let is_labelled = |namespace: &&Object| {
@@ -40,8 +35,8 @@ fn survey(view: &View) -> AccessStatus {
             .any(|(key, _)| key.starts_with("pod-security.kubernetes.io/"))
     };
 
-    let namespaces = all(view, Namespace::KIND);
-    let roles = all(view, ClusterRole::KIND);
+    let namespaces = store::list(view, Namespace::KIND, None);
+    let roles = store::list(view, ClusterRole::KIND, None);
     let defaults = default_roles::all();
     let shadows =
         |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
@@ -50,9 +45,9 @@ fn survey(view: &View) -> AccessStatus {
         since: None,
         bindings: names(bindings),
         namespaces: names(namespaces.iter().filter(is_labelled)),
-        autoscalers: names(all(view, api::typed::HorizontalPodAutoscaler::KIND).iter()),
-        quotas: names(all(view, ResourceQuota::KIND).iter()),
-        limit_ranges: names(all(view, LimitRange::KIND).iter()),
+        autoscalers: names(store::list(view, api::typed::HorizontalPodAutoscaler::KIND, None).iter()),
+        quotas: names(store::list(view, ResourceQuota::KIND, None).iter()),
+        limit_ranges: names(store::list(view, LimitRange::KIND, None).iter()),
         kept_roles: names(roles.iter().filter(shadows)),
     }
 }
@@ -72,7 +67,7 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
 /// What will take effect when the upgrade completes, or did so recently.
 pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
     let status = match view.get(KEY.as_bytes()) {
-        Some(entry) => serde_json::from_slice(entry.value()).ok()?,
+        Some(entry) => read_json(entry)?,
         None if view.version() < features::ACCESS_CONTROL => survey(view),
         None => return None,
     };
@@ -95,7 +90,9 @@ pub async fn record(cluster: &Cluster, view: &View) -> bool {
         return false;
     }
 
-    let system = all(view, Namespace::KIND).into_iter().find(|namespace| namespace.name() == "kube-system");
+    let system = store::list(view, Namespace::KIND, None)
+        .into_iter()
+        .find(|namespace| namespace.name() == "kube-system");
     for (system, note) in
         system.iter().flat_map(|system| status.notes().into_iter().map(move |note| (system, note)))
     {

@@ -13,7 +13,7 @@ use raft_store::{Entry, View};
 use serde::{Deserialize, Serialize};
 
 use super::{MASTERS, User};
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{Store, TransactError, TransactionBuilder, read_json, read_object};
 use crate::timing;
 
 /// The prefix of the records; the ID follows. A record with the ID `legacy` means that those are revoked.
@@ -45,7 +45,7 @@ pub struct Record {
 
 impl Record {
     fn of(entry: &Entry) -> Option<Record> {
-        serde_json::from_slice(entry.value()).ok()
+        read_json(entry)
     }
 
     fn has_user(&self, view: &View) -> bool {
@@ -77,7 +77,7 @@ fn user_key(name: &str) -> String {
 
 /// The UID of a User, unless it is being deleted.
 pub fn uid_of(view: &View, name: &str) -> Option<String> {
-    let user = decode_object(view.get(user_key(name).as_bytes())?).ok()?;
+    let user = read_object(view.get(user_key(name).as_bytes())?)?;
     (!user.is_deleting()).then(|| user.uid().into())
 }
 

@@ -15,7 +15,7 @@ use super::default_roles::{self, AUTOUPDATE, is_default};
 use super::rules::Rule;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{TransactError, TransactionBuilder, read_object};
 use crate::timing;
 
 /// Runs until the store stops.
@@ -47,7 +47,7 @@ async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) 
         object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::agreed()));
     }
 
-    let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let stored = view.get(key.as_bytes()).and_then(read_object);
     if let Some((old, kind)) = stored.zip(Kind::of(object.api_version(), object.kind())) {
         api::managed::system::record(kind, &old, &mut object, clock::agreed());
     }
@@ -64,11 +64,11 @@ async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) 
 
 /// The objects to write, by key.
 fn plan(view: &View) -> BTreeMap<String, Object> {
-    let stored = |key: &str| Some(decode_object(view.get(key.as_bytes())?).ok()?.without_resource_version());
+    let stored = |key: &str| Some(read_object(view.get(key.as_bytes())?)?.without_resource_version());
     let key_of = |kind: &Kind, object: &Object| keys::object(kind, object.namespace(), object.name());
     let roles = keys::prefix(ClusterRole::KIND, None);
 
-    let all = view.prefix(roles.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let all = view.prefix(roles.as_bytes(), None).filter_map(read_object);
     let mut wanted: BTreeMap<String, Object> =
         all.map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version())).collect();
     for (kind, default) in default_roles::all() {

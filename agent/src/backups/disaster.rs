@@ -22,7 +22,7 @@ use super::{BackupError, from_json, on_disk, pending, selection};
 use crate::clock;
 use crate::config::Config;
 use crate::keyring::Secrets;
-use crate::store::TransactionBuilder;
+use crate::store::{self, TransactionBuilder};
 
 /// A backup whose state is in a file.
 pub struct Fetched {
@@ -106,7 +106,7 @@ impl Fetched {
     pub fn changes(&self, view: &View, keys: &Secrets, cluster: &str, node: &str) -> TransactionBuilder {
         let mut plan = TransactionBuilder::new();
         for listed in &self.manifest.contents.volumes {
-            let volume = selection::get(view, PersistentVolume::KIND, "", &listed.name);
+            let volume = store::get(view, PersistentVolume::KIND, "", &listed.name);
             let Some((mut volume, copy)) = volume.zip(listed.copy.clone()) else { continue };
             let Some((parent, _)) = provisioned_path(&volume).and_then(|path| path.rsplit_once('/')) else {
                 continue;
@@ -141,7 +141,7 @@ fn stored(volume: api::Object) -> Vec<u8> {
 
 /// Ends the moves of volumes in a restored state, whose records are not restored.
 pub fn end_moves(view: &View, mut plan: TransactionBuilder) -> TransactionBuilder {
-    for mut volume in selection::all(view, PersistentVolume::KIND).into_iter().filter(is_moving) {
+    for mut volume in store::list(view, PersistentVolume::KIND, None).into_iter().filter(is_moving) {
         clear_move(&mut volume);
         plan = plan.put(&keys::object(PersistentVolume::KIND, "", volume.name()), stored(volume));
     }

@@ -32,7 +32,7 @@ use crate::events::Report;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
 use crate::pods::probing;
-use crate::store::decode_object;
+use crate::store::{self, read_object};
 
 /// A node is given up once it has been suspected for this long.
 const SUSPICION: Duration = Duration::from_secs(5);
@@ -281,7 +281,7 @@ impl Backups {
         group: &Group,
         reply: &mut Reply,
     ) -> Result<SavedVolumes, BackupError> {
-        let read = |key: &String| decode_object(self.cluster.store.view().get(key.as_bytes())?).ok();
+        let read = |key: &String| read_object(self.cluster.store.view().get(key.as_bytes())?);
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
         let mut saved = SavedVolumes::default();
         let mut refusal = None::<String>;
@@ -321,7 +321,7 @@ impl Backups {
         name: &str,
     ) -> Result<VolumeCopy, BackupError> {
         let here = || {
-            let volume = selection::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
+            let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
             let path =
                 provisioned_path(&volume).filter(|_| volume_node(&volume) == Some(self.cluster.name()))?;
             (!volume.is_deleting() || volume.finalizers().len() > 1)

@@ -21,7 +21,7 @@ use super::volume_jobs::{CreateStaging, Publish};
 use super::{BackupError, Backups, at, selection};
 use crate::events::Report;
 use crate::objects::{Target, WriteOptions};
-use crate::store::shared_object;
+use crate::store::{self, shared_object};
 use crate::volumes::jobs::{Remove, SyncFileSystem};
 use crate::volumes::run_job;
 
@@ -81,7 +81,7 @@ fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
 async fn settle(backups: &Backups, name: &str) -> bool {
     let cluster = &backups.cluster;
     let Ok(view) = backups.view().await else { return false };
-    let volume = selection::get(&view, PersistentVolume::KIND, "", name);
+    let volume = store::get(&view, PersistentVolume::KIND, "", name);
     let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
         return true;
     };
@@ -122,7 +122,7 @@ async fn settle(backups: &Backups, name: &str) -> bool {
 
 async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) -> Result<(), BackupError> {
     let is_abandoned = |view: &View| {
-        let volume = selection::get(view, PersistentVolume::KIND, "", name);
+        let volume = store::get(view, PersistentVolume::KIND, "", name);
         volume.is_none_or(|volume| provisioned_path(&volume).map(Path::new) != Some(path))
     };
 

@@ -22,6 +22,7 @@ use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
 use crate::recovery::AUDIT;
+use crate::store::{self, read_json};
 use crate::volume_moves::{Fill, Filling, Mover};
 use crate::volumes;
 
@@ -76,7 +77,7 @@ impl Backups {
             };
             let source = source(&restic, found, &label).await?;
 
-            let claim = selection::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
+            let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
             let replaces = claim.as_ref().is_some_and(is_bound);
             if replaces {
@@ -106,7 +107,7 @@ impl Backups {
     /// This cluster, and the one that it was restored from.
     fn lineage(&self, view: &View) -> Vec<String> {
         let audits = view.prefix(AUDIT.as_bytes(), None);
-        let audits = audits.filter_map(|entry| serde_json::from_slice::<Value>(entry.value()).ok());
+        let audits = audits.filter_map(read_json::<Value>);
         let earlier = audits.filter_map(|audit| Some(audit["cluster"].as_str()?.to_string()));
         earlier.chain([self.cluster.identity.cluster.clone()]).collect()
     }
@@ -168,7 +169,7 @@ async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Resu
 fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, String), BackupError> {
     let name = wanted.unwrap_or(&source.node);
     let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
-    let node = selection::get(view, Node::KIND, "", name).filter(|_| !is_down);
+    let node = store::get(view, Node::KIND, "", name).filter(|_| !is_down);
     let Some(default) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION)) else {
         return Err(BackupError::Invalid(format!(
             "{name:.253} is not a ready node: choose another with --node"
@@ -176,7 +177,7 @@ fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, 
     };
 
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
-    let class = selection::get(view, StorageClass::KIND, "", class);
+    let class = store::get(view, StorageClass::KIND, "", class);
     let of_class = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
 
     Ok((name.into(), of_class.unwrap_or_else(|| default.into())))

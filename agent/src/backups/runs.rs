@@ -27,7 +27,7 @@ use crate::clock;
 use crate::images::digests;
 use crate::objects::holds;
 use crate::recovery::backup;
-use crate::store::TransactionBuilder;
+use crate::store::{self, TransactionBuilder};
 use crate::timing;
 
 /// Interval between checks of whether a backup is due.
@@ -164,7 +164,8 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let read = view.clone();
     let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
-    let (selection::Selection { volumes, objects, groups, left_out }, images) = planned.map_err(stopped)?;
+    let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
+        planned.map_err(stopped)?;
     let state = backup::make(&backups.cluster, view).await.map_err(stopped)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
     let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
@@ -175,6 +176,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         time,
         volumes,
         left_out,
+        warnings,
         ..Default::default()
     };
 
@@ -212,7 +214,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
     let mut images = BTreeMap::new();
     let mut named = BTreeSet::new();
-    for image in selection::all(view, Image::KIND) {
+    for image in store::list(view, Image::KIND, None) {
         let spec = Image::of(&image).spec();
         named.insert(spec.digest().to_string());
         images.extend(digests(&image).map(|blobs| (spec.reference().to_string(), blobs)));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::kinds::Kind;
 use api::skein_v1::BackupVolume;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, keys};
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{hooks, pending};
-use crate::store::decode_object;
+use crate::store::{self, read_object};
 
 /// Volumes of one node, and the pods whose hooks run around them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,16 +30,8 @@ pub struct Selection {
     /// By node.
     pub groups: BTreeMap<String, Vec<Group>>,
     pub left_out: Vec<String>,
-}
-
-pub fn all(view: &View, kind: &Kind) -> Vec<Object> {
-    view.prefix(keys::prefix(kind, None).as_bytes(), None)
-        .filter_map(|entry| decode_object(entry).ok())
-        .collect()
-}
-
-pub fn get(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Object> {
-    decode_object(view.get(keys::object(kind, namespace, name).as_bytes())?).ok()
+    /// About the volumes that are left out although nobody asked for that.
+    pub warnings: Vec<String>,
 }
 
 /// `NAMESPACE/NAME` of the claim that a volume has or had, or else the volume's name.
@@ -51,7 +42,7 @@ pub fn label(volume: &Object) -> String {
 
 pub fn claim_of(view: &View, volume: &Object) -> Option<Object> {
     let reference = PersistentVolume::of(volume).spec().claim_ref();
-    let claim = get(view, PersistentVolumeClaim::KIND, reference.namespace(), reference.name())?;
+    let claim = store::get(view, PersistentVolumeClaim::KIND, reference.namespace(), reference.name())?;
     ["", claim.uid()].contains(&reference.uid()).then_some(claim)
 }
 
@@ -66,7 +57,7 @@ struct Wishes {
 fn wishes(view: &View) -> BTreeMap<String, Wishes> {
     let mut wishes = BTreeMap::<String, Wishes>::new();
     let prefix = keys::prefix(Pod::KIND, None);
-    for pod in view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()) {
+    for pod in view.prefix(prefix.as_bytes(), None).filter_map(read_object) {
         let excluded = pod.annotation("backup.velero.io/backup-volumes-excludes").unwrap_or("");
         for volume in Pod::of(&pod).spec().volumes() {
             let Some(claim) = claim_name(&pod, volume.json()) else { continue };
@@ -88,7 +79,17 @@ fn is_excluded(claim: &Object) -> bool {
 pub fn select(view: &View) -> Selection {
     let mut selection = Selection::default();
     let mut wishes = wishes(view);
-    for volume in all(view, PersistentVolume::KIND) {
+    let prefix = keys::prefix(PersistentVolume::KIND, None);
+    for entry in view.prefix(prefix.as_bytes(), None) {
+        let Some(volume) = read_object(entry) else {
+            let name = String::from_utf8_lossy(&entry.key()[prefix.len()..]);
+            selection.left_out.push(format!("{name}: its PersistentVolume cannot be decoded"));
+            selection
+                .warnings
+                .push(format!("volume {name} is not backed up: its PersistentVolume cannot be decoded"));
+            continue;
+        };
+
         let claim = claim_of(view, &volume);
         let label = label(&volume);
         let wishes = claim.as_ref().and_then(|_| wishes.remove(&label)).unwrap_or_default();
@@ -174,6 +175,20 @@ mod tests {
         let groups = &select(&crate::testing::view(&entries)).groups["n"];
         let sizes: Vec<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
         assert_eq!(sizes, [(3, 2), (1, 0)]);
+    }
+
+    #[test]
+    fn undecodable_volume_causes_a_warning() {
+        let mut entries = volume("a", json!({}), |_| {}).to_vec();
+        entries.push((keys::object(PersistentVolume::KIND, "", "broken"), b"{".to_vec()));
+
+        let selection = select(&crate::testing::view(&entries));
+        assert_eq!(selection.volumes.len(), 1);
+        assert_eq!(selection.left_out, ["broken: its PersistentVolume cannot be decoded"]);
+        assert_eq!(
+            selection.warnings,
+            ["volume broken is not backed up: its PersistentVolume cannot be decoded"]
+        );
     }
 
     #[test]

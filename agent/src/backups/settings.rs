@@ -14,6 +14,7 @@ use super::{BackupError, from_json};
 use crate::keyring::Secrets;
 pub use crate::keyring::data_keys::BACKUP_SETTINGS as SETTINGS;
 use crate::recovery::backup::Schedule;
+use crate::store;
 
 /// The key of [`History`]. Like [`REQUEST`], it is not restored with the cluster state.
 pub const HISTORY: &str = "c/backup/history";
@@ -54,7 +55,7 @@ pub struct History {
 }
 
 pub fn stored<T: DeserializeOwned>(view: &View, key: &str) -> Option<T> {
-    serde_json::from_slice(view.get(key.as_bytes())?.value()).ok()
+    store::get_json(view, key)
 }
 
 pub fn is_directory(location: &str) -> bool {

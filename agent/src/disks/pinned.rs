@@ -19,7 +19,7 @@ use crate::clock;
 use crate::images::{Images, copies, images, object_names};
 use crate::objects::holds;
 use crate::objects::image_records::{PULLED_BY, UNTAGGED};
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, read_unversioned};
 
 /// Interval between two passes while no image changes.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -83,8 +83,7 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
 
     let prefix = keys::prefix(images(), None);
     let entries = view.prefix(prefix.as_bytes(), None).filter(|_| !pinned.is_empty());
-    let named: BTreeMap<String, Object> =
-        entries.filter_map(|entry| Object::from_slice(entry.value()).ok()).map(by_digest).collect();
+    let named: BTreeMap<String, Object> = entries.filter_map(read_unversioned).map(by_digest).collect();
     for digest in &pinned {
         let key = holds::key(digest);
         match (named.get(digest), held.get(digest)) {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api::kinds::Kind;
+use api::Object;
 use api::pod_security::{self, ENFORCE, Level};
 use api::typed::{ClusterRoleBinding, Namespace, RoleBinding};
-use api::{Object, keys};
 use control::features;
 use raft_store::View;
 
@@ -13,7 +12,7 @@ use super::Finding;
 use crate::access::policy::{Binding, Policy};
 use crate::access::rules::Rule;
 use crate::access::{Attributes, User};
-use crate::store::decode_object;
+use crate::store;
 
 const TOPIC: &str = "pod security";
 /// The API groups and resources whose writers decide what runs.
@@ -43,7 +42,9 @@ pub fn examine(view: &View) -> Vec<Finding> {
 fn findings(view: &View) -> Vec<Finding> {
     let grants = grants(view);
     let mut exposed: BTreeMap<(usize, bool), Vec<String>> = BTreeMap::new();
-    for namespace in all(view, Namespace::KIND).iter().filter(|namespace| !namespace.is_deleting()) {
+    for namespace in
+        store::list(view, Namespace::KIND, None).iter().filter(|namespace| !namespace.is_deleting())
+    {
         let name = namespace.name();
         let is_enforced = pod_security::Policy::of(namespace).enforce.level >= Level::Baseline;
         let relabels = |rule: &Rule| writes(rule, &["update", "patch"], "", "namespaces", name);
@@ -100,7 +101,7 @@ fn grants(view: &View) -> Vec<Grant> {
         Some(Grant { binding, subject, runs_pods, relabels })
     };
 
-    [all(view, RoleBinding::KIND), all(view, ClusterRoleBinding::KIND)]
+    [store::list(view, RoleBinding::KIND, None), store::list(view, ClusterRoleBinding::KIND, None)]
         .iter()
         .flatten()
         .filter_map(grant)
@@ -131,11 +132,6 @@ fn writes_any(rule: &Rule, group: &str, resource: &str) -> bool {
     let name = rule.resource_names.first().map_or("", String::as_str);
     writes(rule, &["create"], group, resource, "")
         || writes(rule, &["update", "patch"], group, resource, name)
-}
-
-fn all(view: &View, kind: &Kind) -> Vec<Object> {
-    let prefix = keys::prefix(kind, None);
-    view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
 }
 
 #[cfg(test)]

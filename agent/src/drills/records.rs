@@ -16,7 +16,7 @@ use super::admission::{self, DrillError};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::monitor::history;
-use crate::store::{Attempts, Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_json, read_object};
 use crate::{clock, timing};
 
 /// Followed by the node's name.
@@ -67,17 +67,15 @@ pub fn key(node: &str) -> String {
 }
 
 pub fn all(view: &View) -> Vec<Record> {
-    view.prefix(PREFIX.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice(entry.value()).ok())
-        .collect()
+    view.prefix(PREFIX.as_bytes(), None).filter_map(read_json).collect()
 }
 
 pub fn of_node(view: &View, node: &str) -> Option<Record> {
-    view.get(key(node).as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok())
+    view.get(key(node).as_bytes()).and_then(read_json)
 }
 
 pub fn is_enabled(view: &View) -> bool {
-    let setting = view.get(SETTING.as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok());
+    let setting = store::get_json(view, SETTING);
     setting.is_some_and(|setting: Setting| setting.enabled)
 }
 
@@ -149,7 +147,7 @@ type NewReport = fn(&api::kinds::Kind, &api::Object, &str, &str) -> Report;
 
 async fn report(cluster: &Cluster, node: &str, new: NewReport, reason: &str, detail: &str) {
     let key = keys::object(Node::KIND, "", node);
-    let object = cluster.store.view().get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let object = cluster.store.view().get(key.as_bytes()).and_then(read_object);
     if let Some(object) = object {
         new(Node::KIND, &object, reason, &format!("{node}: {detail}")).send(cluster).await;
     }

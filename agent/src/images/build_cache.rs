@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock;
 use crate::images::Images;
-use crate::store::{Store, TransactError, TransactionBuilder};
+use crate::store::{Store, TransactError, TransactionBuilder, read_json};
 
 /// Below the data directory: the directories of `RUN --mount=type=cache`.
 pub const DIRECTORIES: &str = "build-cache";
@@ -30,8 +30,7 @@ struct Record {
 
 pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
     let view = images.cluster.store.view();
-    let Record { made, used_seconds } =
-        serde_json::from_slice(view.get(format!("{PREFIX}{key}").as_bytes())?.value()).ok()?;
+    let Record { made, used_seconds } = read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
     if let Some(layer) = made.layer
         && !images.fetch_from_any_node(&layer.blob, layer.size).await
     {
@@ -53,9 +52,7 @@ pub async fn remember(store: &Store, key: &Digest, made: Made) {
 }
 
 pub fn blobs(view: &View) -> Vec<Digest> {
-    let records = view
-        .prefix(PREFIX.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice::<Record>(entry.value()).ok());
+    let records = view.prefix(PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
     records.filter_map(|record| Some(record.made.layer?.blob)).collect()
 }
 

@@ -11,8 +11,8 @@ use images::distribution::{Entry, Shelf, Uploads};
 use parking_lot::Mutex;
 use raft_store::{Revision, View};
 
-use crate::store::decode_object;
 use crate::store::object_cache::{Key, ObjectCache};
+use crate::store::read_object;
 
 pub struct Catalog {
     pub uploads: Arc<Uploads>,
@@ -53,5 +53,5 @@ impl Catalog {
 
 /// The image record with this key.
 pub fn record(view: &View, key: &Key) -> Option<Object> {
-    decode_object(view.get(key)?).ok()
+    read_object(view.get(key)?)
 }

@@ -11,7 +11,7 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::ImageError;
-use crate::store::decode_object;
+use crate::store::read_object;
 
 const LEGACY: &str = "amd64";
 
@@ -22,7 +22,7 @@ pub fn wanted(view: &View) -> Vec<String> {
     }
 
     let prefix = keys::prefix(Node::KIND, None);
-    let nodes = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let nodes = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
     let reported = nodes.map(|node| Node::of(&node).status().node_info().architecture().to_string());
     let all: std::collections::BTreeSet<String> = reported.chain([ARCHITECTURE.into()]).collect();
 

@@ -17,7 +17,7 @@ use raft_store::View;
 
 use super::progress::{Progress, Stage};
 use super::{ImageError, Images, blobs_of, images, parse_digest};
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// Blobs that are uploaded concurrently.
 const CONCURRENT_BLOBS: usize = 4;
@@ -162,7 +162,7 @@ fn index_of(image: &Object, blobs: &[(Digest, u64)]) -> Option<Digest> {
 fn neighbours(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
     let mut found = BTreeMap::new();
     for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
-        let Ok(image) = decode_object(entry) else { continue };
+        let Some(image) = read_object(entry) else { continue };
         let Ok(other) = Reference::parse(Image::of(&image).spec().reference()) else { continue };
 
         if other.registry() == reference.registry() && other.path() != reference.path() {

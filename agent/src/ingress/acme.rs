@@ -20,7 +20,7 @@ use crate::clock::spawn;
 use crate::cluster::Cluster;
 use crate::objects::Objects;
 use crate::objects::ingress::is_taken_over;
-use crate::store::Store;
+use crate::store::{Store, read_unversioned};
 use certificate::{DesiredCertificate, IssuerSettings, Leader, PROOFS};
 
 const ISSUERS: [&Kind; 2] = [Issuer::KIND, ClusterIssuer::KIND];
@@ -72,7 +72,7 @@ fn desired_certificates(
 
 fn issuer_settings(ingress: &Object, kind: &Kind, name: &str, view: &View) -> Result<IssuerSettings, String> {
     let entry = view.get(keys::object(kind, ingress.namespace(), name).as_bytes());
-    let issuer = entry.and_then(|entry| Object::from_slice(entry.value()).ok());
+    let issuer = entry.and_then(read_unversioned);
     let issuer = issuer.ok_or_else(|| format!("{} {name} not found", kind.kind))?;
     let flag = |object: &Object| {
         api::ingress::flag(object, ACME_SELF_CHECK)

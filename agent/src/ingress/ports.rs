@@ -24,6 +24,7 @@ use crate::config::PublishAddresses;
 use crate::members::lifecycle::Lifecycle;
 use crate::network::ingress_state::Listening;
 use crate::pods::probing::tls;
+use crate::store::read_unversioned;
 
 const PORTS: [u16; 2] = [80, 443];
 const MAX_CLIENTS: u64 = 65_536;
@@ -135,7 +136,7 @@ fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
         .prefix(prefix.as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
 
-    let found = named.filter_map(|entry| Object::from_slice(entry.value()).ok()).find(|pod| {
+    let found = named.filter_map(read_unversioned).find(|pod| {
         let pod = Pod::of(pod);
         let mut ports = pod.spec().ports();
         (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)

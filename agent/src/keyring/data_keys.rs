@@ -18,7 +18,7 @@ use super::secrets::generation_of;
 use super::{OpenError, Ring, Secrets};
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
-use crate::store::decode_object;
+use crate::store::{read_json, read_object};
 
 /// The keys that encrypt Secrets. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -129,8 +129,8 @@ pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
     let prefixes: Vec<String> = sealing.map(|kind| keys::prefix(kind, None)).collect();
     let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
     let settings = view.get(BACKUP_SETTINGS.as_bytes());
-    let settings = settings.and_then(|entry| serde_json::from_slice(entry.value()).ok());
-    let objects = entries.filter_map(|entry| Some(decode_object(entry).ok()?.0));
+    let settings = settings.and_then(read_json);
+    let objects = entries.filter_map(|entry| Some(read_object(entry)?.0));
     let generation =
         |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
 

@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::identity::roster::{Member, in_view};
 use crate::identity::{FIRST_KEYRING, pki, roster};
 use crate::keyring::data_keys::{KeyAccess, generations_in_use};
-use crate::store::{PrefixChanges, Store, TransactError, TransactionBuilder};
+use crate::store::{PrefixChanges, Store, TransactError, TransactionBuilder, read_json};
 use crate::timing;
 
 /// The keyring could not be changed.
@@ -245,7 +245,7 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
     let key = roster::key(cluster.name());
     let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
     let own = pki::hex(&keyring.seal_key.public());
-    let Ok(mut member) = serde_json::from_slice::<Member>(entry.value()) else { return Ok(()) };
+    let Some(mut member) = read_json::<Member>(entry) else { return Ok(()) };
 
     let versions = roster::own_versions();
     if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&own, versions) {

@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::clock::blocking;
 use crate::identity::roster;
-use crate::store::{Store, TransactionBuilder};
+use crate::store::{self, Store, TransactionBuilder, read_json};
 use crate::timing;
 use phases::{Phase, Setting, Transport};
 
@@ -44,13 +44,11 @@ pub fn report_key(node: &str) -> String {
 }
 
 pub fn report(view: &View, node: &str) -> Option<Report> {
-    serde_json::from_slice(view.get(report_key(node).as_bytes())?.value()).ok()
+    read_json(view.get(report_key(node).as_bytes())?)
 }
 
 pub fn setting(view: &View) -> Setting {
-    view.get(SETTING.as_bytes())
-        .and_then(|entry| serde_json::from_slice(entry.value()).ok())
-        .unwrap_or_default()
+    store::get_json(view, SETTING).unwrap_or_default()
 }
 
 /// Replaces the setting, unless it has changed since `view`.

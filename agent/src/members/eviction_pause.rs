@@ -6,7 +6,7 @@ use raft_store::{Transaction, View};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::store::TransactionBuilder;
+use crate::store::{self, TransactionBuilder};
 
 /// The record's key. It does not exist before the first pause.
 pub const KEY: &str = "c/brake";
@@ -21,7 +21,7 @@ pub struct EvictionPause {
 
 /// The stored record. `None` if evictions were never paused.
 pub fn in_view(view: &View) -> Option<EvictionPause> {
-    view.get(KEY.as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok())
+    store::get_json(view, KEY)
 }
 
 /// Whether the replacement of pods on dead nodes is paused.

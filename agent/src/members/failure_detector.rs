@@ -24,7 +24,7 @@ use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
 use crate::mesh::wire::{Found, Request, Response};
-use crate::store::{Store, TransactError, decode_object};
+use crate::store::{Store, TransactError, read_object};
 use crate::timing;
 use control::health::{self, Health};
 use ordering::{Detector, Effect, Input, Write};
@@ -104,7 +104,7 @@ fn members_input(store: &Store) -> liveness::Input {
     let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
     let node = |member: &Member| {
         let key = keys::object(Node::KIND, "", &member.name);
-        view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok())
+        view.get(key.as_bytes()).and_then(read_object)
     };
 
     let written: Vec<(NodeId, Object)> =
@@ -193,7 +193,7 @@ async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) ->
 
     let mut updated_node = None;
     let with_health = |entry: Option<&Entry>| {
-        let node = decode_object(entry?).ok()?;
+        let node = read_object(entry?)?;
         if Health::of(&node) >= health {
             return None;
         }

@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::identity::roster::{Member, in_view};
 use crate::store::object_cache::ObjectCache;
-use crate::store::{Store, TransactionBuilder, decode_object};
+use crate::store::{Store, TransactionBuilder, read_object};
 use crate::{clock, timing};
 pub use progress::answer;
 use verdict::{Effect, Fitness, Observation, Round};
@@ -126,7 +126,7 @@ async fn store_verdict(cluster: &Cluster, epoch: Epoch, id: NodeId, verdict: Opt
     let key = keys::object(Node::KIND, "", &name);
     let view = cluster.store.view();
     let Some(entry) = view.get(key.as_bytes()) else { return };
-    let Ok(node) = decode_object(entry) else { return };
+    let Some(node) = read_object(entry) else { return };
 
     let mut updated =
         health::with_verdict(&node.clone().without_resource_version(), verdict, clock::agreed());

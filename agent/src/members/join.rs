@@ -20,7 +20,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::node_settings::{self, NodeSettings};
 use crate::mesh::wire::{JoinAnswer, JoinRequest};
-use crate::store::{Attempts, Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
 use crate::timing;
 use control::health::{Health, nodes_with_health};
 
@@ -131,7 +131,7 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinAnsw
 /// A token's record, if the token is still valid. The store expires it, but restarts that timer with each new
 /// leader. The expiry date comes from another node's clock, so it is only a backstop.
 fn token_record(view: &View, key: &str) -> Option<TokenRecord> {
-    let record: TokenRecord = serde_json::from_slice(view.get(key.as_bytes())?.value()).ok()?;
+    let record: TokenRecord = store::get_json(view, key)?;
     (record.expires + TOKEN_CLOCK_SKEW_S >= clock::agreed().as_second()).then_some(record)
 }
 
@@ -319,10 +319,7 @@ pub fn keys_of(name: &str, block: u16) -> [String; 3] {
 /// The transaction that adds a member, including the first one. An existing Node object of that name in `view` is kept.
 pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transaction {
     let [_, _, node_key] = keys_of(&member.name, member.block);
-    let known = view
-        .get(node_key.as_bytes())
-        .and_then(|entry| decode_object(entry).ok())
-        .map(Object::without_resource_version);
+    let known = view.get(node_key.as_bytes()).and_then(read_object).map(Object::without_resource_version);
 
     let new = || {
         let mut node = new_node(member, network);

@@ -23,7 +23,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::holders::Keys;
 use crate::keyring::keeper::{Keeper, key_of};
 use crate::keyring::{self, Ring};
-use crate::store::{PrefixChanges, decode_object};
+use crate::store::{PrefixChanges, read_object};
 use control::health::{Health, nodes_with_health};
 use planner::{Planner, Situation};
 
@@ -129,7 +129,7 @@ pub fn candidates(view: &View) -> Vec<Candidate> {
 
 fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate {
     let key = keys::object(Node::KIND, "", &member.name);
-    let node = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let node = view.get(key.as_bytes()).and_then(read_object);
     let zone = node.as_ref().and_then(|node| node.label(ZONE));
     let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
 

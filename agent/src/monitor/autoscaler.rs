@@ -17,16 +17,10 @@ use crate::clock;
 use crate::events::Report;
 use crate::objects::ownership::Scaling;
 use crate::objects::{Objects, Part, Target, WriteOptions};
-use crate::store::{decode_object, shared_object};
+use crate::store::{self, shared_object};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(2);
-
-fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Object> {
-    view.prefix(keys::prefix(kind, namespace).as_bytes(), None)
-        .filter_map(|entry| decode_object(entry).ok())
-        .collect()
-}
 
 /// Runs until the store stops.
 pub async fn run(monitor: &Monitor, objects: &Objects) {
@@ -35,7 +29,7 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
 
     let specs = |view: &View| -> Vec<(String, String)> {
         let is_enabled = |_: &Object| view.version() >= features::MONITORING;
-        let found = all(view, HorizontalPodAutoscaler::KIND, None).into_iter().filter(is_enabled);
+        let found = store::list(view, HorizontalPodAutoscaler::KIND, None).into_iter().filter(is_enabled);
         found
             .map(|one| (one.uid().into(), HorizontalPodAutoscaler::of(&one).spec().json().to_string()))
             .collect()
@@ -68,8 +62,7 @@ async fn workload(
         std::iter::once(()).flat_map(|()| objects.catalog.all(view)).flat_map(|found| found.kinds.clone());
     let model = objects.model(target_kind(autoscaler, custom)?).await.ok()?;
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
-    let stored =
-        decode_object(view.get(keys::object(model.kind, autoscaler.namespace(), name).as_bytes())?).ok()?;
+    let stored = store::get(view, model.kind, autoscaler.namespace(), name)?;
 
     // A conversion webhook may be down, which must not hold up the other autoscalers for long.
     let workload = tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored)).await.ok()?.ok()?;
@@ -104,7 +97,7 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
 
 async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BTreeMap<String, Autoscaler>) {
     let mut work = Vec::new();
-    for autoscaler in all(view, HorizontalPodAutoscaler::KIND, None) {
+    for autoscaler in store::list(view, HorizontalPodAutoscaler::KIND, None) {
         work.push((workload(objects, view, &autoscaler).await, autoscaler));
         tokio::task::yield_now().await;
     }

@@ -19,8 +19,8 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::identity::roster;
-use crate::store::TransactionBuilder;
 use crate::store::object_cache::ObjectCache;
+use crate::store::{TransactionBuilder, read_json};
 use crate::{clock, timing};
 
 const SUMMARY: &str = "history/summary";
@@ -115,9 +115,7 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
 
 /// The recorded entries, oldest first.
 pub fn entries(view: &View) -> Vec<HistoryEntry> {
-    view.prefix(ENTRIES.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice(entry.value()).ok())
-        .collect()
+    view.prefix(ENTRIES.as_bytes(), None).filter_map(read_json).collect()
 }
 
 /// Adds an entry to a transaction, which then fails if the history has changed since `view`.
@@ -129,8 +127,7 @@ pub fn append(
     detail: &str,
 ) -> TransactionBuilder {
     let stored = view.get(SUMMARY.as_bytes());
-    let mut summary: Summary =
-        stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
+    let mut summary: Summary = stored.and_then(read_json).unwrap_or_default();
     let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
     let plan = push(plan.expect_unchanged(SUMMARY, stored), &mut summary, &entry);
@@ -239,8 +236,7 @@ fn is_unreported(entries: &[HistoryEntry], ended: Timestamp) -> bool {
 /// Returns whether the history is current.
 async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCache<NodeState>) -> bool {
     let stored = view.get(SUMMARY.as_bytes());
-    let old: Summary =
-        stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
+    let old: Summary = stored.and_then(read_json).unwrap_or_default();
 
     let members = roster::in_view(view);
     let state =

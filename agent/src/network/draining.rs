@@ -14,6 +14,7 @@ use super::services::is_ready;
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
 use crate::network::FabricHandle;
+use crate::store::read_unversioned;
 use crate::timing;
 use control::health::{Health, nodes_with_health};
 
@@ -105,7 +106,7 @@ fn any(view: &View, kind: &Kind, namespace: &str, texts: &[String], is: impl Fn(
     let holds = |document: &str| texts.iter().any(|text| document.contains(text.as_str()));
     view.prefix(keys::prefix(kind, Some(namespace)).as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(holds))
-        .filter_map(|entry| Object::from_slice(entry.value()).ok())
+        .filter_map(read_unversioned)
         .any(|object| is(&object))
 }
 

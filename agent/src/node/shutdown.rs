@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use api::kinds::Kind;
 use api::typed::{Node, Pod};
-use api::{Object, keys, priority};
+use api::{Object, priority};
 use control::replacement::stays_during_shutdown;
 use raft_store::View;
 use runtime::Runtime;
@@ -29,7 +29,7 @@ use crate::objects::delete::DeleteOptions;
 use crate::objects::{Objects, Target};
 use crate::pods::PodHost;
 use crate::pods::fencing;
-use crate::store::{Store, decode_object};
+use crate::store::{self, Store};
 
 /// How long to wait for the cluster to record the shutdown, and the end of the last pod.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ fn is_system_stopping() -> bool {
 async fn end_pods(host: &PodHost) {
     let cluster = &host.cluster;
     let view = cluster.store.view();
-    let all = list(&view, Pod::KIND);
+    let all = store::list(&view, Pod::KIND, None);
     let mut own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
 
     // The pod that is deleted first is replaced first.
@@ -70,8 +70,9 @@ async fn end_pods(host: &PodHost) {
     info!(pods = own.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
 
-    let has_others =
-        list(&view, Node::KIND).iter().any(|node| node.name() != cluster.name() && takes_pods(node));
+    let has_others = store::list(&view, Node::KIND, None)
+        .iter()
+        .any(|node| node.name() != cluster.name() && takes_pods(node));
     let leaving = if has_others { replaceable(host, &view, &own).await } else { BTreeSet::new() };
     hand_over(host, &ordinary, &leaving).await;
 
@@ -88,7 +89,9 @@ async fn end_pods(host: &PodHost) {
     let _ = tokio::time::timeout(
         NOTIFY_TIMEOUT,
         until(&cluster.store, Pod::KIND, |view| {
-            !list(view, Pod::KIND).iter().any(|pod| pod.is_deleting() && runs_on(pod, cluster.name()))
+            !store::list(view, Pod::KIND, None)
+                .iter()
+                .any(|pod| pod.is_deleting() && runs_on(pod, cluster.name()))
         }),
     )
     .await;
@@ -133,7 +136,9 @@ async fn hand_over(host: &PodHost, pods: &[&Object], leaving: &BTreeSet<&str>) {
 /// First stops new traffic and pods from coming here, then marks the pods to be replaced elsewhere.
 async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<Item = &Object>) {
     until(&cluster.store, Node::KIND, |view| {
-        !list(view, Node::KIND).iter().any(|node| node.name() == cluster.name() && is_true(node, "Ready"))
+        !store::list(view, Node::KIND, None)
+            .iter()
+            .any(|node| node.name() == cluster.name() && is_true(node, "Ready"))
     })
     .await;
 
@@ -161,11 +166,6 @@ async fn is_busy(runtime: &Runtime, except: &[&Object]) -> bool {
     states.retain(|state| except.iter().all(|pod| pod.uid() != state.spec.uid.as_str()));
     let mut containers = states.iter().flat_map(|state| &state.containers);
     containers.any(|container| matches!(container.status, ContainerStatus::Running(_)))
-}
-
-fn list(view: &View, kind: &Kind) -> Vec<Object> {
-    let prefix = keys::prefix(kind, None);
-    view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
 }
 
 fn runs_on(pod: &Object, node: &str) -> bool {

@@ -8,7 +8,7 @@ use api::typed::{Image, Pod};
 use api::{Object, containers, keys};
 use raft_store::View;
 
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, read_unversioned};
 
 /// The prefix of holds; the manifest digest follows.
 pub const PREFIX: &str = "image-holds/";
@@ -19,7 +19,7 @@ pub fn key(digest: &str) -> String {
 
 /// The image records that are held.
 pub fn all(view: &View) -> impl Iterator<Item = Object> {
-    view.prefix(PREFIX.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok())
+    view.prefix(PREFIX.as_bytes(), None).filter_map(read_unversioned)
 }
 
 /// The objects of a kind whose stored form contains `text`. The others are not decoded.
@@ -27,7 +27,7 @@ fn mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
     let prefix = keys::prefix(kind, None);
     let entries = view.prefix(prefix.as_bytes(), None);
     let entries = entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(text)));
-    entries.filter_map(|entry| Object::from_slice(entry.value()).ok()).collect()
+    entries.filter_map(read_unversioned).collect()
 }
 
 /// The pods of all namespaces that are containers.
@@ -43,7 +43,7 @@ pub fn record(view: &View, digest: &str) -> Option<Object> {
         let spec = Image::of(image).spec();
         spec.digest() == digest || spec.platforms().any(|platform| platform.digest() == digest)
     });
-    named.or_else(|| Object::from_slice(view.get(key(digest).as_bytes())?.value()).ok())
+    named.or_else(|| read_unversioned(view.get(key(digest).as_bytes())?))
 }
 
 /// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.

@@ -10,7 +10,7 @@ use images::registry::Key;
 use raft_store::View;
 use sha2::{Digest, Sha256};
 
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// Followed by a digest, the name of an image that was deleted from the cluster's registry but is still in use.
 pub const UNTAGGED: &str = "localhost/untagged@";
@@ -27,7 +27,7 @@ pub fn is_open_to(image: &Object, namespace: &str) -> bool {
 /// The record that is stored under this name.
 pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
-    let record = decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()?;
+    let record = read_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?)?;
 
     // The hash in a name is short enough for someone to craft a reference with the same name.
     let own = forms(Image::of(&record).spec().reference());

@@ -16,7 +16,7 @@ use raft_store::View;
 use serde_json::json;
 
 use crate::identity::{roster, stored_network};
-use crate::store::{TransactionBuilder, shared_object};
+use crate::store::{TransactionBuilder, read_unversioned, shared_object};
 
 /// Every allocation of a range writes this key, so that two cannot allocate the same range concurrently.
 const RANGES: &str = "a/ranges";
@@ -277,7 +277,7 @@ fn networks(view: &View) -> Vec<Network> {
 fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
     let prefix = keys::prefix(kind, None);
     let entries: Vec<_> = view.prefix(prefix.as_bytes(), None).cloned().collect();
-    entries.into_iter().filter_map(|entry| Object::from_slice(entry.value()).ok())
+    entries.into_iter().filter_map(read_unversioned)
 }
 
 /// How an error names the user of something.

@@ -19,7 +19,7 @@ use super::fields::claim_names;
 use super::spec::volume_group;
 use crate::objects::Objects;
 use crate::objects::references::claim_key;
-use crate::store::{decode_object, shared_object};
+use crate::store::{self, read_object, shared_object};
 use crate::volumes::jobs::Prepare;
 use crate::volumes::ownership::Scope;
 use crate::volumes::{record_directory, run_job};
@@ -122,8 +122,7 @@ fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), Stri
 
 /// The volume of a claim.
 fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
-    let get =
-        |kind, namespace, name| decode_object(view.get(keys::object(kind, namespace, name).as_bytes())?).ok();
+    let get = |kind, namespace, name| store::get(view, kind, namespace, name);
     let object = get(PersistentVolumeClaim::KIND, namespace, claim)
         .ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
     let volume = get(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&object).spec().volume_name());
@@ -154,7 +153,7 @@ pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str
 /// Whether a pod still runs on this node although its object is gone.
 fn is_orphan(view: &View, pod: &PodState) -> bool {
     let entry = view.get(keys::object(Pod::KIND, &pod.spec.namespace, &pod.spec.name).as_bytes());
-    let stored = entry.and_then(|entry| decode_object(entry).ok());
+    let stored = entry.and_then(read_object);
     pod.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
         && stored.is_none_or(|stored| stored.uid() != pod.spec.uid.as_str())
 }

@@ -17,7 +17,7 @@ use super::{limits, plan};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::disks;
-use crate::store::{Store, decode_object};
+use crate::store::{Store, read_object};
 
 /// Longer than the disk monitor needs to delete unused images, which comes first.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ async fn candidates(
     let mut found = Vec::new();
     for state in runtime.pods().await {
         let key = keys::object(Pod::KIND, &state.spec.namespace, &state.spec.name);
-        let pod: Option<Object> = store.view().get(key.as_bytes()).and_then(|e| decode_object(e).ok());
+        let pod: Option<Object> = store.view().get(key.as_bytes()).and_then(read_object);
         let Some(pod) = pod.filter(|pod| pod.uid() == state.spec.uid.as_str()) else { continue };
 
         if state.released {

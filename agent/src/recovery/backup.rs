@@ -20,6 +20,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity;
 use crate::identity::stores::free_bytes;
+use crate::store::read_json;
 
 /// The key of the backup schedule.
 pub const SETTING: &str = "s/backups";
@@ -63,7 +64,7 @@ impl Schedule {
     /// The stored schedule, or the default.
     pub fn of(view: &View) -> Schedule {
         let entry = view.get(SETTING.as_bytes());
-        entry.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default()
+        entry.and_then(read_json).unwrap_or_default()
     }
 }
 

@@ -15,7 +15,7 @@ use tracing::error;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::mesh::wire::{self, Request, Response};
-use crate::store::{Store, decode_object};
+use crate::store::{self, Store};
 
 /// Runs while this node is the leader.
 pub async fn run(cluster: &Cluster) {
@@ -63,9 +63,7 @@ async fn report(cluster: &Cluster, Difference { node, index }: Difference) {
 
     let Some(kind) = Kind::by_name("Node") else { return };
     let view = cluster.store.view();
-    let Some(object) =
-        view.get(keys::object(kind, "", &name).as_bytes()).and_then(|entry| decode_object(entry).ok())
-    else {
+    let Some(object) = store::get(view, kind, "", &name) else {
         return;
     };
 

@@ -19,6 +19,7 @@ use crate::identity::stores::{SpaceError, Stores};
 use crate::mesh::wire::{Request, Response};
 use crate::recovery::Recovery;
 use crate::restart::restart_soon;
+use crate::store::read_json;
 use crate::timing;
 
 /// How long a survivor waits for a leader before it reports that there is none.
@@ -65,7 +66,7 @@ pub async fn own_report_with(recovery: &Recovery, led: bool) -> Option<Survivor>
 fn recoveries(view: &View) -> Vec<RecoveryRecord> {
     let read = |entry: &raft_store::Entry| {
         let number = std::str::from_utf8(entry.key()).ok()?.strip_prefix(AUDIT)?.parse().ok()?;
-        let audit: Value = serde_json::from_slice(entry.value()).ok()?;
+        let audit: Value = read_json(entry)?;
         Some(RecoveryRecord {
             number,
             from: audit["from"].as_str()?.into(),

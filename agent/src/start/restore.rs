@@ -22,7 +22,7 @@ use crate::keyring::{self, Ring};
 use crate::members::join;
 use crate::members::node_settings::{self, NodeSettings};
 use crate::recovery::AUDIT;
-use crate::store::{TransactionBuilder, decode_object};
+use crate::store::{TransactionBuilder, read_object};
 
 /// A backup cannot be restored. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +106,7 @@ fn changes(view: &View, own: &Member, from: &str) -> Transaction {
 
     // The backed-up cluster may itself have been restored, and still have been waiting for this node.
     let mut own_settings = NodeSettings::saved(view, &own.name).unwrap_or_default();
-    for node in view.prefix(nodes.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()) {
+    for node in view.prefix(nodes.as_bytes(), None).filter_map(read_object) {
         let settings = NodeSettings::of(&node);
         if node.name() == own.name {
             own_settings = settings;

@@ -1,9 +1,10 @@
-//! Decodes the API objects in store entries.
+//! Decodes the API objects and other JSON records in store entries. A reader that skips an undecodable entry
+//! logs it, once for each revision.
 //!
 //! All drivers read a change at about the same time, so a small cache of the latest decoded entries lets them
 //! share one decode. An agent is one process, and the cache is global to it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use api::errors::ApiError;
@@ -11,9 +12,13 @@ use api::typed::Secret;
 use api::{Kind, Object, keys};
 use parking_lot::Mutex;
 use raft_store::{Entry, Revision, View};
+use serde::de::DeserializeOwned;
+use tracing::warn;
 
 /// The stored size of all cached entries. Their JSON trees are about ten times as large.
 const CACHE_BYTES: usize = 256 << 10;
+/// The number of undecodable keys that one process logs.
+const MAX_LOGGED_KEYS: usize = 1_000;
 
 /// Decodes a stored object, with the entry's revision as its resource version.
 pub fn decode_object(entry: &Entry) -> Result<Object, ApiError> {
@@ -22,15 +27,83 @@ pub fn decode_object(entry: &Entry) -> Result<Object, ApiError> {
     Ok(object.with_resource_version(entry.mod_revision().0))
 }
 
-/// Like [`decode_object`], but shared with the other readers of this entry. `None` if it is not an object.
-pub fn shared_object(entry: &Entry) -> Option<Arc<Object>> {
-    static CACHE: LazyLock<DecodeCache> = LazyLock::new(DecodeCache::default);
-    CACHE.get(entry, || decode_object(entry).ok().map(Arc::new))
+/// Like [`decode_object`], for a reader that skips an undecodable entry.
+pub fn read_object(entry: &Entry) -> Option<Object> {
+    Some(read_unversioned(entry)?.with_resource_version(entry.mod_revision().0))
+}
+
+/// Like [`read_object`], without a resource version.
+pub fn read_unversioned(entry: &Entry) -> Option<Object> {
+    Object::from_slice(entry.value()).inspect_err(|error| log_undecodable(entry, error)).ok()
+}
+
+/// Decodes a record that is not an API object.
+pub fn read_json<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
+    serde_json::from_slice(entry.value()).inspect_err(|error| log_undecodable(entry, error)).ok()
+}
+
+/// The record at a key. `None` if it is absent or undecodable.
+pub fn get_json<T: DeserializeOwned>(view: &View, key: &str) -> Option<T> {
+    read_json(view.get(key.as_bytes())?)
+}
+
+/// An object by its name. `None` if it is absent or undecodable.
+pub fn get(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Object> {
+    read_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
 }
 
 /// The objects of a kind, in one namespace or in all.
+pub fn list(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Object> {
+    view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(read_object).collect()
+}
+
+/// Like [`read_object`], but shared with the other readers of this entry. `None` if it is not an object.
+pub fn shared_object(entry: &Entry) -> Option<Arc<Object>> {
+    static CACHE: LazyLock<DecodeCache> = LazyLock::new(DecodeCache::default);
+    CACHE.get(entry, || read_object(entry).map(Arc::new))
+}
+
+/// Like [`list`], but shared with other readers.
 pub fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
+}
+
+fn log_undecodable(entry: &Entry, error: &serde_json::Error) {
+    static LOGGED: Mutex<LoggedKeys> = Mutex::new(LoggedKeys(BTreeMap::new()));
+
+    let is_new = LOGGED.lock().insert(entry);
+    if is_new {
+        let key = String::from_utf8_lossy(entry.key());
+        warn!(%key, revision = entry.mod_revision().0, error = %redact(error), "skipping a stored value that cannot be decoded");
+    }
+}
+
+/// Describes an error without quoting the value, which may be secret.
+fn redact(error: &serde_json::Error) -> String {
+    if error.is_data() {
+        format!("unexpected or missing data at line {} column {}", error.line(), error.column())
+    } else {
+        error.to_string()
+    }
+}
+
+/// The revision at which each undecodable key was last logged.
+#[derive(Default)]
+struct LoggedKeys(BTreeMap<Vec<u8>, Revision>);
+
+impl LoggedKeys {
+    /// Returns whether the entry is to be logged.
+    fn insert(&mut self, entry: &Entry) -> bool {
+        let is_new = match self.0.get(entry.key()) {
+            Some(logged) => *logged < entry.mod_revision(),
+            None => self.0.len() < MAX_LOGGED_KEYS,
+        };
+
+        if is_new {
+            self.0.insert(entry.key().to_vec(), entry.mod_revision());
+        }
+        is_new
+    }
 }
 
 type Slot = Arc<OnceLock<Option<Arc<Object>>>>;
@@ -105,6 +178,21 @@ mod tests {
         }
 
         count
+    }
+
+    #[test]
+    fn undecodable_entry_is_logged_once_per_revision() {
+        let mut logged = LoggedKeys::default();
+        let is_logged = [1, 1, 2, 1, 2].map(|revision| logged.insert(&entry("c/a", revision, "")));
+        assert_eq!(is_logged, [true, false, true, false, false]);
+    }
+
+    #[test]
+    fn logged_error_does_not_quote_the_value() {
+        for value in [r#""hunter2""#, r#"{"data": hunter2}"#, r#"{"data": "hunter2"#] {
+            let error = Object::from_slice(value.as_bytes()).unwrap_err();
+            assert!(!redact(&error).contains("hunter2"), "{value}");
+        }
     }
 
     #[test]

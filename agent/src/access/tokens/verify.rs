@@ -18,6 +18,7 @@ use super::claims::{self, Claims, ISSUER, Reference};
 use crate::access::User;
 use crate::keyring::token_key::PublicKey;
 use crate::keyring::{self, Ring};
+use crate::store::read_json;
 
 /// The tolerance for clocks that differ.
 const LEEWAY_S: i64 = 60;
@@ -107,7 +108,7 @@ impl Binding {
 
     /// `None` if this is another object. A finalizer does not keep a token valid past the grace period.
     fn until_s(&self, entry: &Entry) -> Option<i64> {
-        let stored: Stored = serde_json::from_slice(entry.value()).ok()?;
+        let stored: Stored = read_json(entry)?;
         let is_same = match &self.identity {
             Identity::Uid(uid) => stored.metadata.uid == *uid,
             Identity::Digest(digest) => stored.token_digest.as_ref() == Some(digest),

@@ -24,7 +24,7 @@ use crate::identity::roster;
 use crate::images::{Images, images};
 use crate::mesh::wire::{Request, Response};
 use crate::store::object_cache::ObjectCache;
-use crate::store::{PrefixChanges, TransactionBuilder};
+use crate::store::{PrefixChanges, TransactionBuilder, read_unversioned};
 
 /// Annotation of an image with too few copies. An event is written when it changes, so that a new leader does not repeat it.
 const REPORTED: &str = "skein.dev/replication";
@@ -169,7 +169,7 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
 /// Records an image's holders and, if given, its state. False if that failed or the record has changed since `view`.
 async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], state: Option<State>) -> bool {
     let Some(entry) = view.get(key.as_bytes()) else { return true };
-    let Ok(old) = Object::from_slice(entry.value()) else { return true };
+    let Some(old) = read_unversioned(entry) else { return true };
 
     let mut new = old.clone();
     Image::edit(&mut new).status().holders().set_json(holders);

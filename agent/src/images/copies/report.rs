@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{State, plan};
 use super::survey::{Survey, nodes, records};
+use crate::store::read_unversioned;
 
 /// Most names in a one-line summary.
 const NAMES_SHOWN: usize = 5;
@@ -136,7 +137,7 @@ impl LastCopies {
 
 fn volumes(view: &View, node: &str) -> Vec<String> {
     let prefix = keys::prefix(PersistentVolume::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok());
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned);
 
     let describe = |volume: Object| {
         let spec = PersistentVolume::of(&volume).spec();

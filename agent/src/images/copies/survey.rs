@@ -16,7 +16,7 @@ use crate::identity::roster;
 use crate::images::{Images, images};
 use crate::mesh::Mesh;
 use crate::mesh::wire::{Request, Response};
-use crate::store::shared_object;
+use crate::store::{read_json, shared_object};
 
 /// Prefix of the markers that `skein node reset` leaves; the member's id follows.
 pub const RESET_PREFIX: &str = "c/reset/";
@@ -53,7 +53,7 @@ pub fn reset_key(member: NodeId) -> String {
 pub fn records(view: &View) -> Vec<(String, Record)> {
     let prefix = keys::prefix(images(), None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
-        let record: Record = serde_json::from_slice(entry.value()).ok()?;
+        let record: Record = read_json(entry)?;
         (!record.blobs.is_empty()).then(|| (String::from_utf8_lossy(entry.key()).into_owned(), record))
     });
     all.collect()

@@ -26,7 +26,7 @@ use crate::events::Report;
 use crate::identity::pki::hex;
 use crate::objects::{Objects, Target};
 use crate::pods::probing::tls;
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, read_json};
 
 /// Prefix of the challenge responses in the store; a token follows. Anyone can read them over HTTP.
 pub const PROOFS: &str = "acme/";
@@ -328,7 +328,7 @@ impl Task<'_> {
     fn history(&self, issuer: &IssuerSettings) -> History {
         let view = self.leader.cluster.store.view();
         let entry = view.get(self.history_key().as_bytes());
-        let stored: Option<History> = entry.and_then(|entry| serde_json::from_slice(entry.value()).ok());
+        let stored: Option<History> = entry.and_then(read_json);
         let digest = |inputs: Value| hex(&Sha256::digest(inputs.to_string())[..8]);
         let subject = digest(json!([Acme::new(&issuer.acme).server(), self.desired.names]));
         let settings = digest(json!([issuer.acme, issuer.has_self_check, self.desired.retry]));

@@ -9,7 +9,7 @@ use raft_store::View;
 
 use super::{Part, Write, namespace_in};
 use crate::access::Caller;
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// The number of existing pods that are checked when a namespace's label changes.
 const MAX_CHECKED_PODS: usize = 3_000;
@@ -123,7 +123,7 @@ fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_
 fn existing_pods(view: &View, namespace: &Object) -> Vec<String> {
     let prefix = keys::prefix(Pod::KIND, Some(namespace.name()));
     let mut entries = view.prefix(prefix.as_bytes(), None);
-    let pods = entries.by_ref().take(MAX_CHECKED_PODS).filter_map(|entry| decode_object(entry).ok());
+    let pods = entries.by_ref().take(MAX_CHECKED_PODS).filter_map(read_object);
     let mut warnings = Policy::of(namespace).enforce.warnings_about(namespace.name(), pods);
     warnings.extend(entries.next().map(|_| format!("only the first {MAX_CHECKED_PODS} pods were checked")));
     warnings

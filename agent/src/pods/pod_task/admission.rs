@@ -18,7 +18,7 @@ use crate::network::FabricError;
 use crate::pods::rejection;
 use crate::pods::rejection::Rejection;
 use crate::pods::{fields, plan};
-use crate::store::decode_object;
+use crate::store::read_object;
 
 impl PodTask {
     /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
@@ -98,8 +98,7 @@ impl PodTask {
         let prefix = keys::prefix(Pod::KIND, None);
         let mentions = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
         let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions(entry.value()));
-        let holder =
-            entries.filter_map(|entry| decode_object(entry).ok()).find(|other| other.uid() == owner)?;
+        let holder = entries.filter_map(read_object).find(|other| other.uid() == owner)?;
         if plan::is_terminal(&holder) {
             return None;
         }

@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::events::Report;
 use crate::pods::limits;
 use crate::pods::spec::SpecError;
-use crate::store::decode_object;
+use crate::store::read_object;
 
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -92,7 +92,7 @@ impl PodTask {
 
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let mark_stopped = |entry: Option<&Entry>| {
-            let old = decode_object(entry?).ok()?.without_resource_version();
+            let old = read_object(entry?)?.without_resource_version();
             if old.uid() != pod.uid() || containers::stopped(&old).is_some() {
                 return None;
             }

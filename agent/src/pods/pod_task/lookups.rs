@@ -25,7 +25,7 @@ use crate::pods::spec;
 use crate::pods::spec::PodContext;
 use crate::pods::tokens::TokenReader;
 use crate::pods::{PodHost, dependencies, fields, volumes};
-use crate::store::decode_object;
+use crate::store::{self, read_object};
 
 /// Shared by a pod's task and the tasks that start its containers.
 #[derive(Clone)]
@@ -50,14 +50,11 @@ impl Lookups {
             None if name == service_accounts::ROOT_CA => {
                 Some(Object(json!({"data": {"ca.crt": self.host.cluster.identity.ca_certificate}})))
             }
-            found => decode_object(found?).ok(),
+            found => read_object(found?),
         };
 
         let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
-        let services = |namespace: &str| {
-            let prefix = keys::prefix(Service::KIND, Some(namespace));
-            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
-        };
+        let services = |namespace: &str| store::list(view, Service::KIND, Some(namespace));
         let host_ip = self.host.cluster.host_ip();
         let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let is_hosts = Pod::of(pod).spec().host_network();

@@ -18,7 +18,7 @@ use crate::pods::plan;
 use crate::pods::plan::Facts;
 use crate::pods::status;
 use crate::pods::status::{Observed, Reason, Waiting};
-use crate::store::{TransactError, decode_object};
+use crate::store::{TransactError, read_object};
 
 /// A lasting failure is reported again after this time, because events expire.
 const REPEAT_MS: u64 = 300_000;
@@ -140,7 +140,7 @@ impl PodTask {
         let mut pod = pod.clone();
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let with_status = |entry: Option<&Entry>| {
-            let mut current = decode_object(entry?).ok()?.without_resource_version();
+            let mut current = read_object(entry?)?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
             let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
             Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());

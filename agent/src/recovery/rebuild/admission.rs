@@ -23,7 +23,7 @@ use crate::keyring::signing::{self, SignError};
 use crate::members::duplicate_members;
 use crate::members::incarnations::{Incarnations, MayReplace};
 use crate::mesh::wire::{JoinAnswer, JoinRequest, Response};
-use crate::store::{Attempts, TransactError, TransactionBuilder, decode_object};
+use crate::store::{self, Attempts, TransactError, TransactionBuilder};
 
 /// A node's request to rejoin under a new key.
 pub struct RejoinRequest {
@@ -172,8 +172,7 @@ async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
     let Some(kind) = Kind::by_name("Node") else { return };
 
     let view = cluster.store.view();
-    let node =
-        view.get(keys::object(kind, "", &old.name).as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let node = store::get(view, kind, "", &old.name);
     let Some(node) = node else { return };
 
     let message = format!(

@@ -286,7 +286,7 @@ impl Cache {
 
     /// Records that the store has confirmed a planned write.
     pub fn confirm(&mut self, key: &ObjectKey, revision: Revision) {
-        for cached in self.objects.get_mut(key) {
+        if let Some(cached) = self.objects.get_mut(key) {
             cached.revision = revision;
         }
     }

@@ -13,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::cache::{Cached, PodRef};
+use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::pod::PodInfo;
 use super::replica_set::{MIN_READY_SECONDS, set_replica_failure, template_rejection};
@@ -169,7 +170,7 @@ impl<'a> Reconciler<'a> {
     /// Deletes terminated pods, duplicates, and pods on nodes that are no longer eligible.
     fn delete_unwanted(&self, step: &mut Step) {
         for pod in self.without_node.iter() {
-            self.remove(pod, step);
+            self.remove(pod, DeletionCause::NodeIneligible, step);
         }
 
         for target in &self.targets {
@@ -179,8 +180,10 @@ impl<'a> Reconciler<'a> {
                 let seen = if self.is_new(pod) { &mut has_new } else { &mut has_old };
                 if pod.2.is_terminated() {
                     self.replace_terminated(target, pod, step);
-                } else if !target.may_stay || std::mem::replace(seen, true) {
-                    self.remove(pod, step);
+                } else if !target.may_stay {
+                    self.remove(pod, DeletionCause::NodeIneligible, step);
+                } else if std::mem::replace(seen, true) {
+                    self.remove(pod, DeletionCause::Duplicate, step);
                 }
             }
         }
@@ -196,14 +199,14 @@ impl<'a> Reconciler<'a> {
                 let name = pod.1.object.name();
                 let text = format!("Found failed daemon pod {name} on node {}: recreating it", target.name);
                 step.warn((self.set.kind, &self.set.object), "FailedDaemonPod", text);
-                self.remove(pod, step);
+                self.remove(pod, DeletionCause::Terminated, step);
             }
         }
     }
 
-    fn remove(&self, (key, pod, _): &PodRef<'_>, step: &mut Step) {
+    fn remove(&self, (key, pod, _): &PodRef<'_>, cause: DeletionCause, step: &mut Step) {
         if step.has_capacity() {
-            removal::remove(self.cx, key, pod, step);
+            removal::remove_because(self.cx, key, pod, cause, step);
             step.record_pod((self.set.kind, &self.set.object), "SuccessfulDelete", "Deleted", &pod.object);
         }
     }
@@ -280,7 +283,7 @@ impl<'a> Reconciler<'a> {
         for (index, action) in rolling::next(&states, bounds) {
             match (action, active(eligible[index], false)) {
                 (Action::CreateNew, _) => self.create(eligible[index], step),
-                (Action::DeleteOld, Some(old)) => self.remove(&old, step),
+                (Action::DeleteOld, Some(old)) => self.remove(&old, DeletionCause::Rollout, step),
                 (Action::DeleteOld, None) => {}
             }
         }

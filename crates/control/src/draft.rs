@@ -8,6 +8,7 @@ use api::typed::Job;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction, Value};
 
 use super::cache::Cache;
+use super::explanation::Explanation;
 use super::key::ObjectKey;
 use super::step::{EventRecord, MIN_OP_SIZE, Step};
 
@@ -27,6 +28,8 @@ pub struct Batch {
     pub id: u64,
     pub transaction: Transaction,
     pub events: Vec<EventRecord>,
+    /// Why it places or deletes pods.
+    pub explanations: Vec<Explanation>,
 }
 
 /// A planned write to one key.
@@ -48,6 +51,7 @@ struct Group {
     raw_compares: Vec<Compare>,
     raw_deletes: BTreeSet<String>,
     events: Vec<EventRecord>,
+    explanations: Vec<Explanation>,
 }
 
 impl Group {
@@ -57,6 +61,7 @@ impl Group {
         self.raw_compares.extend(other.raw_compares);
         self.raw_deletes.extend(other.raw_deletes);
         self.events.extend(other.events);
+        self.explanations.extend(other.explanations);
     }
 
     fn is_empty(&self) -> bool {
@@ -163,6 +168,7 @@ impl Draft {
         group.raw_compares.append(&mut step.raw_compares);
         group.raw_deletes.extend(step.raw_deletes.drain(..));
         group.events.append(&mut step.events);
+        group.explanations.append(&mut step.explanations);
     }
 
     /// The group for a step. All groups that the step touches are merged into the largest one.
@@ -272,7 +278,7 @@ impl InFlight {
 
         let writes = group.writes.into_iter().map(|(key, planned)| (key, planned.value)).collect();
         self.pending.insert(self.last_id, PendingBatch { writes, size, result: None });
-        Batch { id: self.last_id, transaction, events: group.events }
+        Batch { id: self.last_id, transaction, events: group.events, explanations: group.explanations }
     }
 
     pub fn record_result(&mut self, id: u64, result: BatchResult) {

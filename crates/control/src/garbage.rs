@@ -16,6 +16,7 @@ use api::typed::{
 };
 
 use super::cache::{Cached, owner_uids};
+use super::explanation::DeletionCause;
 use super::fencing::policy;
 use super::job::tracking;
 use super::key::{ObjectKey, Uid};
@@ -38,7 +39,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     } else if cached.object.is_deleting() {
         release_dependents(cx, key, cached, &mut step);
     } else if is_collectable(cx, &cached.object) {
-        removal::remove(cx, key, &with_foreground_finalizer(cx, cached), &mut step);
+        removal::remove_because(
+            cx,
+            key,
+            &with_foreground_finalizer(cx, cached),
+            DeletionCause::OwnerDeleted,
+            &mut step,
+        );
     } else if let Some((owner_key, owner)) =
         non_matching_controller(cx, cached).or_else(|| foreground_owner(cx, &cached.object))
     {

@@ -18,6 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::cache::Cached;
 use super::conditions::{self, Condition};
+use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::replica_set::{
     set_replica_failure, template_rejection, unscheduled_allowance, unscheduled_limit_message,
@@ -52,7 +53,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut object = job.object.clone();
     let mut rejection = None;
     if outcome::finished_at(&job.object).is_some() {
-        delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, &mut step);
+        delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, DeletionCause::JobEnded, &mut step);
         delete_after_ttl(cx, key, job, &mut step);
     } else if is_live {
         tracking::start(cx, &mut object);
@@ -137,18 +138,18 @@ fn advance(
     let outcome = outcome::recorded(object).or_else(|| outcome::evaluate(cx, object, pods, step));
     if let Some(outcome) = outcome {
         let counts_as = if outcome.is_success { CountAs::Uncounted } else { CountAs::Failed };
-        delete_active(cx, pods, usize::MAX, counts_as, step);
+        delete_active(cx, pods, usize::MAX, counts_as, DeletionCause::JobEnded, step);
         let is_finished = pods.active.is_empty() && pods.terminating == 0 && pods.backlog == 0;
         outcome.write(cx, job, object, is_finished, step);
         return None;
     }
 
     if is_suspended(object) {
-        delete_active(cx, pods, usize::MAX, CountAs::Uncounted, step);
+        delete_active(cx, pods, usize::MAX, CountAs::Uncounted, DeletionCause::JobSuspended, step);
         return None;
     }
 
-    delete_active(cx, pods, pods.surplus, CountAs::Uncounted, step);
+    delete_active(cx, pods, pods.surplus, CountAs::Uncounted, DeletionCause::ScaleDown, step);
     let waits_for_termination = awaits_termination(object) || pods.has_stopping_fenced_pod;
     let missing = desired_active(object, pods) - pods.active.len() as i64;
     let missing =
@@ -160,7 +161,7 @@ fn advance(
         _ => {
             pods.active.sort_by_key(|(key, _, pod)| (pod.is_ready(), (*key).clone()));
             let surplus = usize::try_from(missing.unsigned_abs()).unwrap_or(usize::MAX);
-            delete_active(cx, pods, surplus, CountAs::Uncounted, step);
+            delete_active(cx, pods, surplus, CountAs::Uncounted, DeletionCause::ScaleDown, step);
         }
     }
 
@@ -254,7 +255,14 @@ enum CountAs {
 }
 
 /// Deletes up to `limit` active pods, as many as fit into the step. The rest stay active.
-fn delete_active(cx: &Context<'_>, pods: &mut Pods<'_>, limit: usize, counts_as: CountAs, step: &mut Step) {
+fn delete_active(
+    cx: &Context<'_>,
+    pods: &mut Pods<'_>,
+    limit: usize,
+    counts_as: CountAs,
+    cause: DeletionCause,
+    step: &mut Step,
+) {
     let mut stopped = 0;
     for (key, cached, _) in pods.active.iter().take(limit) {
         if !step.has_capacity() {
@@ -262,8 +270,8 @@ fn delete_active(cx: &Context<'_>, pods: &mut Pods<'_>, limit: usize, counts_as:
         }
 
         match counts_as {
-            CountAs::Uncounted => removal::remove(cx, key, &tracking::untracked(cached), step),
-            CountAs::Failed => removal::remove(cx, key, cached, step),
+            CountAs::Uncounted => removal::remove_because(cx, key, &tracking::untracked(cached), cause, step),
+            CountAs::Failed => removal::remove_because(cx, key, cached, cause, step),
         }
 
         let is_deleted =

@@ -26,6 +26,7 @@ mod disruption_budget;
 mod draft;
 mod endpoints;
 mod event_expiry;
+pub mod explanation;
 pub mod features;
 pub mod fencing;
 pub mod forecast;
@@ -119,6 +120,7 @@ pub struct Control {
     admissions: Admissions,
     /// Nothing is stored, and no webhook is called.
     is_simulation: bool,
+    is_explaining: bool,
 }
 
 impl Control {
@@ -152,6 +154,7 @@ impl Control {
             rebalancer: RefCell::default(),
             admissions: Admissions::default(),
             is_simulation: false,
+            is_explaining: false,
         };
 
         // Definitions come first, because they name the kinds of other keys.
@@ -258,6 +261,11 @@ impl Control {
         }
     }
 
+    /// Whether batches carry [`Batch::explanations`]. Explaining a placement checks every node once more.
+    pub fn set_explaining(&mut self, is_explaining: bool) {
+        self.is_explaining = is_explaining;
+    }
+
     /// Records the result of a batch for the next `plan`.
     pub fn record_result(&mut self, id: u64, result: BatchResult) {
         self.pending_writes.record_result(id, result);
@@ -294,6 +302,7 @@ impl Control {
             outages,
             tickets: Tickets::NONE,
             is_simulation: self.is_simulation,
+            is_explaining: self.is_explaining,
         }
     }
 

@@ -10,6 +10,7 @@ use raft_store::View;
 
 use super::cache::Cached;
 use super::conditions::{self, Condition};
+use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::removal;
 use super::step::{Context, Step, namespace_key};
@@ -105,7 +106,7 @@ fn content<'a>(cx: &Context<'a>, name: &str) -> Vec<(&'a ObjectKey, &'a Cached)>
 
 fn delete_object(cx: &Context<'_>, key: &ObjectKey, cached: &Cached) -> Step {
     let mut step = Step::default();
-    removal::remove(cx, key, cached, &mut step);
+    removal::remove_because(cx, key, cached, DeletionCause::NamespaceDeleted, &mut step);
     step
 }
 

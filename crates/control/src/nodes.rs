@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::cache::{Cache, Cached, PodRef};
 use super::conditions::{self, Condition};
+use super::explanation::DeletionCause;
 use super::key::{MEMBERS, ObjectKey};
 use super::pod::{PodInfo, Tolerance};
 use super::step::{Context, Step};
@@ -117,7 +118,7 @@ fn state(cache: &Cache, node: &str) -> &'static str {
 /// Abandons a pod on an unreachable node. One with finalizers keeps its object until they are removed, but no longer counts.
 pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step) {
     let writes = step.writes.len();
-    removal::remove(cx, key, cached, step);
+    removal::remove_because(cx, key, cached, DeletionCause::NodeFailure, step);
 
     if step.writes.len() > writes {
         let text = format!("Node {} is {}: replacing the pod", pod.node, state(cx.cache, &pod.node));
@@ -145,7 +146,13 @@ fn evict(
         () if is_paused => step.wake_at(cx.now.wall.checked_add(PAUSE_INTERVAL).ok()?),
         () if !may_evict(cx, (key, cached, pod), &mut step) => {}
         () => {
-            removal::remove(cx, key, &taints::disrupted(cx, cached), &mut step);
+            removal::remove_because(
+                cx,
+                key,
+                &taints::disrupted(cx, cached),
+                DeletionCause::NodeFailure,
+                &mut step,
+            );
             step.read(self::key(&pod.node));
 
             let text = match Health::of(&node.object) {

@@ -7,6 +7,7 @@ use api::{Kind, Object};
 use jiff::{SignedDuration, Timestamp};
 
 use super::cache::Cached;
+use super::explanation::{DeletionCause, Explanation, PodAction};
 use super::fencing;
 use super::key::ObjectKey;
 use super::nodes;
@@ -31,6 +32,25 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
 
     // If the node has returned in the meantime, the transaction fails.
     step.reads.extend(cached.pod.as_ref().filter(|_| is_lost).map(|pod| nodes::key(&pod.node)));
+}
+
+/// Like [`remove`], and explains the deletion if the object is a pod that was not being deleted yet.
+pub fn remove_because(
+    cx: &Context<'_>,
+    key: &ObjectKey,
+    cached: &Cached,
+    cause: DeletionCause,
+    step: &mut Step,
+) {
+    remove(cx, key, cached, step);
+
+    if cx.is_explaining
+        && !cached.object.is_deleting()
+        && let Some(pod) = &cached.pod
+    {
+        let action = PodAction::Deleted { node: pod.node.to_string(), cause };
+        step.explanations.push(Explanation::new(&cached.object, action));
+    }
 }
 
 /// Whether other objects must be deleted before one of this kind.

@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::typed::ConditionStatus::True;
-use api::typed::{PodPhase, ReplicaSet, Workload};
+use api::typed::{Deployment, PodPhase, ReplicaSet, Workload};
 use jiff::Timestamp;
 
 use super::cache::{Cached, PodRef};
 use super::conditions::{self, Condition, REPLICA_FAILURE};
-use super::key::ObjectKey;
+use super::deployment::has_template_of;
+use super::explanation::DeletionCause;
+use super::key::{ObjectKey, Uid};
 pub use super::nodes::is_serving;
 use super::pod::PodInfo;
 use super::rebalance::moving::Move;
@@ -269,14 +271,24 @@ fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Ste
         cx.cache.counts(set.object.uid()).map(|(node, count)| (node, count.active)).collect();
     active.sort_by_cached_key(|(key, cached, pod)| deletion_rank(cx, set, (key, cached, pod), &per_node));
 
+    let is_rollout = cx.is_explaining && is_outdated(cx, set);
+    let cause = if is_rollout { DeletionCause::Rollout } else { DeletionCause::ScaleDown };
     for (key, cached, _) in active.into_iter().take(surplus) {
         if !step.has_capacity() {
             return;
         }
 
-        removal::remove(cx, key, cached, step);
+        removal::remove_because(cx, key, cached, cause, step);
         step.record_pod((set.kind, &set.object), "SuccessfulDelete", "Deleted", &cached.object);
     }
+}
+
+/// Whether the set belongs to a Deployment that now has another template.
+fn is_outdated(cx: &Context<'_>, set: &Cached) -> bool {
+    let owner = set.object.controller_uid().and_then(|uid| cx.cache.by_uid(&Uid::new(uid)));
+    owner.is_some_and(|(_, owner)| {
+        owner.kind == Deployment::KIND && !has_template_of(&set.object, &owner.object)
+    })
 }
 
 type Rank = (

@@ -26,6 +26,7 @@ use serde_json::json;
 
 use super::cache::{Cached, Count, Load, PodRef};
 use super::conditions::{self, Condition};
+use super::explanation::{Explanation, Placement, PodAction};
 use super::key::ObjectKey;
 use super::pod::PodInfo;
 use super::priority;
@@ -301,7 +302,9 @@ impl<'a> Pass<'a> {
 
             let Some(best) = ranking.best().filter(|_| !self.is_full()) else { return position };
             let index = group.feasible[best].0;
-            let step = self.assign(pod.0, pod.1, index, &group.claims);
+            let explanation = self.cx.is_explaining.then(|| self.explain(pod, index, group));
+            let mut step = self.assign(pod.0, pod.1, index, &group.claims);
+            step.explanations.extend(explanation);
             self.placed.push(step);
             self.assume(*pod, index);
             group.add(&self.nodes[index]);
@@ -407,6 +410,48 @@ impl<'a> Pass<'a> {
         }
     }
 
+    /// Why a pod does not fit on a node. Empty if it does.
+    fn rejection_reasons(
+        &self,
+        index: usize,
+        (_, cached, info): &PodRef<'_>,
+        claims: &Claims<'_>,
+        pod_rules: &PodRules,
+        network: Option<&api::network::Network>,
+    ) -> Vec<String> {
+        let node = &self.nodes[index];
+        if let Some(reason) = node.rejection_reason(&cached.object).or_else(|| claims.rejection_reason(node))
+        {
+            return vec![reason];
+        }
+
+        let mut reasons = node.insufficient_resources(&self.loads[index], info);
+        if reasons.is_empty() {
+            reasons.extend(pod_rules.rejection_reason(node).map(String::from));
+        }
+        if reasons.is_empty() && self.lacks_address(index, network) {
+            reasons.push(addresses::NO_FREE_ADDRESS.into());
+        }
+
+        reasons
+    }
+
+    /// Explains the choice of a node, before the pod is counted on it.
+    fn explain(&self, pod: &PodRef<'_>, chosen: usize, group: &Group<'_>) -> Explanation {
+        let mut rejections = Vec::new();
+        for (index, node) in self.nodes.iter().enumerate() {
+            let reasons =
+                self.rejection_reasons(index, pod, &group.claims, &group.pod_rules, group.network.as_ref());
+            if !reasons.is_empty() {
+                rejections.push((node.name.to_string(), reasons));
+            }
+        }
+
+        let node = self.nodes[chosen].name.to_string();
+        let candidates = self.nodes.len() - rejections.len();
+        Explanation::new(&pod.1.object, PodAction::Placed(Placement { node, candidates, rejections }))
+    }
+
     /// Summarizes why each node rejects the pod.
     fn unschedulable_message(
         &self,
@@ -414,25 +459,14 @@ impl<'a> Pass<'a> {
         claims: &Claims<'_>,
         pod_rules: &PodRules,
     ) -> String {
-        let (_, cached, info) = pending;
         if self.nodes.is_empty() {
             return "no nodes available to schedule pods".into();
         }
 
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        let network = addresses::network_of(self.cx, &cached.object);
-        for (index, (node, load)) in self.nodes.iter().zip(&self.loads).enumerate() {
-            let rejection = node.rejection_reason(&cached.object).or_else(|| claims.rejection_reason(node));
-            let mut reasons =
-                rejection.map_or_else(|| node.insufficient_resources(load, info), |reason| vec![reason]);
-            if reasons.is_empty() {
-                reasons.extend(pod_rules.rejection_reason(node).map(String::from));
-            }
-            if reasons.is_empty() && self.lacks_address(index, network.as_ref()) {
-                reasons.push(addresses::NO_FREE_ADDRESS.into());
-            }
-
-            for reason in reasons {
+        let network = addresses::network_of(self.cx, &pending.1.object);
+        for index in 0..self.nodes.len() {
+            for reason in self.rejection_reasons(index, pending, claims, pod_rules, network.as_ref()) {
                 *counts.entry(reason).or_default() += 1;
             }
         }

@@ -17,6 +17,7 @@ use api::validate::workload::share;
 use serde_json::Value;
 
 use super::cache::{Cached, PodRef};
+use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::pod::PodInfo;
 use super::replica_set::{
@@ -264,8 +265,16 @@ impl<'a> Reconciler<'a> {
     }
 
     fn remove(&self, ordinal: i64, step: &mut Step) {
-        let Some((key, pod, _)) = self.pods.get(&ordinal) else { return };
-        removal::remove(self.cx, key, pod, step);
+        let Some((key, pod, info)) = self.pods.get(&ordinal) else { return };
+        let cause = if !self.is_desired(ordinal) {
+            DeletionCause::ScaleDown
+        } else if info.is_terminated() {
+            DeletionCause::Terminated
+        } else {
+            DeletionCause::Rollout
+        };
+
+        removal::remove_because(self.cx, key, pod, cause, step);
         self.record_event("SuccessfulDelete", "delete", pod.object.name(), step);
     }
 

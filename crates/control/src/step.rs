@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use raft_store::{Compare, Value, Version, View};
 
 use super::cache::{Cache, Cached};
+use super::explanation::Explanation;
 use super::key::ObjectKey;
 use super::outages::Outages;
 use admission::{Notes, Tickets};
@@ -86,6 +87,8 @@ pub struct Context<'a> {
     pub tickets: &'a Tickets,
     /// The cache holds a state that will never be stored.
     pub is_simulation: bool,
+    /// Steps are to carry [`Step::explanations`].
+    pub is_explaining: bool,
 }
 
 impl<'a> Context<'a> {
@@ -158,6 +161,7 @@ pub struct Step {
     /// Further keys to delete: allocations and expired events.
     pub raw_deletes: Vec<String>,
     pub events: Vec<EventRecord>,
+    pub explanations: Vec<Explanation>,
     /// When to reconcile again.
     pub wake: Option<Timestamp>,
     /// There is more to do: reconcile again after the other queued work.
@@ -173,11 +177,17 @@ pub struct Checkpoint {
     writes: usize,
     write_size: usize,
     events: usize,
+    explanations: usize,
 }
 
 impl Step {
     pub fn checkpoint(&self) -> Checkpoint {
-        Checkpoint { writes: self.writes.len(), write_size: self.write_size, events: self.events.len() }
+        Checkpoint {
+            writes: self.writes.len(),
+            write_size: self.write_size,
+            events: self.events.len(),
+            explanations: self.explanations.len(),
+        }
     }
 
     /// Discards the writes and events that were added since the checkpoint. No quota may have been charged since then.
@@ -185,6 +195,7 @@ impl Step {
         self.writes.truncate(checkpoint.writes);
         self.write_size = checkpoint.write_size;
         self.events.truncate(checkpoint.events);
+        self.explanations.truncate(checkpoint.explanations);
     }
 
     pub fn put(&mut self, key: ObjectKey, kind: &'static Kind, object: Object) {

@@ -10,6 +10,7 @@ use jiff::SignedDuration;
 
 use super::cache::Cached;
 use super::conditions::{self, Condition};
+use super::explanation::DeletionCause;
 use super::key::ObjectKey;
 use super::pod::Tolerance;
 use super::removal;
@@ -60,7 +61,7 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
         if deadline > cx.now.wall {
             step.wake_at(deadline);
         } else {
-            removal::remove(cx, pod_key, &disrupted(cx, pod), &mut step);
+            removal::remove_because(cx, pod_key, &disrupted(cx, pod), DeletionCause::Taint, &mut step);
             step.read(key.clone());
 
             let name = taint.key();

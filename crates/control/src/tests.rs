@@ -10,6 +10,7 @@ mod daemon_sets;
 mod default_objects;
 mod disruption_budgets;
 mod endpoints;
+mod explanations;
 mod failover_delays;
 mod faults;
 mod fencing_simulation;

@@ -9,6 +9,7 @@ use super::choice::Choice;
 use super::eligibility::{self, key_of};
 use crate::cache::{Cached, PodRef};
 use crate::conditions::{self, Condition};
+use crate::explanation::DeletionCause;
 use crate::key::Uid;
 use crate::nodes::is_serving;
 use crate::pod::container_statuses;
@@ -136,7 +137,7 @@ impl<'a> Move<'a> {
 
         if let Some(why) = failure {
             if is_serving(cx, self.old.2) {
-                removal::remove(cx, new_key, new, step);
+                removal::remove_because(cx, new_key, new, DeletionCause::RebalancingFailed, step);
                 step.reads.extend([key_of(set), self.old.0.clone()]);
             } else {
                 self.release(step);
@@ -154,7 +155,7 @@ impl<'a> Move<'a> {
             return Progress::Waiting;
         }
 
-        removal::remove(cx, self.old.0, self.old.1, step);
+        removal::remove_because(cx, self.old.0, self.old.1, DeletionCause::Rebalancing, step);
         step.reads.extend(
             [key_of(set), new_key.clone(), nodes::key(target)].into_iter().chain(budgets().map(key_of)),
         );

@@ -18,6 +18,7 @@ use super::filter::NodeInfo;
 use super::{Group, Pass, score};
 use crate::cache::{Cache, Load, PodRef};
 use crate::conditions::{self, Condition};
+use crate::explanation::DeletionCause;
 use crate::fencing::policy;
 use crate::key::ObjectKey;
 use crate::nodes::is_serving;
@@ -292,6 +293,6 @@ fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'
     };
 
     conditions::set(&mut victim.object, &condition, &cx.time());
-    removal::remove(cx, key, &victim, step);
+    removal::remove_because(cx, key, &victim, DeletionCause::Preemption, step);
     step.record_event((cached.kind, &cached.object), "Preempted", message);
 }

@@ -13,6 +13,7 @@ use raft_store::{
 };
 use serde_json::{Value, json};
 
+use crate::explanation::Explanation;
 use crate::step::Random;
 use crate::volumes::directory::VOLUMES_DIR_ANNOTATION;
 use crate::{Batch, BatchResult, Control, Now};
@@ -34,6 +35,7 @@ pub struct Fixture {
     pub wall_offset_ms: i64,
     pub eviction_paused: bool,
     pub events: Vec<(String, String)>,
+    pub explanations: Vec<Explanation>,
 }
 
 pub fn kind(name: &str) -> &'static Kind {
@@ -69,6 +71,7 @@ impl Fixture {
             wall_offset_ms: 0,
             eviction_paused: false,
             events: Vec::new(),
+            explanations: Vec::new(),
         };
 
         fixture.propose(Command::OpenSession { session: SESSION });
@@ -237,6 +240,7 @@ impl Fixture {
         self.control.record_result(batch.id, result);
 
         if result != BatchResult::Rejected {
+            self.explanations.extend(batch.explanations);
             self.events
                 .extend(batch.events.into_iter().map(|event| (event.reason.to_string(), event.message)));
         }

@@ -12,6 +12,7 @@ use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 
 use comparison::{Comparison, Now, Verdict};
+use tracing::Instrument;
 
 /// Kept current by `members::clock_check`.
 static COMPARISON: LazyLock<Mutex<Comparison>> = LazyLock::new(Mutex::default);
@@ -92,6 +93,15 @@ where
     F::Output: Send + 'static,
 {
     tokio::spawn(future)
+}
+
+/// Like [`spawn`], for a task that is part of the caller's work: it logs in the caller's span.
+pub fn spawn_in_span<F>(future: F) -> tokio::task::JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    spawn(future.in_current_span())
 }
 
 /// Runs blocking disk I/O or a long computation outside the async worker threads.

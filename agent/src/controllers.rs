@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::explanation::Explanation;
 use control::{Batch, BatchResult, Control, EventRecord, Now};
 use raft_store::{Epoch, Revision, View};
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, info, warn};
+use tracing::{Level, debug, debug_span, info, warn};
 
 use crate::clock::comparison::Verdict;
-use crate::clock::{self, spawn};
+use crate::clock::{self, spawn, spawn_in_span};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::members::clock_check;
@@ -109,6 +110,7 @@ impl Driver<'_> {
 
     fn plan(&mut self) {
         let view = self.views.borrow_and_update().clone();
+        let _pass = debug_span!("controllers", epoch = self.epoch.0, revision = view.revision().0).entered();
         let eviction_paused = crate::members::eviction_pause::is_on(&view);
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
 
@@ -119,6 +121,7 @@ impl Driver<'_> {
 
         self.seen = view.revision().max(self.seen);
         self.control.set_clock_trusted(clock::verdict() == Verdict::Trusted);
+        self.control.set_explaining(tracing::enabled!(Level::DEBUG));
 
         let batches = self.control.plan(&view, now, eviction_paused);
         let took = clock::millis() - now.millis;
@@ -128,14 +131,7 @@ impl Driver<'_> {
             let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
             let first = batches.iter().flat_map(|batch| &batch.transaction.ops).next();
             let first = first.map(|op| String::from_utf8_lossy(&op.key().0).into_owned()).unwrap_or_default();
-            debug!(
-                batches = batches.len(),
-                writes,
-                first,
-                took_ms = took,
-                revision = view.revision().0,
-                "planned"
-            );
+            debug!(batches = batches.len(), writes, first, took_ms = took, "planned");
         }
 
         for batch in batches {
@@ -148,7 +144,14 @@ impl Driver<'_> {
         }
 
         for event in events {
-            drop(self.events.try_send(event));
+            log_event(&event);
+            self.queue_event(event);
+        }
+    }
+
+    fn queue_event(&self, event: EventRecord) {
+        if self.events.try_send(event).is_err() {
+            debug!("dropping an event: the queue is full");
         }
     }
 
@@ -157,7 +160,7 @@ impl Driver<'_> {
         let objects = self.objects.clone();
         let sender = self.sender.clone();
         let id = request.id;
-        spawn(async move {
+        spawn_in_span(async move {
             let result = objects.admit_for_controller(request, WriteOptions::default()).await;
             let _ = sender.send(BatchOutcome::Admitted(id, result));
         });
@@ -181,10 +184,13 @@ impl Driver<'_> {
         let store = self.cluster.store.clone();
         let epoch = self.epoch;
         let sender = self.sender.clone();
-        spawn(async move {
-            let Batch { id, transaction, events } = batch;
+        spawn_in_span(async move {
+            let Batch { id, transaction, events, explanations } = batch;
             let outcome = match store.transact(transaction, Some(epoch)).await {
-                Ok(revision) => BatchOutcome::Answered(id, BatchResult::Applied(revision), events),
+                Ok(revision) => {
+                    log_applied(&explanations, &events);
+                    BatchOutcome::Answered(id, BatchResult::Applied(revision), events)
+                }
                 Err(TransactError::CompareFailed { key, .. }) => {
                     debug!(id, key = %String::from_utf8_lossy(&key.0), "controller write conflicted with another write");
                     BatchOutcome::Answered(id, BatchResult::Rejected, Vec::new())
@@ -213,7 +219,7 @@ impl Driver<'_> {
             Some(BatchOutcome::Answered(id, answer, events)) => {
                 self.control.record_result(id, answer);
                 for event in events {
-                    let _ = self.events.try_send(event);
+                    self.queue_event(event);
                 }
                 true
             }
@@ -227,6 +233,27 @@ impl Driver<'_> {
             }
             Some(BatchOutcome::Deposed) | None => false,
         }
+    }
+}
+
+fn log_applied(explanations: &[Explanation], events: &[EventRecord]) {
+    for Explanation { pod, action } in explanations {
+        debug!(%pod, "{action}");
+    }
+    for event in events {
+        log_event(event);
+    }
+}
+
+fn log_event(EventRecord { kind, object, reason, message, .. }: &EventRecord) {
+    debug!(kind = %kind.kind, object = %qualified_name(object), %reason, "{message}");
+}
+
+/// `NAMESPACE/NAME`, or only the name of an object without a namespace.
+fn qualified_name(object: &api::Object) -> String {
+    match object.namespace() {
+        "" => object.name().into(),
+        namespace => format!("{namespace}/{}", object.name()),
     }
 }
 

@@ -10,6 +10,7 @@ use api::{Object, duration, keys};
 use raft_store::View;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use tracing::debug;
 
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
@@ -78,9 +79,14 @@ impl Report {
         let plan = first
             .iter()
             .fold(TransactionBuilder::new(), |plan, report| report.add(plan, &view, cluster.name()));
-        let written = cluster.store.transact(plan.build(), None).await;
-        let conflicted =
-            if let Err(TransactError::CompareFailed { .. }) = written { first } else { Vec::new() };
+        let conflicted = match cluster.store.transact(plan.build(), None).await {
+            Ok(_) => Vec::new(),
+            Err(TransactError::CompareFailed { .. }) => first,
+            Err(error) => {
+                debug!(count = first.len(), %error, "cannot record events");
+                Vec::new()
+            }
+        };
 
         for report in conflicted.into_iter().chain(repeated) {
             report.send(cluster).await;
@@ -88,8 +94,10 @@ impl Report {
     }
 
     async fn write(self, store: &Store, source: &str) {
-        let _ =
-            store.transact(self.add(TransactionBuilder::new(), &store.view(), source).build(), None).await;
+        let plan = self.add(TransactionBuilder::new(), &store.view(), source);
+        if let Err(error) = store.transact(plan.build(), None).await {
+            debug!(namespace = self.namespace, name = self.name, reason = self.reason, %error, "cannot record an event");
+        }
     }
 
     fn add(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {

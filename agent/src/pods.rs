@@ -42,7 +42,7 @@ use runtime::Runtime;
 use runtime::ids::PodUid;
 use runtime::state::Event;
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{Instrument, debug_span, info};
 
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
@@ -310,14 +310,19 @@ impl Worker {
         }
 
         let (sender, receiver) = watch::channel(pod);
-        let task = pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone());
+        // The task adds the name, which a pod that was found in the runtime may not have yet.
+        let span = debug_span!("pod", name = tracing::field::Empty, uid = %uid.as_str());
+        let task = span.in_scope(|| {
+            pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone())
+        });
+
         let shared = self.shared.clone();
         let addresses = self.host.addresses.clone();
         let name = uid.clone();
         info!(pod = %uid.as_str(), "starting the pod's task");
 
         spawn(async move {
-            task.run().await;
+            task.run().instrument(span).await;
             // The address may have been restored for a pod that never started again.
             addresses.release(name.as_str());
             shared.forget(&name);

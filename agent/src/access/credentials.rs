@@ -11,6 +11,7 @@ use api::{keys, typed};
 use control::features;
 use raft_store::{Entry, View};
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
 use super::{MASTERS, User};
 use crate::store::{Store, TransactError, TransactionBuilder, read_json, read_object};
@@ -45,6 +46,11 @@ pub struct Record {
 
 impl Record {
     fn of(entry: &Entry) -> Option<Record> {
+        // The marker of the revoked legacy credentials is not a record.
+        if entry.key().strip_prefix(PREFIX.as_bytes()) == Some(LEGACY_CREDENTIALS.as_bytes()) {
+            return None;
+        }
+
         read_json(entry)
     }
 
@@ -106,8 +112,10 @@ pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
 pub async fn begin(store: &Store) {
     let mut changes = store.subscribe().membership();
     let raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
-    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok() {
-        let _ = revoke(store, LEGACY_CREDENTIALS).await;
+    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok()
+        && let Err(error) = revoke(store, LEGACY_CREDENTIALS).await
+    {
+        debug!(%error, "cannot revoke the legacy credentials");
     }
 }
 

@@ -18,7 +18,7 @@ use super::catalog::{self, Manifest};
 use super::restic::{self, Restic};
 use super::settings::{self, SETTINGS, Settings};
 use super::volume_jobs::restored_directory;
-use super::{BackupError, from_json, on_disk, pending, selection};
+use super::{BackupError, from_json, on_disk, pending};
 use crate::clock;
 use crate::config::Config;
 use crate::keyring::Secrets;

@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
+use tracing::{Instrument, Span, debug, debug_span};
 
 use super::hooks::{self, Phase};
 use super::restic::{self, Restic, Saved};
@@ -63,6 +64,18 @@ pub enum Job {
     },
 }
 
+impl Job {
+    fn span(&self) -> Span {
+        match self {
+            Job::Volumes { backup, group, .. } => {
+                debug_span!("backup", id = %backup, volumes = ?group.volumes)
+            }
+            Job::Blobs { backup, blobs, .. } => debug_span!("backup", id = %backup, blobs = blobs.len()),
+            Job::FindRestic | Job::FindRepository | Job::Prepare(_) => Span::none(),
+        }
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedVolumes {
     pub copies: BTreeMap<String, Result<VolumeCopy, String>>,
@@ -92,7 +105,12 @@ pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
     while let Some((job, mut reply)) = orders.0.recv().await {
         let backups = backups.clone();
         clock::spawn(async move {
-            let result = backups.perform(job, &mut reply).await;
+            let span = job.span();
+            let result = backups.perform(job, &mut reply).instrument(span.clone()).await;
+            if let Err(error) = &result {
+                debug!(parent: &span, %error, "a backup job failed");
+            }
+
             let _ = reply.send(result.map_err(|error| error.to_string()));
         });
     }
@@ -241,7 +259,9 @@ impl Backups {
     /// Cleans up after an agent that was stopped during a backup.
     async fn recover(&self) {
         let _alone = self.saving.lock().await;
-        let _ = on_disk(&self.path(LINKS), files::remove_tree).await;
+        if let Err(error) = on_disk(&self.path(LINKS), files::remove_tree).await {
+            debug!(%error, "cannot remove the links of an interrupted backup");
+        }
         if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
             self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }

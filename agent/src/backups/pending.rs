@@ -15,7 +15,7 @@ use control::directory::{RESTORE_ANNOTATION, provisioned_path, volume_node};
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tracing::{info, warn};
+use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::volume_jobs::{CreateStaging, Publish};
 use super::{BackupError, Backups, at, selection};
@@ -57,7 +57,8 @@ pub async fn run(backups: Arc<Backups>) {
         let mut has_failed = false;
         let volumes = marked(&changes.view(), backups.cluster.name());
         for volume in volumes {
-            has_failed |= !settle(&backups, volume.name()).await;
+            let span = debug_span!("restore", volume = %selection::label(&volume));
+            has_failed |= !settle(&backups, volume.name()).instrument(span).await;
         }
 
         if has_failed {
@@ -145,7 +146,9 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
         result = work => result,
         _ = changes.wait_for(is_abandoned) => Err(BackupError::Invalid("the volume was moved or deleted".into())),
     };
-    let _ = run_job(Remove(staging)).await;
+    if let Err(error) = run_job(Remove(staging)).await {
+        debug!(%error, "cannot remove the staging directory");
+    }
 
     result
 }

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+use tracing::debug;
 
 use super::catalog::{OURS, Snapshot};
 use super::directory::Tunnel;
@@ -195,6 +196,9 @@ impl Restic {
 
         // It would inherit the agent's protection from the OOM killer.
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
+        // The arguments are not logged, because a repository's address may hold credentials.
+        debug!(pid, "started restic");
+
         let mut messages = Messages::default();
         let ended = tokio::select! {
             ended = async { tokio::join!(exchange(input, output), messages.read(errors), child.wait()) } => Some(ended),
@@ -204,6 +208,7 @@ impl Restic {
             messages.add(&format!("no progress for {} s: is the repository reachable?", stall.as_secs()));
             return Err(failed(messages.text()));
         };
+        debug!(pid, ?status, "restic has exited");
 
         let status = status.map_err(|error| failed(error.to_string()))?;
         let only_files_vanished = status.code() == Some(INCOMPLETE) && !messages.has_unreadable;

@@ -13,11 +13,12 @@ use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
 use raft_store::View;
 use serde_json::{Value, json};
+use tracing::{Instrument, debug, debug_span};
 
 use super::catalog::{self, Manifest, Snapshot};
 use super::restic::Restic;
 use super::volume_jobs::Publish;
-use super::{BackupError, Backups, at, pending, selection};
+use super::{BackupError, Backups, at, pending};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
@@ -38,7 +39,10 @@ struct Source {
 pub fn fill(backups: Arc<Backups>) -> Fill {
     Arc::new(move |filling| {
         let backups = backups.clone();
-        Box::pin(async move { backups.fill(filling).await.map_err(|error| error.to_string()) })
+        let span = debug_span!("restore", claim = %filling.claim);
+        Box::pin(
+            async move { backups.fill(filling).instrument(span).await.map_err(|error| error.to_string()) },
+        )
     })
 }
 
@@ -135,7 +139,9 @@ impl Backups {
 
         if bound.is_err() {
             let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
-            let _ = objects.delete(target, &DeleteOptions::default()).await;
+            if let Err(error) = objects.delete(target, &DeleteOptions::default()).await {
+                debug!(volume = name, %error, "cannot delete the volume of a failed restore");
+            }
         }
 
         Ok(bound?)

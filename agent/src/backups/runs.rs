@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use raft_store::{Epoch, View};
 use serde_json::json;
 use tokio::sync::Semaphore;
-use tracing::{info, warn};
+use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::catalog::{self, Manifest};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
@@ -67,8 +67,9 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             if is_started {
                 let is_over =
                     |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
+                let backup = attempt(backups, &id, now).instrument(debug_span!("backup", %id));
                 tokio::select! {
-                    run = attempt(backups, &id, now) => finish(backups, epoch, run).await,
+                    run = backup => finish(backups, epoch, run).await,
                     _ = changes.wait_for(is_over) => {}
                 }
             }
@@ -166,6 +167,8 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
     let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
         planned.map_err(stopped)?;
+    debug!(volumes = volumes.len(), images = images.len(), ?left_out, "selected the contents");
+
     let state = backup::make(&backups.cluster, view).await.map_err(stopped)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
     let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;

@@ -14,7 +14,7 @@ use netfabric::Protocol;
 use netfabric::drill::{Isolation, StopToken};
 use raft_store::{NodeId, View};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::admission::{self, DrillError, Situation};
 use super::records::{self, Record};
@@ -56,7 +56,9 @@ impl Drills {
             if !order.request.dry_run {
                 warn!(kind = %drill.kind, seconds = drill.seconds, user = %drill.user, "starting a drill");
                 if let Err(error) = drills.perform(record).await {
-                    let _ = local::end(&drills.cluster.config.run);
+                    if let Err(error) = local::end(&drills.cluster.config.run) {
+                        debug!(%error, "cannot undo a drill that failed to start");
+                    }
                     return Err(failed(error));
                 }
             }
@@ -216,8 +218,10 @@ pub async fn run(drills: Arc<Drills>) {
             // The local state may be older than the drill.
             (None, Some(running)) => {
                 let confirmed = cluster.store.linearizable().await;
-                if confirmed.is_some_and(|view| recorded(&view).is_none()) {
-                    let _ = drills.end_here(&running.id).await;
+                if confirmed.is_some_and(|view| recorded(&view).is_none())
+                    && let Err(error) = drills.end_here(&running.id).await
+                {
+                    debug!(%error, "cannot end a drill whose record is gone");
                 }
             }
             _ => {}

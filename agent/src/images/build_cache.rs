@@ -9,6 +9,7 @@ use images::Digest;
 use images::build::Made;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
 use crate::clock;
 use crate::images::Images;
@@ -48,7 +49,9 @@ pub async fn remember(store: &Store, key: &Digest, made: Made) {
     let record =
         serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
     let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
-    let _ = store.transact(plan.build(), None).await;
+    if let Err(error) = store.transact(plan.build(), None).await {
+        debug!(%error, "cannot record a step in the build cache");
+    }
 }
 
 pub fn blobs(view: &View) -> Vec<Digest> {

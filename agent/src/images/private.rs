@@ -11,6 +11,7 @@ use api::pod_security::Level;
 use api::typed::Image;
 use images::registry::{Key, PLACES, Registry};
 use raft_store::View;
+use tracing::debug;
 
 use super::{Images, named};
 use crate::objects::guards::pod_security::policy;
@@ -52,7 +53,9 @@ impl Images {
 
         // If this fails, the namespace's next pod asks the registry again.
         let target = Target { kind: Image::KIND, namespace: "", name: image.name() };
-        let _ = self.objects.change(target, WriteOptions::default(), add).await;
+        if let Err(error) = self.objects.change(target, WriteOptions::default(), add).await {
+            debug!(image = image.name(), %error, "cannot record access to a private image");
+        }
 
         Ok(())
     }

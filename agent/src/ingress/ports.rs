@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::keys;
 use api::prefix::Ipv4Net;
 use api::typed::{self, Pod, PodPhase};
-use api::{Object, keys};
 use ingress::{Dialer, Proxy};
 use nix::sys::resource::{Resource, getrlimit};
 use raft_store::View;

@@ -10,6 +10,7 @@ use api::{Kind, Object, keys};
 use control::autoscaler::{Autoscaler, Measured, target_kind};
 use control::features;
 use raft_store::View;
+use tracing::debug;
 
 use super::Monitor;
 use super::usage::NodeUsage;
@@ -142,7 +143,9 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
             updated.edit_meta().annotations().remove();
 
             // The next pass repeats a failed write.
-            let _ = objects.change(target, options, |_| Ok(updated.clone())).await;
+            if let Err(error) = objects.change(target, options, |_| Ok(updated.clone())).await {
+                debug!(%error, "cannot update an autoscaler");
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use raft_store::{Epoch, View};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tracing::debug;
 
 use crate::cluster::Cluster;
 use crate::identity::roster;
@@ -218,7 +219,9 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
 
             if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended) {
                 let plan = append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
-                let _ = cluster.store.transact(plan.build(), None).await;
+                if let Err(error) = cluster.store.transact(plan.build(), None).await {
+                    debug!(%error, "cannot record the loss of quorum in the history");
+                }
             }
         }
     }

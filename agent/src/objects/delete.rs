@@ -3,11 +3,13 @@
 
 use api::errors::{ApiError, deleted_status};
 use api::kinds::Kind;
+use api::typed::Pod;
 use api::webhooks::Operation;
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
 use serde_json::{Value, json};
+use tracing::debug;
 
 use super::rules::Rules;
 use super::{Objects, Target, WriteOptions, budget, references, write_error};
@@ -176,6 +178,11 @@ impl Objects {
 
             match hooks.commit((&view, attempt), plan, Some(&object), None).await? {
                 Ok(revision) => {
+                    if revision.is_some() && target.kind == Pod::KIND {
+                        let verb = if options.evicts { "evicting" } else { "deleting" };
+                        debug!(pod = %format_args!("{}/{}", target.namespace, target.name), "{verb} the pod on request");
+                    }
+
                     let revision = revision.unwrap_or(entry.mod_revision());
                     let Some(kept) = answer else { return Ok(done) };
                     return Ok(self.decrypted(target, kept.with_resource_version(revision.0)).await?.0);

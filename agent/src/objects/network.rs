@@ -277,7 +277,7 @@ fn networks(view: &View) -> Vec<Network> {
 fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
     let prefix = keys::prefix(kind, None);
     let entries: Vec<_> = view.prefix(prefix.as_bytes(), None).cloned().collect();
-    entries.into_iter().filter_map(read_unversioned)
+    entries.into_iter().filter_map(|entry| read_unversioned(&entry))
 }
 
 /// How an error names the user of something.

@@ -305,7 +305,7 @@ impl Admission<'_> {
                 }
             }
 
-            for new in new.as_deref_mut() {
+            if let Some(new) = new.as_deref_mut() {
                 self.complete(view, new);
             }
         }

@@ -12,6 +12,7 @@ use api::containers::sandbox::Report;
 use api::prefix::Ipv4Net;
 use netfabric::{Interface, Mac};
 use parking_lot::{Mutex, MutexGuard};
+use tracing::debug;
 
 use crate::network::Lease;
 use crate::network::networks::Block;
@@ -96,8 +97,12 @@ impl Addresses {
     pub fn keep(&self, uid: &str, address: Ipv4Addr, block: Ipv4Net) {
         let mut state = self.state();
         let is_free = !state.allocated.contains_key(uid) && !state.taken(block).contains(&address);
-        if for_pods(block).contains(&address) && is_free {
-            let _ = self.save(&mut state, uid, vec![Lease { address, interface: Interface::default() }]);
+        if for_pods(block).contains(&address)
+            && is_free
+            && let Err(error) =
+                self.save(&mut state, uid, vec![Lease { address, interface: Interface::default() }])
+        {
+            debug!(uid, %address, %error, "cannot save a pod's address");
         }
     }
 

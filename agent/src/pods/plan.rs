@@ -182,6 +182,33 @@ pub fn next(pod: Option<&Object>, facts: &Facts) -> Step {
     }
 }
 
+/// Why a container is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopReason {
+    PodDeleted,
+    PodEnded,
+    StoppedByUser,
+    NodeShutdown,
+    /// Only sidecars are left.
+    MainContainersExited,
+    ImageChanged,
+    ProbeFailed,
+    PostStartHookFailed,
+}
+
+/// Why [`next`] has returned [`Step::Stop`]. The cases are in the order of `reconcile`.
+pub fn stop_reason(pod: Option<&Object>, facts: &Facts) -> StopReason {
+    match pod {
+        None => StopReason::PodDeleted,
+        Some(pod) if pod.is_deleting() => StopReason::PodDeleted,
+        Some(pod) if is_terminal(pod) => StopReason::PodEnded,
+        Some(pod) if containers::stopped(pod).is_some() => StopReason::StoppedByUser,
+        Some(_) if facts.shutdown => StopReason::NodeShutdown,
+        Some(pod) if over(pod, facts) => StopReason::MainContainersExited,
+        Some(_) => StopReason::ImageChanged,
+    }
+}
+
 /// Whether all containers of the pod are to stop, and none is to start.
 pub fn stops_all(pod: Option<&Object>, facts: &Facts) -> bool {
     pod.is_none_or(|pod| {

@@ -27,13 +27,13 @@ use std::time::Duration;
 use api::typed::Pod;
 use api::{Object, containers};
 use runtime::ids::{ContainerName, PodUid};
-use runtime::state::{Exit, PodState};
+use runtime::state::{ContainerStatus, Exit, PodState};
 use tokio::sync::{Mutex, Notify, mpsc, watch};
-use tracing::{debug, info};
+use tracing::{Span, debug, info};
 
 use super::fields::{self, has_ended, termination_grace};
 use super::lost;
-use super::plan::{self, Facts, Step};
+use super::plan::{self, Facts, Step, StopReason};
 use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
 use super::shared::Shared;
@@ -208,7 +208,9 @@ impl PodTask {
         self.starts.follow(state, clock::millis());
         self.stops.follow(state);
         if let Some(pod) = pod {
-            self.last = Some(pod.clone());
+            if self.last.replace(pod.clone()).is_none() {
+                Span::current().record("name", tracing::field::display(self.title()));
+            }
             self.forget_failures_if_stopped(pod);
             self.start_after_boot(pod, state).await;
         }
@@ -246,7 +248,10 @@ impl PodTask {
             }
             Step::Wait { until } => self.pause(until.into_iter().chain(deadline).min()).await,
             Step::Stop { .. } => self.pause(deadline).await,
-            step => self.take_step(&step, pod, visible.as_ref()).await,
+            step => {
+                log_restart(&step, state, &facts);
+                self.take_step(&step, pod, visible.as_ref()).await;
+            }
         }
         ControlFlow::Continue(())
     }
@@ -300,13 +305,14 @@ impl PodTask {
 
     fn begin_stops(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>, facts: &Facts) {
         let Step::Stop { containers, grace_seconds } = step else { return };
+        let reason = plan::stop_reason(pod, facts);
 
         for container in running_states(state) {
             if containers.iter().any(|name| name == container.name.as_str()) {
-                self.stop(pod, container, *grace_seconds, Turn::Now);
+                self.stop(pod, container, *grace_seconds, Turn::Now, reason);
             } else if plan::stops_all(pod, facts) {
                 // As in Kubernetes, a sidecar's hook and grace period begin with those of the other containers.
-                self.stop(pod, container, *grace_seconds, Turn::AfterOthers);
+                self.stop(pod, container, *grace_seconds, Turn::AfterOthers, reason);
             }
         }
     }
@@ -327,7 +333,7 @@ impl PodTask {
         let began = clock::millis();
         let acted = self.act(step, pod).await;
         let took_ms = clock::millis().saturating_sub(began);
-        debug!(pod = %self.title(), ?step, took_ms, done = acted.is_ok(), "step");
+        debug!(?step, took_ms, done = acted.is_ok(), "step");
 
         match acted {
             Ok(()) => {
@@ -393,6 +399,8 @@ impl PodTask {
                 match effect {
                     Effect::Probe(which) => self.begin_probe(pod, which),
                     Effect::Unhealthy { which, message } => {
+                        // The message is not logged: it holds the probe's output, which may be secret.
+                        debug!(container = which.container, probe = which.kind.as_str(), "probe failed");
                         let message = format!("{} probe failed: {message}", which.kind.as_str());
                         Report::warning(Pod::KIND, pod, "Unhealthy", &message).send_later(&self.cluster);
                     }
@@ -416,7 +424,7 @@ impl PodTask {
         let probe = which.kind.of(fields::container(pod, &which.container));
         let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
         if let Some(container) = running_states(state).find(|one| one.name.as_str() == which.container) {
-            self.stop(Some(pod), container, grace_seconds, Turn::Now);
+            self.stop(Some(pod), container, grace_seconds, Turn::Now, StopReason::ProbeFailed);
         }
     }
 
@@ -425,7 +433,7 @@ impl PodTask {
         let target = self.target(pod, container, which.kind.of(container).into());
         let runtime = self.host.runtime.clone();
         let ended = self.probe_ended.clone();
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             let outcome = probing::once(&runtime, &target).await;
             // The pod's task may have ended meanwhile.
             let _ = ended.send(Input::Ended { which, outcome });
@@ -556,6 +564,24 @@ impl PodTask {
         let _ = tokio::time::timeout(Duration::from_secs(1), pod.wait_for(Option::is_none)).await;
         Ok(())
     }
+}
+
+/// Logs why a container runs again, if the step restarts one.
+fn log_restart(step: &Step, state: Option<&PodState>, facts: &Facts) {
+    let Step::Start { container: name, attempt } = step else { return };
+    let previous = state.and_then(|state| state.containers.iter().find(|other| other.name.as_str() == name));
+    let Some(previous) = previous.filter(|previous| !previous.is_unstarted()) else { return };
+    let ContainerStatus::Exited(exit) = &previous.status else { return };
+
+    debug!(
+        container = name,
+        attempt,
+        exit_code = exit.code,
+        exit_reason = ?exit.reason,
+        oom_killed = exit.oom_killed,
+        image_changed = facts.containers.iter().any(|fact| fact.name == *name && fact.replaced),
+        "restarting a container"
+    );
 }
 
 /// The pod's deadline by this machine's clock, on which its plan is based.

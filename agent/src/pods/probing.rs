@@ -114,7 +114,7 @@ struct Reader(tokio::task::JoinHandle<Vec<u8>>);
 
 impl Reader {
     fn of(pipe: impl AsyncRead + Unpin + Send + 'static) -> Reader {
-        Reader(clock::spawn(beginning(pipe)))
+        Reader(clock::spawn_in_span(beginning(pipe)))
     }
 
     async fn kept(mut self) -> Vec<u8> {

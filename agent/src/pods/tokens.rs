@@ -111,7 +111,7 @@ impl PodTokens {
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
         let (sender, state) = watch::channel(State { held: saved.clone(), ..State::default() });
-        let task = clock::spawn(keep_fresh(host.objects.keys.clone(), pod, sender, wake));
+        let task = clock::spawn_in_span(keep_fresh(host.objects.keys.clone(), pod, sender, wake));
 
         PodTokens { state, path, saved, task }
     }

@@ -14,7 +14,7 @@ use api::skein_v1::ScheduleChange;
 use raft_store::View;
 use raft_store::rescue::Backup;
 use serde::{Deserialize, Serialize};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::clock;
 use crate::cluster::Cluster;
@@ -176,7 +176,9 @@ impl BackupDirectory {
         }
 
         for old in surplus(self.list(), schedule.keep, now) {
-            let _ = std::fs::remove_file(self.path(old));
+            if let Err(error) = std::fs::remove_file(self.path(old)) {
+                debug!(%error, "cannot remove an old snapshot");
+            }
         }
 
         created.is_ok()

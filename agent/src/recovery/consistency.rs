@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::keys;
 use api::kinds::Kind;
 use raft_store::NodeId;
 use raft_store::consistency::{Difference, Marks, compare};
@@ -63,7 +62,7 @@ async fn report(cluster: &Cluster, Difference { node, index }: Difference) {
 
     let Some(kind) = Kind::by_name("Node") else { return };
     let view = cluster.store.view();
-    let Some(object) = store::get(view, kind, "", &name) else {
+    let Some(object) = store::get(&view, kind, "", &name) else {
         return;
     };
 

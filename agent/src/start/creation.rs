@@ -10,7 +10,7 @@ use api::typed::Namespace;
 use api::{Object, duration, keys};
 use control::rebalance;
 use serde_json::json;
-use tracing::info;
+use tracing::{Instrument, debug_span, info};
 
 use super::host_network::{self, Origin};
 use super::wiring::start;
@@ -173,7 +173,8 @@ pub(super) async fn restore_from_repository(
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let name = own_name(config, request.name.clone())?;
     let state = Upload(config.data.join("uploads").join(clock::uuid()));
-    let fetched = disaster::fetch(config, request, &state.0).await?;
+    let span = debug_span!("restore", backup = request.backup);
+    let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
     let (server, answer) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
     Ok((server, SetupResponse { backup: fetched.id().into(), ..answer }))
 }

@@ -109,7 +109,7 @@ async fn drivers_never_fall_behind_the_history_however_large_stream_values_are()
             let view = objects.borrow_and_update().clone();
             assert!(view.changes(seen).is_ok(), "at {at}: the drivers would have to reread everything");
             seen = view.revision();
-            woken = woken + 1;
+            woken += 1;
         }
     }
 

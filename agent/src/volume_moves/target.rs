@@ -10,7 +10,7 @@ use api::typed::Pod;
 use control::moves;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::helper::Job;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::jobs::{Command, Survey};
 use super::stream::{Download, on_target};
@@ -103,8 +103,10 @@ impl Target {
                 warn!(id = own.id, %error, "a volume move has failed");
 
                 // If the disk is full, the store may need this space to record the failure.
-                if own.origin.is_none() || own.phase == MovePhase::Copying {
-                    let _ = each_directory(&own, Remove).await;
+                if (own.origin.is_none() || own.phase == MovePhase::Copying)
+                    && let Err(error) = each_directory(&own, Remove).await
+                {
+                    debug!(id = own.id, %error, "cannot remove the partial copy of a failed move");
                 }
                 moves::failed(&own, &error.to_string())
             }

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use api::keys;
 use api::typed::{Image, Node};
-use api::{Object, keys};
 use futures_util::future::join_all;
 use futures_util::{TryStreamExt, stream};
 use raft_store::{NodeId, Revision, View};

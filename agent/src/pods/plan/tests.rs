@@ -326,3 +326,25 @@ fn a_container_that_was_resumed_for_its_stop_is_not_paused_again() {
 
     assert_eq!(next(Some(&pod), &during("a", Activity::Stopping, vec![fact("a", 0, UP)])), IDLE);
 }
+
+#[test]
+fn stop_reason_names_the_rule_that_stops_a_container() {
+    let running = facts(vec![fact("a", 0, UP)], 0);
+    let replaced = facts(vec![ContainerFact { replaced: true, ..fact("a", 0, UP) }], 0);
+    let shutdown = Facts { shutdown: true, ..running.clone() };
+
+    for (extra, facts, reason) in [
+        (
+            json!({"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}),
+            &running,
+            StopReason::PodDeleted,
+        ),
+        (json!({"status": {"phase": "Failed"}}), &running, StopReason::PodEnded),
+        (json!({}), &shutdown, StopReason::NodeShutdown),
+        (json!({}), &replaced, StopReason::ImageChanged),
+    ] {
+        let pod = pod("Always", extra);
+        assert!(matches!(next(Some(&pod), facts), Step::Stop { .. }), "{reason:?}");
+        assert_eq!(stop_reason(Some(&pod), facts), reason);
+    }
+}

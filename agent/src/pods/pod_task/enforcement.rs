@@ -45,7 +45,7 @@ pub(super) fn watch(
     if has_storage_limit || !limits.is_empty() {
         let runtime = runtime.clone();
         let uid = uid.clone();
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             while tokio::time::timeout(PAUSE, sender.closed()).await.is_err() {
                 let current = pod.borrow().clone().filter(|_| has_storage_limit);
                 if let Some(pod) = current

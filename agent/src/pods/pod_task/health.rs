@@ -80,7 +80,7 @@ impl PodTask {
         let (mut sender, receiver) = oneshot::channel();
 
         let args = command(pod);
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             let start = clock::wall().to_string();
             let outcome = tokio::select! {
                 outcome = run(&runtime, &uid, &name, args, timeout) => outcome,

@@ -157,7 +157,7 @@ impl Launch {
         let runtime = self.host.runtime.clone();
         let uid = self.uid.clone();
 
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             tokio::time::sleep(ATTACH_TIMEOUT).await;
 
             let state = runtime.pod(&uid).await;

@@ -54,7 +54,7 @@ impl Lookups {
         };
 
         let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
-        let services = |namespace: &str| store::list(view, Service::KIND, Some(namespace));
+        let services = |namespace: &str| store::list(&view, Service::KIND, Some(namespace));
         let host_ip = self.host.cluster.host_ip();
         let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let is_hosts = Pod::of(pod).spec().host_network();
@@ -155,7 +155,7 @@ impl PodTask {
         let group = spec::volume_group(pod);
 
         // The runtime delays an update while it starts another container, which a stalled volume can block.
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             for (container, volume, files) in updates {
                 if let Err(error) = runtime.replace_files(&uid, &container, &volume, files, group).await {
                     warn!(pod = %title, %error, "cannot update the files of a volume");

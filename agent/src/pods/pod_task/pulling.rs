@@ -355,7 +355,7 @@ impl Puller {
 
         let images = self.host.images.clone();
         let wanted = request.clone();
-        let task = clock::spawn(async move { images.pull(&wanted).await });
+        let task = clock::spawn_in_span(async move { images.pull(&wanted).await });
 
         Ok(Pull { request, began: clock::millis(), before, task })
     }

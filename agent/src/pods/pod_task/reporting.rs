@@ -7,7 +7,7 @@ use api::{Object, containers, keys};
 use raft_store::Entry;
 use runtime::state::PodState;
 use serde_json::Value;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{ActError, PodTask, failed};
 use crate::clock;
@@ -62,6 +62,10 @@ impl PodTask {
     pub(super) fn report_back_off(&mut self, pod: &Object, facts: &Facts) {
         for (name, attempt) in plan::backing_off(pod, facts) {
             if self.backing_off.insert(name.into(), attempt) != Some(attempt) {
+                if let Some(fact) = facts.containers.iter().find(|fact| fact.name == name) {
+                    debug!(container = name, state = ?fact.state, consecutive_restarts = fact.streak, "backing off before a restart");
+                }
+
                 let of = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
                 let message = format!("Back-off restarting failed container {name} in pod {of}");
                 Report::warning(Pod::KIND, pod, "BackOff", &message).send_later(&self.cluster);
@@ -118,6 +122,8 @@ impl PodTask {
 
     /// Marks the pod as failed. Its containers are stopped next.
     pub(super) async fn fail(&self, pod: &Object, reason: &str, message: &str) {
+        debug!(reason, "marking the pod as failed: {message}");
+
         let mut ended = pod.clone();
         let mut edit = Pod::edit(&mut ended);
         edit.status().phase().set(PodPhase::Failed);

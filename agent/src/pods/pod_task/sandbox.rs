@@ -68,7 +68,7 @@ impl PodTask {
             let interfaces = network::local_pods(&spec, &leases, &netns);
             let began = clock::millis();
             self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActError::Network)?;
-            debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
+            debug!(took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
         }
 
         self.record(pod, report);

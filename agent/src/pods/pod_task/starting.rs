@@ -126,9 +126,8 @@ impl PodTask {
         let failures = self.starts.failures.get(name).copied().unwrap_or(0);
         let mut launch = self.launch(pod, name, failures);
         let ended = self.start_ended.clone();
-        let title = self.title();
 
-        clock::spawn(async move {
+        clock::spawn_in_span(async move {
             let began = clock::millis();
             let outcome = match work {
                 Work::Start { attempt } => launch.start(attempt, cancelled).await,
@@ -136,7 +135,7 @@ impl PodTask {
             };
 
             let took_ms = clock::millis().saturating_sub(began);
-            debug!(pod = %title, container = launch.name, ?work, took_ms, "a container's start has ended");
+            debug!(container = launch.name, ?work, took_ms, "a container's start has ended");
             // The pod's task outlives its starts, unless the agent is exiting.
             let _ = ended.send(Box::new(Ended { launch, outcome }));
         });

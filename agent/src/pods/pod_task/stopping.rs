@@ -20,7 +20,7 @@ use crate::clock;
 use crate::events::Report;
 use crate::network::draining;
 use crate::pods::plan;
-use crate::pods::plan::Activity;
+use crate::pods::plan::{Activity, StopReason};
 use crate::pods::probes::Input;
 use crate::pods::{PodHost, fields};
 
@@ -123,6 +123,7 @@ impl PodTask {
         container: &ContainerState,
         grace_seconds: i64,
         turn: Turn,
+        reason: StopReason,
     ) {
         let name = container.name.as_str();
         let order = Order::new(turn, grace_seconds, clock::millis());
@@ -131,7 +132,7 @@ impl PodTask {
             return;
         }
 
-        debug!(pod = %self.title(), container = name, grace_seconds, "stopping a container");
+        debug!(container = name, ?reason, grace_seconds, "stopping a container");
         if let Some(pod) = pod {
             let message = format!("Stopping container {name}");
             Report::normal(Pod::KIND, pod, "Killing", &message).send_later(&self.cluster);
@@ -148,7 +149,7 @@ impl PodTask {
             drained: self.stops.drained.clone(),
             order: order.subscribe(),
         };
-        clock::spawn(task.run());
+        clock::spawn_in_span(task.run());
 
         self.stops
             .by_name
@@ -161,7 +162,13 @@ impl PodTask {
     pub(super) async fn abandon(&mut self, pod: &Object, name: &str) {
         let state = self.host.runtime.pod(&self.uid).await;
         if let Some(container) = running_states(state.as_ref()).find(|one| one.name.as_str() == name) {
-            self.stop(Some(pod), container, fields::termination_grace(pod), Turn::Now);
+            self.stop(
+                Some(pod),
+                container,
+                fields::termination_grace(pod),
+                Turn::Now,
+                StopReason::PostStartHookFailed,
+            );
         }
 
         if let Some(stop) = self.stops.by_name.get_mut(name) {

@@ -22,7 +22,7 @@ pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
     let (mut sender, connection) = handshake.await.map_err(broken)?;
 
     // Ends with the last sender.
-    clock::spawn(async { drop(connection.await) });
+    clock::spawn_in_span(async { drop(connection.await) });
 
     let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", target.address))
         .header("content-type", "application/grpc")

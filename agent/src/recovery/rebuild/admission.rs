@@ -6,7 +6,6 @@
 //! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
 //! committed.
 
-use api::keys;
 use api::kinds::Kind;
 use parking_lot::Mutex;
 use raft_store::{Epoch, NodeId};
@@ -172,7 +171,7 @@ async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
     let Some(kind) = Kind::by_name("Node") else { return };
 
     let view = cluster.store.view();
-    let node = store::get(view, kind, "", &old.name);
+    let node = store::get(&view, kind, "", &old.name);
     let Some(node) = node else { return };
 
     let message = format!(

@@ -11,9 +11,10 @@ use api::{keys, typed};
 use control::features;
 use raft_store::{Entry, View};
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
 use super::{MASTERS, User};
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{Store, TransactError, TransactionBuilder, read_json, read_object};
 use crate::timing;
 
 /// The prefix of the records; the ID follows. A record with the ID `legacy` means that those are revoked.
@@ -45,7 +46,12 @@ pub struct Record {
 
 impl Record {
     fn of(entry: &Entry) -> Option<Record> {
-        serde_json::from_slice(entry.value()).ok()
+        // The marker of the revoked legacy credentials is not a record.
+        if entry.key().strip_prefix(PREFIX.as_bytes()) == Some(LEGACY_CREDENTIALS.as_bytes()) {
+            return None;
+        }
+
+        read_json(entry)
     }
 
     fn has_user(&self, view: &View) -> bool {
@@ -77,7 +83,7 @@ fn user_key(name: &str) -> String {
 
 /// The UID of a User, unless it is being deleted.
 pub fn uid_of(view: &View, name: &str) -> Option<String> {
-    let user = decode_object(view.get(user_key(name).as_bytes())?).ok()?;
+    let user = read_object(view.get(user_key(name).as_bytes())?)?;
     (!user.is_deleting()).then(|| user.uid().into())
 }
 
@@ -106,8 +112,10 @@ pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
 pub async fn begin(store: &Store) {
     let mut changes = store.subscribe().membership();
     let raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
-    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok() {
-        let _ = revoke(store, LEGACY_CREDENTIALS).await;
+    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok()
+        && let Err(error) = revoke(store, LEGACY_CREDENTIALS).await
+    {
+        debug!(%error, "cannot revoke the legacy credentials");
     }
 }
 

@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
+use tracing::{Instrument, Span, debug, debug_span};
 
 use super::hooks::{self, Phase};
 use super::restic::{self, Restic, Saved};
@@ -32,7 +33,7 @@ use crate::events::Report;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
 use crate::pods::probing;
-use crate::store::decode_object;
+use crate::store::{self, read_object};
 
 /// A node is given up once it has been suspected for this long.
 const SUSPICION: Duration = Duration::from_secs(5);
@@ -61,6 +62,18 @@ pub enum Job {
         revision: u64,
         blobs: BTreeSet<Digest>,
     },
+}
+
+impl Job {
+    fn span(&self) -> Span {
+        match self {
+            Job::Volumes { backup, group, .. } => {
+                debug_span!("backup", id = %backup, volumes = ?group.volumes)
+            }
+            Job::Blobs { backup, blobs, .. } => debug_span!("backup", id = %backup, blobs = blobs.len()),
+            Job::FindRestic | Job::FindRepository | Job::Prepare(_) => Span::none(),
+        }
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -92,7 +105,12 @@ pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
     while let Some((job, mut reply)) = orders.0.recv().await {
         let backups = backups.clone();
         clock::spawn(async move {
-            let result = backups.perform(job, &mut reply).await;
+            let span = job.span();
+            let result = backups.perform(job, &mut reply).instrument(span.clone()).await;
+            if let Err(error) = &result {
+                debug!(parent: &span, %error, "a backup job failed");
+            }
+
             let _ = reply.send(result.map_err(|error| error.to_string()));
         });
     }
@@ -241,7 +259,9 @@ impl Backups {
     /// Cleans up after an agent that was stopped during a backup.
     async fn recover(&self) {
         let _alone = self.saving.lock().await;
-        let _ = on_disk(&self.path(LINKS), files::remove_tree).await;
+        if let Err(error) = on_disk(&self.path(LINKS), files::remove_tree).await {
+            debug!(%error, "cannot remove the links of an interrupted backup");
+        }
         if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
             self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }
@@ -281,7 +301,7 @@ impl Backups {
         group: &Group,
         reply: &mut Reply,
     ) -> Result<SavedVolumes, BackupError> {
-        let read = |key: &String| decode_object(self.cluster.store.view().get(key.as_bytes())?).ok();
+        let read = |key: &String| read_object(self.cluster.store.view().get(key.as_bytes())?);
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
         let mut saved = SavedVolumes::default();
         let mut refusal = None::<String>;
@@ -321,7 +341,7 @@ impl Backups {
         name: &str,
     ) -> Result<VolumeCopy, BackupError> {
         let here = || {
-            let volume = selection::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
+            let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
             let path =
                 provisioned_path(&volume).filter(|_| volume_node(&volume) == Some(self.cluster.name()))?;
             (!volume.is_deleting() || volume.finalizers().len() > 1)

@@ -15,13 +15,13 @@ use control::directory::{RESTORE_ANNOTATION, provisioned_path, volume_node};
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tracing::{info, warn};
+use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::volume_jobs::{CreateStaging, Publish};
 use super::{BackupError, Backups, at, selection};
 use crate::events::Report;
 use crate::objects::{Target, WriteOptions};
-use crate::store::shared_object;
+use crate::store::{self, shared_object};
 use crate::volumes::jobs::{Remove, SyncFileSystem};
 use crate::volumes::run_job;
 
@@ -57,7 +57,8 @@ pub async fn run(backups: Arc<Backups>) {
         let mut has_failed = false;
         let volumes = marked(&changes.view(), backups.cluster.name());
         for volume in volumes {
-            has_failed |= !settle(&backups, volume.name()).await;
+            let span = debug_span!("restore", volume = %selection::label(&volume));
+            has_failed |= !settle(&backups, volume.name()).instrument(span).await;
         }
 
         if has_failed {
@@ -81,7 +82,7 @@ fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
 async fn settle(backups: &Backups, name: &str) -> bool {
     let cluster = &backups.cluster;
     let Ok(view) = backups.view().await else { return false };
-    let volume = selection::get(&view, PersistentVolume::KIND, "", name);
+    let volume = store::get(&view, PersistentVolume::KIND, "", name);
     let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
         return true;
     };
@@ -122,7 +123,7 @@ async fn settle(backups: &Backups, name: &str) -> bool {
 
 async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) -> Result<(), BackupError> {
     let is_abandoned = |view: &View| {
-        let volume = selection::get(view, PersistentVolume::KIND, "", name);
+        let volume = store::get(view, PersistentVolume::KIND, "", name);
         volume.is_none_or(|volume| provisioned_path(&volume).map(Path::new) != Some(path))
     };
 
@@ -145,7 +146,9 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
         result = work => result,
         _ = changes.wait_for(is_abandoned) => Err(BackupError::Invalid("the volume was moved or deleted".into())),
     };
-    let _ = run_job(Remove(staging)).await;
+    if let Err(error) = run_job(Remove(staging)).await {
+        debug!(%error, "cannot remove the staging directory");
+    }
 
     result
 }

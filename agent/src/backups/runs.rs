@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use raft_store::{Epoch, View};
 use serde_json::json;
 use tokio::sync::Semaphore;
-use tracing::{info, warn};
+use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::catalog::{self, Manifest};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
@@ -27,7 +27,7 @@ use crate::clock;
 use crate::images::digests;
 use crate::objects::holds;
 use crate::recovery::backup;
-use crate::store::TransactionBuilder;
+use crate::store::{self, TransactionBuilder};
 use crate::timing;
 
 /// Interval between checks of whether a backup is due.
@@ -67,8 +67,9 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             if is_started {
                 let is_over =
                     |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
+                let backup = attempt(backups, &id, now).instrument(debug_span!("backup", %id));
                 tokio::select! {
-                    run = attempt(backups, &id, now) => finish(backups, epoch, run).await,
+                    run = backup => finish(backups, epoch, run).await,
                     _ = changes.wait_for(is_over) => {}
                 }
             }
@@ -164,7 +165,10 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let read = view.clone();
     let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
-    let (selection::Selection { volumes, objects, groups, left_out }, images) = planned.map_err(stopped)?;
+    let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
+        planned.map_err(stopped)?;
+    debug!(volumes = volumes.len(), images = images.len(), ?left_out, "selected the contents");
+
     let state = backup::make(&backups.cluster, view).await.map_err(stopped)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
     let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
@@ -175,6 +179,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         time,
         volumes,
         left_out,
+        warnings,
         ..Default::default()
     };
 
@@ -212,7 +217,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
     let mut images = BTreeMap::new();
     let mut named = BTreeSet::new();
-    for image in selection::all(view, Image::KIND) {
+    for image in store::list(view, Image::KIND, None) {
         let spec = Image::of(&image).spec();
         named.insert(spec.digest().to_string());
         images.extend(digests(&image).map(|blobs| (spec.reference().to_string(), blobs)));

@@ -16,14 +16,12 @@ use super::admission::{self, DrillError};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::monitor::history;
-use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_json, read_object};
 use crate::{clock, timing};
 
 /// Followed by the node's name.
 pub const PREFIX: &str = "c/drills/";
 const SETTING: &str = "s/drills";
-/// Attempts of a write that conflicts with others.
-pub const ATTEMPTS: usize = 8;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -69,17 +67,15 @@ pub fn key(node: &str) -> String {
 }
 
 pub fn all(view: &View) -> Vec<Record> {
-    view.prefix(PREFIX.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice(entry.value()).ok())
-        .collect()
+    view.prefix(PREFIX.as_bytes(), None).filter_map(read_json).collect()
 }
 
 pub fn of_node(view: &View, node: &str) -> Option<Record> {
-    view.get(key(node).as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok())
+    view.get(key(node).as_bytes()).and_then(read_json)
 }
 
 pub fn is_enabled(view: &View) -> bool {
-    let setting = view.get(SETTING.as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok());
+    let setting = store::get_json(view, SETTING);
     setting.is_some_and(|setting: Setting| setting.enabled)
 }
 
@@ -89,8 +85,10 @@ fn change_setting(view: &View, setting: &Setting) -> TransactionBuilder {
 }
 
 pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(), DrillError> {
-    let mut attempts = 1..ATTEMPTS;
+    let mut attempts = Attempts::default();
     loop {
+        attempts.next().await;
+
         let view = store.linearizable().await.ok_or_else(DrillError::no_leader)?;
         if is_enabled(&view) == enabled {
             return Ok(());
@@ -103,7 +101,7 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
             .transact(history::append(plan, &view, event, "", &format!("by {user}")).build(), None)
             .await
         {
-            Err(TransactError::CompareFailed { .. }) if attempts.next().is_some() => {}
+            Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
             result => return Ok(result.map(drop)?),
         }
     }
@@ -126,7 +124,8 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
 /// Deletes the record of a drill that has ended, if the store accepts writes.
 pub async fn finish(cluster: &Cluster, drill: &Drill) {
     let key = key(&drill.node);
-    for _ in 0..ATTEMPTS {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let Some(view) = cluster.store.linearizable().await else { return };
         let Some(record) = of_node(&view, &drill.node).filter(|record| record.drill.id == drill.id) else {
             return;
@@ -148,7 +147,7 @@ type NewReport = fn(&api::kinds::Kind, &api::Object, &str, &str) -> Report;
 
 async fn report(cluster: &Cluster, node: &str, new: NewReport, reason: &str, detail: &str) {
     let key = keys::object(Node::KIND, "", node);
-    let object = cluster.store.view().get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let object = cluster.store.view().get(key.as_bytes()).and_then(read_object);
     if let Some(object) = object {
         new(Node::KIND, &object, reason, &format!("{node}: {detail}")).send(cluster).await;
     }

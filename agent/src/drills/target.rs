@@ -14,7 +14,7 @@ use netfabric::Protocol;
 use netfabric::drill::{Isolation, StopToken};
 use raft_store::{NodeId, View};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::admission::{self, DrillError, Situation};
 use super::records::{self, Record};
@@ -23,7 +23,7 @@ use crate::cluster::Cluster;
 use crate::members::fitness::unable_to_write;
 use crate::mesh::wire::Response;
 use crate::pods::processes;
-use crate::store::TransactError;
+use crate::store::{Attempts, TransactError};
 use crate::{clock, restart, timing};
 
 fn failed(error: impl ToString) -> DrillError {
@@ -56,7 +56,9 @@ impl Drills {
             if !order.request.dry_run {
                 warn!(kind = %drill.kind, seconds = drill.seconds, user = %drill.user, "starting a drill");
                 if let Err(error) = drills.perform(record).await {
-                    let _ = local::end(&drills.cluster.config.run);
+                    if let Err(error) = local::end(&drills.cluster.config.run) {
+                        debug!(%error, "cannot undo a drill that failed to start");
+                    }
                     return Err(failed(error));
                 }
             }
@@ -73,8 +75,10 @@ impl Drills {
         let mut stop_token = StopToken::default();
         clock::fill_random(&mut stop_token);
 
-        let mut attempts = 1..records::ATTEMPTS;
+        let mut attempts = Attempts::default();
         loop {
+            attempts.next().await;
+
             let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
@@ -94,7 +98,7 @@ impl Drills {
             let stored =
                 if request.dry_run { Ok(()) } else { records::create(&self.cluster, &view, &record).await };
             match stored {
-                Err(TransactError::CompareFailed { .. }) if attempts.next().is_some() => {}
+                Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
                 stored => return Ok(stored.map(|()| (record, admitted.effects))?),
             }
         }
@@ -214,8 +218,10 @@ pub async fn run(drills: Arc<Drills>) {
             // The local state may be older than the drill.
             (None, Some(running)) => {
                 let confirmed = cluster.store.linearizable().await;
-                if confirmed.is_some_and(|view| recorded(&view).is_none()) {
-                    let _ = drills.end_here(&running.id).await;
+                if confirmed.is_some_and(|view| recorded(&view).is_none())
+                    && let Err(error) = drills.end_here(&running.id).await
+                {
+                    debug!(%error, "cannot end a drill whose record is gone");
                 }
             }
             _ => {}

@@ -9,10 +9,11 @@ use images::Digest;
 use images::build::Made;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
 use crate::clock;
 use crate::images::Images;
-use crate::store::{Store, TransactError, TransactionBuilder};
+use crate::store::{Store, TransactError, TransactionBuilder, read_json};
 
 /// Below the data directory: the directories of `RUN --mount=type=cache`.
 pub const DIRECTORIES: &str = "build-cache";
@@ -30,8 +31,7 @@ struct Record {
 
 pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
     let view = images.cluster.store.view();
-    let Record { made, used_seconds } =
-        serde_json::from_slice(view.get(format!("{PREFIX}{key}").as_bytes())?.value()).ok()?;
+    let Record { made, used_seconds } = read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
     if let Some(layer) = made.layer
         && !images.fetch_from_any_node(&layer.blob, layer.size).await
     {
@@ -49,13 +49,13 @@ pub async fn remember(store: &Store, key: &Digest, made: Made) {
     let record =
         serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
     let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
-    let _ = store.transact(plan.build(), None).await;
+    if let Err(error) = store.transact(plan.build(), None).await {
+        debug!(%error, "cannot record a step in the build cache");
+    }
 }
 
 pub fn blobs(view: &View) -> Vec<Digest> {
-    let records = view
-        .prefix(PREFIX.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice::<Record>(entry.value()).ok());
+    let records = view.prefix(PREFIX.as_bytes(), None).filter_map(read_json::<Record>);
     records.filter_map(|record| Some(record.made.layer?.blob)).collect()
 }
 

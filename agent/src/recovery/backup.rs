@@ -14,12 +14,13 @@ use api::skein_v1::ScheduleChange;
 use raft_store::View;
 use raft_store::rescue::Backup;
 use serde::{Deserialize, Serialize};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity;
 use crate::identity::stores::free_bytes;
+use crate::store::read_json;
 
 /// The key of the backup schedule.
 pub const SETTING: &str = "s/backups";
@@ -63,7 +64,7 @@ impl Schedule {
     /// The stored schedule, or the default.
     pub fn of(view: &View) -> Schedule {
         let entry = view.get(SETTING.as_bytes());
-        entry.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default()
+        entry.and_then(read_json).unwrap_or_default()
     }
 }
 
@@ -175,7 +176,9 @@ impl BackupDirectory {
         }
 
         for old in surplus(self.list(), schedule.keep, now) {
-            let _ = std::fs::remove_file(self.path(old));
+            if let Err(error) = std::fs::remove_file(self.path(old)) {
+                debug!(%error, "cannot remove an old snapshot");
+            }
         }
 
         created.is_ok()

@@ -6,7 +6,6 @@
 //! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
 //! committed.
 
-use api::keys;
 use api::kinds::Kind;
 use parking_lot::Mutex;
 use raft_store::{Epoch, NodeId};
@@ -23,7 +22,7 @@ use crate::keyring::signing::{self, SignError};
 use crate::members::duplicate_members;
 use crate::members::incarnations::{Incarnations, MayReplace};
 use crate::mesh::wire::{JoinAnswer, JoinRequest, Response};
-use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::store::{self, Attempts, TransactError, TransactionBuilder};
 
 /// A node's request to rejoin under a new key.
 pub struct RejoinRequest {
@@ -90,7 +89,8 @@ async fn replace(
     rejoin: &RejoinRequest,
 ) -> Result<JoinAnswer, ReplaceError> {
     let cluster = &keyring.cluster;
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let mut listed = in_view(&view);
         let at = listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
@@ -171,8 +171,7 @@ async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
     let Some(kind) = Kind::by_name("Node") else { return };
 
     let view = cluster.store.view();
-    let node =
-        view.get(keys::object(kind, "", &old.name).as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let node = store::get(&view, kind, "", &old.name);
     let Some(node) = node else { return };
 
     let message = format!(

@@ -1,5 +1,4 @@
-//! A testbed (`Bed`): a virtual switch, its hosts and an external network, which tests can partition and
-//! heal.
+//! A [`Testbed`]: a virtual switch, its hosts and an external network, which tests can partition and heal.
 //!
 //! It leaves nothing behind. Its processes exit when the owning process closes a socket, its namespaces go
 //! with them, and the next testbed removes whatever an unclean exit left.
@@ -101,7 +100,10 @@ impl Bed {
     /// Creates the switch and the external network, and boots every host. No agent runs yet.
     pub fn create(config: BedConfig) -> Result<Bed, BedError> {
         let bed = Bed::powered_off(config)?;
-        bed.hosts.iter().try_for_each(Host::boot)?;
+        for host in &bed.hosts {
+            host.boot()?;
+        }
+
         Ok(bed)
     }
 
@@ -114,18 +116,29 @@ impl Bed {
 
         let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MOST_HOSTS).contains(n));
         let count = count.ok_or(BedError::HostCount { wanted: config.hosts })?;
+
         let config = config.prepared()?;
         cgroups::remove_abandoned(record::owner_lives);
         let run = format!("{}-{}", record::owner_suffix(&config.name)?, BEDS.fetch_add(1, Ordering::Relaxed));
         let record = Record::claim(&config.directory, &run)?;
+
         let addresses: Vec<Ipv4Addr> = (0..count).map(host_address).collect();
-        let names = addresses.iter().zip(1..).map(|(a, n)| (format!("host{n}"), a.to_string())).collect();
+        let names = addresses
+            .iter()
+            .zip(1..)
+            .map(|(address, number)| (format!("host{number}"), address.to_string()))
+            .collect();
         let program = config.program()?;
         let skein = config.skein();
+
         let switch = Switch::create(OUTSIDE)?;
         let outside = Outside::new(switch.outside());
+
         let shared = Arc::new(Shared { run, config, program, skein, switch, record, names });
-        let hosts = addresses.iter().zip(1..).map(|(a, n)| Host::new(n, *a, Arc::clone(&shared)));
+        let hosts = addresses
+            .iter()
+            .zip(1..)
+            .map(|(address, number)| Host::new(number, *address, Arc::clone(&shared)));
         Ok(Bed { hosts: hosts.collect(), outside, shared })
     }
 
@@ -143,7 +156,7 @@ impl Bed {
     }
 
     pub fn host(&self, name: &str) -> Result<&Host, BedError> {
-        self.hosts.iter().find(|h| h.name() == name).ok_or_else(|| BedError::NoHost(name.to_owned()))
+        self.hosts.iter().find(|host| host.name() == name).ok_or_else(|| BedError::NoHost(name.to_owned()))
     }
 
     pub fn outside(&self) -> &Outside {
@@ -162,11 +175,11 @@ impl Bed {
     /// The output of a host's agent, across all its restarts.
     pub fn logs(&self, host: &str) -> Result<String, BedError> {
         let path = self.host(host)?.log_path();
-        let bytes = std::fs::read(&path)
-            .or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(Vec::new()) } else { Err(e) });
-        bytes
-            .map(|b| String::from_utf8_lossy(&b).into_owned())
-            .map_err(|source| BedError::File { path, source })
+        match std::fs::read(&path) {
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            Err(source) => Err(BedError::File { path, source }),
+        }
     }
 
     /// Drops all traffic between hosts of different groups. A host that is in no group (also "outside") can still reach

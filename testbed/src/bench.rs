@@ -209,13 +209,13 @@ impl Cluster {
 
     /// Loads the archive on the first host and runs a pod everywhere once, so that the image is present on each.
     fn load(&self, archive: &std::path::Path) -> Result<(), BenchError> {
-        let place = self.host(0).srv_path().join("image.tar");
-        std::fs::copy(archive, &place)?;
+        let copy = self.host(0).srv_path().join("image.tar");
+        std::fs::copy(archive, &copy)?;
         self.host(0)
             .command(["skein", "image", "load", "/srv/image.tar"])
             .limit(Duration::from_secs(120))
             .ok()?;
-        std::fs::remove_file(&place)?;
+        std::fs::remove_file(&copy)?;
 
         let warm = start::deployment(&self.image, "warm", 6);
         self.api(0).post(start::DEPLOYMENTS, &warm)?;
@@ -265,15 +265,18 @@ impl Cluster {
         })
     }
 
-    /// Polls until `test` returns true. Errors count as "not yet".
-    pub fn wait(&self, what: &str, test: impl Fn() -> Result<bool, BenchError>) -> Result<(), BenchError> {
-        let limit = Duration::from_secs(60);
-        let found =
-            crate::clock::poll(limit, Duration::from_millis(10), || test().ok().filter(|holds| *holds));
+    /// Polls until `condition` returns true. Errors count as "not yet".
+    pub fn wait(
+        &self,
+        what: &str,
+        condition: impl Fn() -> Result<bool, BenchError>,
+    ) -> Result<(), BenchError> {
+        let timeout = Duration::from_secs(60);
+        let check = || matches!(condition(), Ok(true)).then_some(());
 
-        found.map(drop).ok_or_else(|| BenchError::Late {
+        crate::clock::poll(timeout, Duration::from_millis(10), check).ok_or_else(|| BenchError::Late {
             what: what.into(),
-            limit,
+            limit: timeout,
             logs: self.directory.clone(),
         })
     }
@@ -283,8 +286,8 @@ impl Cluster {
 pub fn spread(mut times: Vec<f64>) -> String {
     times.sort_by(f64::total_cmp);
     match (times.first(), times.get(times.len() / 2), times.last()) {
-        (Some(least), Some(middle), Some(most)) => {
-            format!("{middle:.0} ms (min {least:.0}, max {most:.0}, n {})", times.len())
+        (Some(min), Some(median), Some(max)) => {
+            format!("{median:.0} ms (min {min:.0}, max {max:.0}, n {})", times.len())
         }
         _ => "nothing measured".into(),
     }
@@ -299,17 +302,14 @@ fn kilobytes(path: &str, name: &str) -> f64 {
 
 /// Runs the benchmarks and prints a line for each result.
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
-    if config.only.first().is_some_and(|name| name == "api") {
-        return api::run(&config.directory, &config.only[1..]);
-    }
-    if config.only.first().is_some_and(|name| name == "simulation") {
-        return simulation::run(&config.only[1..]);
-    }
-    if config.only.first().is_some_and(|name| name == "fifty") {
-        return fifty::run(config, &config.only[1..]);
-    }
-    if config.only.first().is_some_and(|name| name == "volumes") {
-        return volumes::run(config, &config.only[1..]);
+    if let Some((first, arguments)) = config.only.split_first() {
+        match first.as_str() {
+            "api" => return api::run(&config.directory, arguments),
+            "simulation" => return simulation::run(arguments),
+            "fifty" => return fifty::run(config, arguments),
+            "volumes" => return volumes::run(config, arguments),
+            _ => {}
+        }
     }
 
     // The words after `changes` are its arguments.
@@ -319,16 +319,20 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         return Err(BenchError::Unknown(unknown.clone()));
     }
 
-    let named = |name: &str| config.only.iter().any(|only| only == name);
-    SEPARATE.iter().filter(|(name, _)| named(name)).try_for_each(|(_, benchmark)| benchmark(config))?;
+    let is_named = |name: &str| config.only.iter().any(|selected| selected == name);
+    for (name, benchmark) in SEPARATE {
+        if is_named(name) {
+            benchmark(config)?;
+        }
+    }
 
-    let wanted = |name: &&str| config.only.is_empty() || named(name);
-    if !KNOWN.iter().any(wanted) {
+    let is_selected = |name: &&str| config.only.is_empty() || is_named(name);
+    if !KNOWN.iter().any(is_selected) {
         return Ok(());
     }
 
     let mut cluster = Cluster::start(config)?;
-    for name in KNOWN.into_iter().filter(wanted) {
+    for name in KNOWN.into_iter().filter(is_selected) {
         match name {
             "start" => start::one(&cluster)?,
             "scale" => start::scale(&cluster)?,
@@ -358,12 +362,12 @@ mod tests {
 
     #[test]
     fn help_and_refusals_name_every_part() {
-        let said = BenchError::Unknown("x".into()).to_string();
+        let message = BenchError::Unknown("x".into()).to_string();
         let separate = SEPARATE.iter().map(|(name, _)| name);
         for part in
             KNOWN.iter().chain(separate).chain(&store::KNOWN).chain(&api::OPERATIONS.map(|(name, _)| name))
         {
-            assert!(said.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {said}");
+            assert!(message.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {message}");
         }
     }
 }

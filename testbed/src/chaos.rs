@@ -60,13 +60,13 @@ pub struct Report {
 /// Runs the test and checks its history.
 pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     let cluster = Cluster::start(config.hosts, config.voters, &config.directory.join("bed"))?;
-    let began = revision(&cluster)?;
+    let start_revision = revision(&cluster)?;
     let clients = Clients::new(
         &cluster,
-        History { seed: config.seed, hosts: config.hosts, began, ..History::default() },
+        History { seed: config.seed, hosts: config.hosts, began: start_revision, ..History::default() },
     );
 
-    let harmed = clock::threads(|scope| {
+    let injected = clock::threads(|scope| {
         for number in 0..CLIENTS {
             let clients = &clients;
             scope.spawn(move || clients.ask_on(number));
@@ -78,33 +78,35 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
             scope.spawn(move || clients.resume(number));
         }
 
-        let harmed = harm(config, &cluster, &clients);
+        let injected = harm(config, &cluster, &clients);
         clients.stop.store(true, Ordering::Relaxed);
-        harmed
+        injected
     });
 
     let mut history = clients.into_history();
     history.calls.sort_by_key(|call| call.called);
 
     let faults = history.faults.len();
-    let (counts, mut wrong) = judge::judge(&history);
-    let (voter_sets, obeyed) = match &harmed {
-        Ok(seen) => *seen,
+    let (counts, mut violations) = judge::judge(&history);
+    let (voter_sets, obeyed) = match &injected {
+        Ok(result) => *result,
         Err(error) => {
-            wrong.push(error.to_string());
+            violations.push(error.to_string());
             (0, Obeyed::default())
         }
     };
 
-    if let Some(first) = wrong.first() {
+    if let Some(first) = violations.first() {
         let path = config.directory.join(format!("history-{}.json", config.seed));
         save(&history, &path)?;
-        let what = format!("{} violations, the first: {first}", wrong.len());
+        let what = format!("{} violations, the first: {first}", violations.len());
         return Err(ChaosError::Wrong { seed: config.seed, what, path });
     }
 
+    let Obeyed { drained, pinned } = obeyed;
     let text = format!(
-        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; {obeyed:?}; {counts:?}: no violations",
+        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; \
+         Obeyed {{ drained: {drained}, pinned: {pinned} }}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
 
@@ -116,8 +118,8 @@ pub fn judge_again(path: &Path) -> Result<String, ChaosError> {
     let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
     let text = std::fs::read(path).map_err(failed)?;
     let history: History = serde_json::from_slice(&text).map_err(|error| failed(error.into()))?;
-    let (counts, wrong) = judge::judge(&history);
-    Ok(format!("{counts:?}\n{}", wrong.join("\n")))
+    let (counts, violations) = judge::judge(&history);
+    Ok(format!("{counts:?}\n{}", violations.join("\n")))
 }
 
 /// Injects faults until the time is up, then waits for the cluster to recover. Returns the number of distinct voter
@@ -128,13 +130,13 @@ fn harm(
     clients: &Clients<'_>,
 ) -> Result<(usize, Obeyed), ChaosError> {
     let end = clock::now() + Duration::from_secs(config.seconds);
-    let mut harm = Harm::new(cluster, clients, config.seed);
+    let mut injector = Harm::new(cluster, clients, config.seed);
     while clock::now() < end {
-        harm.once()?;
+        injector.once()?;
     }
 
     cluster.bed.heal()?;
-    harm.undo()?;
+    injector.undo()?;
     clients.quiet.store(true, Ordering::Relaxed);
     cluster.wait("with everything healed, writes succeed everywhere and all agents list the same", || {
         clients.is_whole()
@@ -142,7 +144,7 @@ fn harm(
     cluster
         .wait("with everything healed, the original number of voters is restored", || cluster.all_vote())?;
 
-    Ok((harm.voting.len(), harm.obeyed))
+    Ok((injector.voting.len(), injector.obeyed))
 }
 
 /// The latest revision before the clients start.
@@ -151,8 +153,8 @@ fn revision(cluster: &Cluster) -> Result<u64, ChaosError> {
         let list = cluster.api(0)?.get("/api/v1/namespaces/default/configmaps").ok()?;
         list["metadata"]["resourceVersion"].as_str()?.parse().ok()
     };
-    let late = ChaosError::Late { what: "a first list".into(), limit: Duration::from_secs(10) };
-    clock::poll(Duration::from_secs(10), Duration::from_millis(50), read).ok_or(late)
+    let timeout = ChaosError::Late { what: "a first list".into(), limit: Duration::from_secs(10) };
+    clock::poll(Duration::from_secs(10), Duration::from_millis(50), read).ok_or(timeout)
 }
 
 fn save(history: &History, path: &Path) -> Result<(), ChaosError> {

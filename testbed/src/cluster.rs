@@ -1,7 +1,6 @@
 //! A running skein cluster that faults can be injected into, made of namespaces or virtual machines.
 //!
-//! A driver runs the nodes, and all network
-//! faults act on the switch, so they are the same with every driver.
+//! A driver runs the nodes, and all network faults act on the switch, so they are the same with every driver.
 
 mod delay;
 mod distance;
@@ -33,7 +32,6 @@ use serde_json::Value;
 
 pub use distance::Distance;
 pub use driver::DriverKind;
-pub(crate) use driver::lock;
 pub use error::ClusterError;
 pub use namespaces::shell_in;
 pub use nodes::init_command;
@@ -264,9 +262,11 @@ impl Cluster {
     /// The active network, disk and clock faults, as the commands that inject them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.inner.network.describe();
-        for (node, host) in lock(&self.inner.records).iter().zip(self.inner.bed.hosts()) {
+        for (node, host) in self.inner.records.lock().iter().zip(self.inner.bed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
-            faults.extend(node.full_disk.then(|| format!("fill-disk {}", host.name())));
+            if node.full_disk {
+                faults.push(format!("fill-disk {}", host.name()));
+            }
             faults.extend(node.clock.map(|clock| format!("clock {} {}", host.name(), clock.offset)));
         }
 
@@ -283,8 +283,14 @@ impl Cluster {
         let inner = Arc::downgrade(&self.inner);
         let outside = self.outside().clone();
         Forward::tcp(listener, move |client| {
-            let any = || Some(inner.upgrade()?.reachable().iter().map(|host| host.address()).collect());
-            let addresses: Vec<Ipv4Addr> = address.map(|one| vec![one]).or_else(any).unwrap_or_default();
+            let addresses: Vec<Ipv4Addr> = match address {
+                Some(address) => vec![address],
+                None => {
+                    let Some(inner) = inner.upgrade() else { return };
+                    inner.reachable().iter().map(|host| host.address()).collect()
+                }
+            };
+
             let connect = |address| forward::connect(&outside, SocketAddr::from((address, port))).ok();
             if let Some(server) = addresses.into_iter().find_map(connect) {
                 forward::relay(client.into(), server.into());

@@ -41,9 +41,9 @@ pub fn directory() -> PathBuf {
 
 /// Runs the demo. The exit code shows whether every step passed.
 pub fn run(config: &DemoConfig) -> ExitCode {
-    let begun = crate::clock::now();
-    let transcript = Transcript::on_stdout(begun);
-    match story(config, &transcript, begun) {
+    let started_at = crate::clock::now();
+    let transcript = Transcript::on_stdout(started_at);
+    match story(config, &transcript, started_at) {
         Ok(()) => ExitCode::SUCCESS,
         Err(DemoError::Interrupted) => {
             transcript.note("interrupted; the cluster has been shut down");
@@ -53,13 +53,13 @@ pub fn run(config: &DemoConfig) -> ExitCode {
     }
 }
 
-fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result<(), DemoError> {
-    let made = prepare(config, transcript);
-    let (session, images) = made.inspect_err(|error| transcript.failed(&error.to_string()))?;
+fn story(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -> Result<(), DemoError> {
+    let prepared = prepare(config, transcript);
+    let (session, images) = prepared.inspect_err(|error| transcript.failed(&error.to_string()))?;
     let cluster = Cluster { session, transcript, flavor: images.flavor };
 
-    let told = steps(&cluster, &images);
-    if let Err(error) = &told
+    let result = steps(&cluster, &images);
+    if let Err(error) = &result
         && !matches!(error, DemoError::Interrupted)
     {
         transcript.failed(&error.to_string());
@@ -69,8 +69,8 @@ fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result
         }
     }
 
-    told?;
-    transcript.done(&format!("all steps passed in {:.1} s", begun.elapsed().as_secs_f64()));
+    result?;
+    transcript.done(&format!("all steps passed in {:.1} s", started_at.elapsed().as_secs_f64()));
 
     let console = Console::start(&cluster.cluster);
     transcript.title("The web console");
@@ -146,16 +146,16 @@ fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
 }
 
 fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
-    for words in [
+    for argv in [
         ["skein", "get", "pods", "-o", "wide"].as_slice(),
         &["skein", "cluster", "status"],
         &["skein", "events"],
     ] {
-        let said = cluster.names().iter().find_map(|host| cluster.ok(host, words).ok()).unwrap_or_default();
-        let lines: Vec<&str> = said.lines().collect();
+        let output = cluster.names().iter().find_map(|host| cluster.ok(host, argv).ok()).unwrap_or_default();
+        let lines: Vec<&str> = output.lines().collect();
         cluster
             .transcript
-            .log(&words.join(" "), lines.get(lines.len().saturating_sub(EVENT_LINES)..).unwrap_or_default());
+            .log(&argv.join(" "), lines.get(lines.len().saturating_sub(EVENT_LINES)..).unwrap_or_default());
     }
 
     for host in cluster.names() {
@@ -179,20 +179,21 @@ fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
 fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     let program = std::env::current_exe().unwrap_or_else(|_| "testbed".into());
     let program = program.display();
-    let default = config.directory == directory();
-    let place = if default { String::new() } else { format!(" --directory {}", config.directory.display()) };
+    let is_default = config.directory == directory();
+    let flag =
+        if is_default { String::new() } else { format!(" --directory {}", config.directory.display()) };
     let address = cluster.cluster.nodes().first().map(|node| node.address.to_string()).unwrap_or_default();
     cluster.transcript.title("The cluster runs until Ctrl-C. In another terminal:");
 
     for line in [
         format!(
-            "{program} shell{place} host1                      # then: skein get pods -o wide, skein cluster status"
+            "{program} shell{flag} host1                      # then: skein get pods -o wide, skein cluster status"
         ),
-        format!("{program} shell{place} host2 skein get pods -w"),
-        format!("{program} shell{place} host3 skein logs job/fill"),
-        format!("{program} shell{place} host1 curl http://{address}:{}", manifests::NODE_PORT),
+        format!("{program} shell{flag} host2 skein get pods -w"),
+        format!("{program} shell{flag} host3 skein logs job/fill"),
+        format!("{program} shell{flag} host1 curl http://{address}:{}", manifests::NODE_PORT),
         format!(
-            "{program} shell{place} host1 sh -c 'skein kubeconfig > /tmp/kubeconfig && KUBECONFIG=/tmp/kubeconfig kubectl get nodes'"
+            "{program} shell{flag} host1 sh -c 'skein kubeconfig > /tmp/kubeconfig && KUBECONFIG=/tmp/kubeconfig kubectl get nodes'"
         ),
     ] {
         cluster.transcript.line(&line);

@@ -174,12 +174,12 @@ impl Host {
     }
 
     /// Immediately kills the host and all its processes. Its data is kept.
-    pub fn kill(&self, kind: Kind) -> Result<(), HostError> {
+    pub fn kill(&self, mode: Kind) -> Result<(), HostError> {
         let mut guard = self.lock();
         if guard.is_none() {
             return Err(HostError::Down(self.name.clone()));
         }
-        if kind == Kind::Silent {
+        if mode == Kind::Silent {
             self.shared.switch.silence(&self.port)?;
         }
 
@@ -213,24 +213,24 @@ impl Host {
     }
 
     /// Runs a closure in the host's network namespace. Sockets that it creates outlive the host's processes.
-    pub fn within<T: Send>(&self, act: impl FnOnce() -> T + Send) -> Result<T, HostError> {
+    pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> Result<T, HostError> {
         let network = self.with_running(|running| Arc::clone(&running.network))?;
-        namespace::within(network.as_fd(), act).map_err(|source| self.io("entering its network", source))
+        namespace::within(network.as_fd(), action).map_err(|source| self.io("entering its network", source))
     }
 
     /// A TCP connection from the host.
-    pub fn connect(&self, to: SocketAddr, limit: Duration) -> Result<io::Result<TcpStream>, HostError> {
-        self.within(|| TcpStream::connect_timeout(&to, limit))
+    pub fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<io::Result<TcpStream>, HostError> {
+        self.within(|| TcpStream::connect_timeout(&to, timeout))
     }
 
     /// Translates a PID inside the host to this machine's PID namespace.
     pub fn machine_pid(&self, pid: i32) -> Result<Option<i32>, HostError> {
         let init = self.init_pid()?;
-        let own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-        let namespace = own(init);
+        let pid_namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+        let namespace = pid_namespace(init);
         let pids = fs::read_dir("/proc").map_err(|source| self.io("reading /proc", source))?;
         let mut pids = pids.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        Ok(pids.find(|outer| own(*outer) == namespace && inner_pid(*outer) == Some(pid)))
+        Ok(pids.find(|outer| pid_namespace(*outer) == namespace && inner_pid(*outer) == Some(pid)))
     }
 
     /// Starts the init in new namespaces, from a dedicated thread.
@@ -238,24 +238,24 @@ impl Host {
         let io = |source| self.io("starting its init", source);
         let flags = SockFlag::SOCK_CLOEXEC;
         let pair = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags);
-        let (ours, theirs) = pair.map_err(|e| io(e.into()))?;
+        let (testbed_end, init_end) = pair.map_err(|error| io(error.into()))?;
 
-        let setup = serde_json::to_string(&self.setup()).map_err(|e| io(e.into()))?;
+        let setup = serde_json::to_string(&self.setup()).map_err(|error| io(error.into()))?;
         let program = self.shared.program.clone();
         let spawned = namespace::on_own_thread(move || -> io::Result<(Child, OwnedFd)> {
-            let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
-            unshare(own | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
+            let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
+            unshare(namespaces | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
 
             let network = namespace::current_network()?;
             let mut command = StdCommand::new(program);
-            command.args(["host-init", &setup]).stdin(theirs).stdout(Stdio::null());
+            command.args(["host-init", &setup]).stdin(init_end).stdout(Stdio::null());
             sys::fork_and_new_session(&mut command);
 
             Ok((command.spawn()?, network))
         });
 
-        let (init, network) = spawned.and_then(|made| made).map_err(BedError::Namespace)?;
-        let link = Link::over(ours).map_err(io)?;
+        let (init, network) = spawned.and_then(|result| result).map_err(BedError::Namespace)?;
+        let link = Link::over(testbed_end).map_err(io)?;
         Ok(Running { init, network: Arc::new(network), link })
     }
 
@@ -300,9 +300,9 @@ impl Host {
         let run = &self.shared.run;
         let name = &self.name;
 
-        let end = clock::now() + slowdown::stretch(DEATH_LIMIT);
+        let deadline = clock::now() + slowdown::stretch(DEATH_LIMIT);
         while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
-            if clock::now() > end {
+            if clock::now() > deadline {
                 return Err(HostError::Late { host: name.clone(), what: "shut down", limit: DEATH_LIMIT });
             }
 
@@ -335,8 +335,8 @@ impl Host {
         self.with_running(|running| Arc::clone(&running.link))
     }
 
-    fn with_running<T>(&self, act: impl FnOnce(&Running) -> T) -> Result<T, HostError> {
-        self.lock().as_ref().map(act).ok_or_else(|| HostError::Down(self.name.clone()))
+    fn with_running<T>(&self, action: impl FnOnce(&Running) -> T) -> Result<T, HostError> {
+        self.lock().as_ref().map(action).ok_or_else(|| HostError::Down(self.name.clone()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Running>> {

@@ -94,10 +94,10 @@ pub fn cache() -> PathBuf {
 /// Returns the archives, building them if they are not cached. Several processes may call this concurrently.
 pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let directory = cache.join("images").join(key());
-    let _held = lock(&directory)?;
-    let directory = directory.canonicalize().map_err(|e| at(&directory, e))?;
+    let _lock = lock(&directory)?;
+    let directory = directory.canonicalize().map_err(|error| at(&directory, error))?;
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
-    let begun = clock::now();
+    let started_at = clock::now();
 
     let missing = !web.exists() || !redis.exists();
     if missing {
@@ -109,7 +109,7 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
         directory,
         web,
         store: redis,
-        built: missing.then(|| begun.elapsed()),
+        built: missing.then(|| started_at.elapsed()),
     })
 }
 
@@ -126,15 +126,15 @@ pub fn ensure_or_busybox(cache: &Path) -> Result<(Images, Option<ImageError>), I
 
 /// Creates the directory of an image, and waits until no other process builds there.
 fn lock(directory: &Path) -> Result<Flock<File>, ImageError> {
-    fs::create_dir_all(directory).map_err(|e| at(directory, e))?;
+    fs::create_dir_all(directory).map_err(|error| at(directory, error))?;
     let path = directory.join("lock");
-    let file = File::create(&path).map_err(|e| at(&path, e))?;
-    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| at(&path, e.into()))
+    let file = File::create(&path).map_err(|error| at(&path, error))?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| at(&path, error.into()))
 }
 
 fn key() -> String {
-    let words = format!("{RECIPE} {SUITE} {PACKAGES} {NGINX_CONF}");
-    layer::hex(&Sha256::digest(words)).chars().take(12).collect()
+    let recipe = format!("{RECIPE} {SUITE} {PACKAGES} {NGINX_CONF}");
+    hex::encode(Sha256::digest(recipe)).chars().take(12).collect()
 }
 
 fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
@@ -142,17 +142,17 @@ fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
     let base_file = directory.join("base.layer");
 
     let base = root::with_debian(&directory.join("root"), SUITE, PACKAGES, &mirror, |root| {
-        let entries = layer::entries(root).map_err(|e| at(root, e))?;
-        Layer::write(&base_file, &entries).map_err(|e| at(&base_file, e))
+        let entries = layer::entries(root).map_err(|error| at(root, error))?;
+        Layer::write(&base_file, &entries).map_err(|error| at(&base_file, error))
     })?;
     for (archive, image) in [(web, web_image()), (redis, redis_image())] {
         let file = archive.with_extension("layer");
-        let own = Layer::write(&file, &image.files).map_err(|e| at(&file, e))?;
-        archive::write(archive, &image, &[&base, &own]).map_err(|e| at(archive, e))?;
-        fs::remove_file(&file).map_err(|e| at(&file, e))?;
+        let top = Layer::write(&file, &image.files).map_err(|error| at(&file, error))?;
+        archive::write(archive, &image, &[&base, &top]).map_err(|error| at(archive, error))?;
+        fs::remove_file(&file).map_err(|error| at(&file, error))?;
     }
 
-    fs::remove_file(&base_file).map_err(|e| at(&base_file, e))
+    fs::remove_file(&base_file).map_err(|error| at(&base_file, error))
 }
 
 fn web_image() -> Image {

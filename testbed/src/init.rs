@@ -54,11 +54,15 @@ pub fn main(setup: &str) -> io::Result<()> {
     signals.thread_block()?;
 
     let children = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let made = serde_json::from_str::<Setup>(setup).map_err(|e| e.to_string()).and_then(|setup| {
-        root::build(&setup).map_err(|e| e.to_string())?;
-        DROPPED_CAPABILITIES.into_iter().try_for_each(sys::drop_capability).map_err(|e| e.to_string())
-    });
-    if let Err(reason) = made {
+    let prepared =
+        serde_json::from_str::<Setup>(setup).map_err(|error| error.to_string()).and_then(|setup| {
+            root::build(&setup).map_err(|error| error.to_string())?;
+            DROPPED_CAPABILITIES
+                .into_iter()
+                .try_for_each(sys::drop_capability)
+                .map_err(|error| error.to_string())
+        });
+    if let Err(reason) = prepared {
         return wire::send(control.as_fd(), &Report::Failed { reason }, &[]);
     }
 
@@ -73,8 +77,8 @@ pub fn echo(address: &str) -> io::Result<()> {
 
     for stream in listener.incoming() {
         let mut stream = stream?;
-        let mut back = stream.try_clone()?;
-        clock::thread("echo", move || drop(io::copy(&mut stream, &mut back)))?;
+        let mut writer = stream.try_clone()?;
+        clock::thread("echo", move || drop(io::copy(&mut stream, &mut writer)))?;
     }
 
     Ok(())
@@ -90,19 +94,19 @@ fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
 
-        let ordered = fds[0].any().unwrap_or(true);
+        let has_request = fds[0].any().unwrap_or(true);
         while let Ok(Some(_)) = children.read_signal() {}
 
         for report in init.reap().into_iter().chain(init.restart_agent()) {
             wire::send(control, &report, &[])?;
         }
 
-        if !ordered {
+        if !has_request {
             continue;
         }
 
-        let Some((order, fds)) = wire::recv(control)? else { return Ok(()) };
-        if let Some(report) = init.obey(order, fds) {
+        let Some((request, fds)) = wire::recv(control)? else { return Ok(()) };
+        if let Some(report) = init.obey(request, fds) {
             wire::send(control, &report, &[])?;
         }
     }
@@ -111,12 +115,12 @@ fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
 impl Init {
     fn timeout(&self) -> PollTimeout {
         let Some(at) = self.agent.as_ref().and_then(|a| a.restart_at) else { return PollTimeout::NONE };
-        let left = at.saturating_duration_since(clock::now()).as_millis() + 1;
-        u16::try_from(left).map_or(PollTimeout::MAX, PollTimeout::from)
+        let remaining = at.saturating_duration_since(clock::now()).as_millis() + 1;
+        u16::try_from(remaining).map_or(PollTimeout::MAX, PollTimeout::from)
     }
 
-    fn obey(&mut self, order: Order, fds: Vec<OwnedFd>) -> Option<Report> {
-        match order {
+    fn obey(&mut self, request: Order, fds: Vec<OwnedFd>) -> Option<Report> {
+        match request {
             Order::Run { id, argv, env } => Some(self.run(id, &argv, &env, fds)),
             Order::Signal { id, signal } => {
                 signal_group(self.commands.get(&id).copied(), signal);
@@ -133,9 +137,9 @@ impl Init {
                 let agent = Agent { argv, env, log, restart, pid: None, restart_at: None };
                 Some(self.agent.insert(agent).start())
             }
-            Order::SignalAgent { signal, for_good } => {
+            Order::SignalAgent { signal, disable_restart } => {
                 let agent = self.agent.as_mut()?;
-                if for_good {
+                if disable_restart {
                     agent.restart = false;
                     agent.restart_at = None;
                 }

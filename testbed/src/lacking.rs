@@ -33,8 +33,8 @@ impl Syncs {
     }
 
     /// Whether the intercepted call is a sync of this type.
-    fn is(self, held: &Held) -> bool {
-        let file = format!("/proc/{}/fd/{}", held.thread, held.args[0]);
+    fn is(self, syscall: &Held) -> bool {
+        let file = format!("/proc/{}/fd/{}", syscall.thread, syscall.args[0]);
         match self {
             Syncs::Data => true,
             Syncs::Lengths => Path::new(&file).is_file(),
@@ -48,27 +48,27 @@ pub fn without_sync(argv: &[String]) -> io::Error {
     become_with(argv, || sys::fail_calls(Syncs::Data.call(), libc::EIO))
 }
 
-/// Executes the program with syncs of this type failing while the file `there` exists. Returns only with an error.
-pub fn without_sync_once(what: Syncs, there: PathBuf, argv: &[String]) -> io::Error {
-    let decide = move |listener: &OwnedFd, held: &Held| {
-        if what.is(held) && there.exists() {
-            sys::refuse(listener, held, libc::EIO)
+/// Executes the program with syncs of this type failing while the file `trigger` exists. Returns only with an error.
+pub fn without_sync_once(kind: Syncs, trigger: PathBuf, argv: &[String]) -> io::Error {
+    let decide = move |listener: &OwnedFd, syscall: &Held| {
+        if kind.is(syscall) && trigger.exists() {
+            sys::refuse(listener, syscall, libc::EIO)
         } else {
-            sys::let_go(listener, held)
+            sys::let_go(listener, syscall)
         }
     };
 
-    become_with(argv, || supervise(&[what.call()], decide))
+    become_with(argv, || supervise(&[kind.call()], decide))
 }
 
-/// Executes the program with each `fdatasync` delayed by `pause` while the file `there` exists. Returns only with an
+/// Executes the program with each `fdatasync` delayed by `delay` while the file `trigger` exists. Returns only with an
 /// error.
-pub fn slow_sync(there: PathBuf, pause: Duration, argv: &[String]) -> io::Error {
-    let decide = move |listener: &OwnedFd, held: &Held| {
-        if there.exists() {
-            std::thread::sleep(pause);
+pub fn slow_sync(trigger: PathBuf, delay: Duration, argv: &[String]) -> io::Error {
+    let decide = move |listener: &OwnedFd, syscall: &Held| {
+        if trigger.exists() {
+            std::thread::sleep(delay);
         }
-        sys::let_go(listener, held)
+        sys::let_go(listener, syscall)
     };
 
     become_with(argv, || supervise(&[Syncs::Data.call()], decide))
@@ -77,20 +77,20 @@ pub fn slow_sync(there: PathBuf, pause: Duration, argv: &[String]) -> io::Error 
 /// Executes the program with every `fsync` and `fdatasync`, its descendants' included, delayed by the number
 /// of milliseconds that the file holds at that moment. Returns only with an error.
 pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
-    let decide = move |listener: &OwnedFd, held: &Held| {
+    let decide = move |listener: &OwnedFd, syscall: &Held| {
         let milliseconds = std::fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
         let Some(delay) = milliseconds.filter(|n| *n > 0).map(Duration::from_millis) else {
-            return sys::let_go(listener, held);
+            return sys::let_go(listener, syscall);
         };
 
         let copy = listener.try_clone();
-        let call = *held;
+        let call = *syscall;
         let delayed = crate::clock::thread("testbed-sync", move || {
             std::thread::sleep(delay);
             let _ = copy.and_then(|listener| sys::let_go(&listener, &call));
         });
 
-        delayed.map(drop).or_else(|_| sys::let_go(listener, held))
+        delayed.map(drop).or_else(|_| sys::let_go(listener, syscall))
     };
 
     become_with(argv, || supervise(&[libc::SYS_fsync, libc::SYS_fdatasync], decide))
@@ -98,8 +98,8 @@ pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
 
 /// Shuts down the ext4 filesystem that holds this path, as if its disk were unplugged. All operations, including reads,
 /// fail until it is unmounted and mounted again. Unwritten data in memory is lost.
-pub fn pull_out(inside: &Path) -> io::Result<()> {
-    sys::shut_down_filesystem(&File::open(inside)?)
+pub fn pull_out(path: &Path) -> io::Result<()> {
+    sys::shut_down_filesystem(&File::open(path)?)
 }
 
 /// Executes the program as if the kernel lacked netfilter's netlink (CONFIG_NETFILTER_NETLINK, and so nf_tables).
@@ -112,20 +112,22 @@ pub fn without_netfilter(argv: &[String]) -> io::Error {
 /// requests and replaces the device kind with an unknown one, so the error comes from the kernel itself. Returns only
 /// with an error.
 pub fn without_vxlan(argv: &[String]) -> io::Error {
-    become_with(argv, || supervise(&[libc::SYS_sendto], |listener, held| pass_one(listener, held, "vxlan")))
+    become_with(argv, || {
+        supervise(&[libc::SYS_sendto], |listener, syscall| pass_one(listener, syscall, "vxlan"))
+    })
 }
 
 /// Like [`without_vxlan`], for WireGuard devices (CONFIG_WIREGUARD).
 pub fn without_wireguard(argv: &[String]) -> io::Error {
     become_with(argv, || {
-        supervise(&[libc::SYS_sendto], |listener, held| pass_one(listener, held, "wireguard"))
+        supervise(&[libc::SYS_sendto], |listener, syscall| pass_one(listener, syscall, "wireguard"))
     })
 }
 
-/// Calls `take_away` to disable a feature, then executes the program. Returns only with an error.
-fn become_with(argv: &[String], take_away: impl FnOnce() -> io::Result<()>) -> io::Error {
+/// Calls `disable_feature`, then executes the program. Returns only with an error.
+fn become_with(argv: &[String], disable_feature: impl FnOnce() -> io::Result<()>) -> io::Error {
     let Some((program, args)) = argv.split_first() else { return io::Error::other("an empty command") };
-    match take_away() {
+    match disable_feature() {
         Ok(()) => Command::new(program).args(args).exec(),
         Err(error) => error,
     }
@@ -133,23 +135,24 @@ fn become_with(argv: &[String], take_away: impl FnOnce() -> io::Result<()>) -> i
 
 /// Forks a supervisor that handles these system calls with `decide`, and installs the filter that sends them to it.
 fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::Result<()>) -> io::Result<()> {
-    let (mut from_us, mut to_supervisor) = io::pipe()?;
-    let (mut ready, mut to_us) = io::pipe()?;
+    let (mut fd_reader, mut fd_writer) = io::pipe()?;
+    let (mut ready_reader, mut ready_writer) = io::pipe()?;
 
-    let us = nix::unistd::getpid();
-    let watched = sys::open_process(us)?;
+    let pid = nix::unistd::getpid();
+    let pidfd = sys::open_process(pid)?;
     if sys::fork_child()? {
-        drop(to_supervisor);
-        let mut theirs = [0; 4];
-        let listened =
-            from_us.read_exact(&mut theirs).and_then(|()| sys::take_fd(&watched, i32::from_le_bytes(theirs)));
-        if let Ok(listener) = listened
-            && to_us.write_all(b"1").is_ok()
+        drop(fd_writer);
+        let mut fd_bytes = [0; 4];
+        let copied = fd_reader
+            .read_exact(&mut fd_bytes)
+            .and_then(|()| sys::take_fd(&pidfd, i32::from_le_bytes(fd_bytes)));
+        if let Ok(listener) = copied
+            && ready_writer.write_all(b"1").is_ok()
         {
-            drop(to_us);
+            drop(ready_writer);
             while sys::has_held_call(&listener) {
                 // This fails harmlessly if the calling thread was killed in the meantime.
-                let _ = sys::held_call(&listener).and_then(|held| decide(&listener, &held));
+                let _ = sys::held_call(&listener).and_then(|syscall| decide(&listener, &syscall));
             }
         }
 
@@ -158,24 +161,24 @@ fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::R
 
     let listener = sys::hold_calls(numbers)?;
     // The pipe uses `write`, which the filter does not intercept.
-    to_supervisor.write_all(&listener.as_raw_fd().to_le_bytes())?;
-    drop(to_us);
+    fd_writer.write_all(&listener.as_raw_fd().to_le_bytes())?;
+    drop(ready_writer);
 
     // Our descriptor is closed on exec, so wait until the supervisor has its copy.
-    ready.read_exact(&mut [0])
+    ready_reader.read_exact(&mut [0])
 }
 
 /// The maximum number of bytes that are inspected in a message.
 const LOOKED_AT: usize = 4096;
 
 /// Resumes an intercepted `sendto`, after altering its message if that requests a device of this kind.
-fn pass_one(listener: &OwnedFd, held: &Held, kind: &str) -> io::Result<()> {
-    let [_, address, length, ..] = held.args;
-    let path = format!("/proc/{}/mem", held.thread);
+fn pass_one(listener: &OwnedFd, syscall: &Held, kind: &str) -> io::Result<()> {
+    let [_, address, length, ..] = syscall.args;
+    let path = format!("/proc/{}/mem", syscall.thread);
     if let Ok(memory) = OpenOptions::new().read(true).write(true).open(path) {
         let _ = spoil(&memory, address, LOOKED_AT.min(length as usize), kind);
     }
-    sys::let_go(listener, held)
+    sys::let_go(listener, syscall)
 }
 
 fn spoil(memory: &File, address: u64, length: usize, kind: &str) -> io::Result<()> {

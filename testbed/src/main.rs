@@ -14,7 +14,7 @@ use testbed::{bench, chaos, demo, images, init, lacking, lend, playground};
 /// Run multi-host test clusters on one machine, and inject faults into them.
 #[derive(Debug, Parser)]
 #[command(name = "testbed", version, disable_help_subcommand = true)]
-struct Testbed {
+struct Cli {
     #[command(subcommand)]
     command: Subject,
 }
@@ -64,17 +64,19 @@ enum Subject {
         directory: Option<PathBuf>,
     },
     /// Check the saved history of a failed chaos run again.
-    Judge { history: PathBuf },
+    #[command(name = "judge")]
+    CheckHistory { history: PathBuf },
     /// Run a command with KUBECONFIG set to a temporary three-node cluster.
-    Lend {
+    #[command(name = "lend")]
+    WithCluster {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,
         /// Directory for the hosts' data and logs [default: .cache/lend].
         #[arg(long)]
         directory: Option<PathBuf>,
     },
-    #[command(hide = true)]
-    Own { launch: String },
+    #[command(name = "own", hide = true)]
+    ServeCluster { launch: String },
     #[command(hide = true)]
     HostInit { setup: String },
     #[command(hide = true)]
@@ -107,8 +109,8 @@ enum Subject {
     #[command(hide = true)]
     SlowSync {
         /// Delay syncs while this file exists.
-        #[arg(long)]
-        there: PathBuf,
+        #[arg(long = "there", value_name = "THERE")]
+        trigger: PathBuf,
         #[arg(long)]
         milliseconds: u64,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -128,7 +130,7 @@ fn main() -> ExitCode {
     runtime::use_builtin_name_services();
 
     // A fault is also a line of a scenario, so `--directory` is added to it here.
-    let matches = Testbed::command()
+    let matches = Cli::command()
         .mut_subcommands(|command| {
             if Fault::has_subcommand(command.get_name()) {
                 command.args(Place::augment_args(clap::Command::new("")).get_arguments())
@@ -138,7 +140,7 @@ fn main() -> ExitCode {
         })
         .get_matches();
 
-    let command = Testbed::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
+    let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     match run(command, &matches) {
         Ok(code) => code,
         Err(error) => {
@@ -155,7 +157,7 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
             let directory = matches.subcommand().and_then(|(_, flags)| flags.get_one("directory").cloned());
             playground::inject(fault, &Place { directory })?;
         }
-        Subject::Own { launch } => playground::serve(&launch)?,
+        Subject::ServeCluster { launch } => playground::serve(&launch)?,
         Subject::Demo { once, hold, directory } => {
             let config =
                 demo::DemoConfig { directory: directory.unwrap_or_else(demo::directory), once, hold };
@@ -164,8 +166,8 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         Subject::Run(args) => return Ok(testbed::scenario::run(&args)),
         Subject::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
         Subject::Images => {
-            let made = images::ensure(&images::cache()).map_err(io::Error::other)?;
-            println!("{}\n{}", made.web.display(), made.store.display());
+            let archives = images::ensure(&images::cache()).map_err(io::Error::other)?;
+            println!("{}\n{}", archives.web.display(), archives.store.display());
         }
         Subject::Bench { only } => bench(only)?,
         Subject::ChaosStore { seconds, seed, hosts, voters, directory } => {
@@ -174,11 +176,13 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
             let config = chaos::ChaosConfig { directory, hosts, voters, seconds, seed };
             println!("{}", chaos::run(&config).map_err(io::Error::other)?.text);
         }
-        Subject::Judge { history } => println!("{}", chaos::judge_again(&history).map_err(io::Error::other)?),
-        Subject::Lend { command, directory } => {
+        Subject::CheckHistory { history } => {
+            println!("{}", chaos::judge_again(&history).map_err(io::Error::other)?)
+        }
+        Subject::WithCluster { command, directory } => {
             let directory = directory.unwrap_or_else(|| images::cache().join("lend"));
-            let ended = lend::run(&directory, &command).map_err(io::Error::other)?;
-            return Ok(if ended.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+            let status = lend::run(&directory, &command).map_err(io::Error::other)?;
+            return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Subject::HostInit { setup } => init::main(&setup)?,
         Subject::Echo { address } => init::echo(&address)?,
@@ -186,11 +190,11 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         Subject::WithoutWireguard { command } => return Err(lacking::without_wireguard(&command)),
         Subject::WithoutVxlan { command } => return Err(lacking::without_vxlan(&command)),
         Subject::WithoutSync { once: None, command, .. } => return Err(lacking::without_sync(&command)),
-        Subject::WithoutSync { once: Some(there), of, command } => {
-            return Err(lacking::without_sync_once(of, there, &command));
+        Subject::WithoutSync { once: Some(trigger), of, command } => {
+            return Err(lacking::without_sync_once(of, trigger, &command));
         }
-        Subject::SlowSync { there, milliseconds, command } => {
-            return Err(lacking::slow_sync(there, Duration::from_millis(milliseconds), &command));
+        Subject::SlowSync { trigger, milliseconds, command } => {
+            return Err(lacking::slow_sync(trigger, Duration::from_millis(milliseconds), &command));
         }
         Subject::DelaySyncs { file, command } => return Err(lacking::delay_syncs(file, &command)),
         Subject::Hold { directory } => hold(directory)?,

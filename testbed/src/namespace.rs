@@ -33,18 +33,18 @@ pub fn current_network() -> io::Result<OwnedFd> {
 }
 
 /// Runs a closure in a network namespace. Sockets that it creates stay in that namespace.
-pub fn within<T: Send>(namespace: BorrowedFd<'_>, act: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub fn within<T: Send>(namespace: BorrowedFd<'_>, action: impl FnOnce() -> T + Send) -> io::Result<T> {
     on_own_thread(|| {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
-        Ok(act())
+        Ok(action())
     })?
 }
 
 /// Runs a closure on a temporary thread, so that its changes to thread state do not affect the caller.
-pub fn on_own_thread<T: Send>(act: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub fn on_own_thread<T: Send>(action: impl FnOnce() -> T + Send) -> io::Result<T> {
     crate::clock::threads(|scope| {
         let thread =
-            std::thread::Builder::new().name("testbed-namespace".to_owned()).spawn_scoped(scope, act)?;
+            std::thread::Builder::new().name("testbed-namespace".to_owned()).spawn_scoped(scope, action)?;
         thread.join().map_err(|_| io::Error::other("a thread inside a namespace panicked"))
     })
 }
@@ -72,8 +72,8 @@ pub fn tool(
         return Ok(());
     }
 
-    let complaint = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ToolError::Refused { program, script: script.to_owned(), complaint })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(ToolError::Refused { program, script: script.to_owned(), complaint: stderr })
 }
 
 /// Runs several `ip` commands, one per line, in a single process.

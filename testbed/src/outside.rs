@@ -47,12 +47,12 @@ impl Outside {
     }
 
     /// Runs a closure on its own thread in the external network. Sockets that it creates stay in that namespace.
-    pub fn within<T: Send>(&self, act: impl FnOnce() -> T + Send) -> io::Result<T> {
-        namespace::within(self.namespace.as_fd(), act)
+    pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> io::Result<T> {
+        namespace::within(self.namespace.as_fd(), action)
     }
 
     /// Opens a TCP connection from the external network.
-    pub fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-        self.within(|| TcpStream::connect_timeout(&to, limit))?
+    pub fn connect(&self, to: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+        self.within(|| TcpStream::connect_timeout(&to, timeout))?
     }
 }

@@ -93,8 +93,8 @@ pub struct Place {
 
 /// The name that this program was called by.
 pub fn program() -> String {
-    let called = std::env::args_os().next().map(PathBuf::from);
-    let name = called.as_deref().and_then(Path::file_name);
+    let argv0 = std::env::args_os().next().map(PathBuf::from);
+    let name = argv0.as_deref().and_then(Path::file_name);
     name.map_or("testbed".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
@@ -115,37 +115,37 @@ fn show_progress(mut messages: ChildStderr) -> io::Result<JoinHandle<()>> {
 
 pub fn run(action: Action) -> io::Result<()> {
     match action {
-        Action::Up { nodes, driver, allow_pulls, bare, machines, place } => {
+        Action::Up { nodes, driver, allow_pulls, bare, machines, place: location } => {
             machines.validate(driver, bare).map_err(io::Error::other)?;
-            let config = ClusterConfig { nodes, directory: place.path()?, driver, allow_pulls, machines };
-            place.up(&Launch { config, bare })?;
+            let config = ClusterConfig { nodes, directory: location.path()?, driver, allow_pulls, machines };
+            location.up(&Launch { config, bare })?;
         }
-        Action::Status { output: Format::Text, place } => {
-            print(&place.ask::<Status>(&Request::Status)?.to_string())?;
+        Action::Status { output: Format::Text, place: location } => {
+            print(&location.ask::<Status>(&Request::Status)?.to_string())?;
         }
-        Action::Status { output: Format::Json, place } => {
-            print(&(serde_json::to_string_pretty(&place.ask::<Status>(&Request::Status)?)? + "\n"))?;
+        Action::Status { output: Format::Json, place: location } => {
+            print(&(serde_json::to_string_pretty(&location.ask::<Status>(&Request::Status)?)? + "\n"))?;
         }
-        Action::Kubeconfig(place) => print(&place.ask::<String>(&Request::Kubeconfig)?)?,
-        Action::Shell { host, command, place } => {
-            let argv = place.shell(host, command)?;
+        Action::Kubeconfig(location) => print(&location.ask::<String>(&Request::Kubeconfig)?)?,
+        Action::Shell { host, command, place: location } => {
+            let argv = location.shell(host, command)?;
             let (program, args) = argv.split_first().ok_or(io::ErrorKind::InvalidData)?;
             return Err(Command::new(program).args(args).exec());
         }
-        Action::Forward { port, address, local, place } => {
-            println!("{}", place.ask::<Endpoint>(&Request::Forward { port, address, local })?.local);
+        Action::Forward { port, address, local, place: location } => {
+            println!("{}", location.ask::<Endpoint>(&Request::Forward { port, address, local })?.local);
         }
-        Action::Down(place) => place.down()?,
+        Action::Down(location) => location.down()?,
     }
 
     Ok(())
 }
 
 /// Applies a fault to the running cluster, and prints it with its targets resolved.
-pub fn inject(fault: Fault, place: &Place) -> io::Result<()> {
+pub fn inject(fault: Fault, location: &Place) -> io::Result<()> {
     fault.validate().map_err(io::Error::other)?;
     let is_for_all = matches!(fault, Fault::Start { target: None } | Fault::Resume { target: None });
-    let Applied { description, nodes } = place.ask(&Request::Inject(fault))?;
+    let Applied { description, nodes } = location.ask(&Request::Inject(fault))?;
     match (is_for_all, nodes.is_empty()) {
         (true, true) => println!("nothing to {description}"),
         (true, false) => println!("{description} {}", nodes.join(" ")),
@@ -162,8 +162,8 @@ impl Place {
         }
 
         let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("cluster"));
-        let of_run = directory.join(bed::RUN_SUBDIRECTORY);
-        std::path::absolute(if bed::is_testbed(&of_run) { of_run } else { directory })
+        let run_directory = directory.join(bed::RUN_SUBDIRECTORY);
+        std::path::absolute(if bed::is_testbed(&run_directory) { run_directory } else { directory })
     }
 
     /// A command line for this cluster.
@@ -247,8 +247,8 @@ let down = self.hint("down");
                 self.hint("kubeconfig")
             );
 
-            for w in ["shell host1", "kill leader", "heal --all", "down"].iter() {
-                println!("  {}", self.hint(w));
+            for command in ["shell host1", "kill leader", "heal --all", "down"] {
+                println!("  {}", self.hint(command));
             }
 
             if !launch.config.allow_pulls {
@@ -285,10 +285,11 @@ let down = self.hint("down");
         let directory = self.path()?;
         if self.is_running()? {
             let pid: i32 = self.ask(&Request::Down)?;
-            let gone = || bed::process_start(pid).is_none().then_some(());
-            let late =
+            let has_exited = || bed::process_start(pid).is_none().then_some(());
+            let timed_out =
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));
-            clock::poll(Duration::from_secs(120), Duration::from_millis(10), gone).ok_or_else(late)?;
+            clock::poll(Duration::from_secs(120), Duration::from_millis(10), has_exited)
+                .ok_or_else(timed_out)?;
         }
 
         if bed::clean_up(&directory).map_err(io::Error::other)? {

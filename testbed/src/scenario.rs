@@ -51,7 +51,7 @@ pub struct RunArgs {
 #[derive(Debug, clap::Args)]
 pub struct ChaosArgs {
     /// Start new episodes for this long. The last episode and the final checks take additional time.
-    #[arg(long, default_value = "5", value_parser = minutes)]
+    #[arg(long, default_value = "5", value_parser = parse_minutes)]
     minutes: Duration,
     /// Seed for the plan [default: random].
     #[arg(long)]
@@ -94,7 +94,7 @@ struct CommonArgs {
     directory: Option<PathBuf>,
 }
 
-fn minutes(text: &str) -> Result<Duration, String> {
+fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0 && *minutes <= 10_080.0);
     minutes
         .map(|minutes| Duration::from_secs_f64(minutes * 60.0))
@@ -232,8 +232,8 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
     }
 
     // A run that cannot start must not leave an earlier run's verdict for CI to read.
-    for path in results.iter() {
-        drop(fs::remove_file(path));
+    for path in &results {
+        let _ = fs::remove_file(path);
     }
 
     let config = ClusterConfig {

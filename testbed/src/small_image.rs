@@ -15,8 +15,7 @@ const WORDS: [&str; 19] = [
 ];
 
 fn digest(bytes: &[u8]) -> String {
-    let hash = Sha256::digest(bytes);
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn header(size: u64, mode: u32, kind: tar::EntryType) -> tar::Header {
@@ -45,8 +44,8 @@ pub fn layer() -> io::Result<Vec<u8>> {
         busybox.as_slice(),
     )?;
 
-    for word in WORDS {
-        tar.append_link(&mut header(0, 0o777, tar::EntryType::Symlink), format!("bin/{word}"), "busybox")?;
+    for applet in WORDS {
+        tar.append_link(&mut header(0, 0o777, tar::EntryType::Symlink), format!("bin/{applet}"), "busybox")?;
     }
 
     for (path, text) in [("etc/passwd", "root:x:0:0:root:/:/bin/sh\n"), ("www/index.html", "hello\n")] {

@@ -39,8 +39,8 @@ pub fn no_blocked_signals(command: &mut Command) {
 /// Drops a capability from the bounding set, so that no program that this process executes can have it.
 pub fn drop_capability(capability: u32) -> io::Result<()> {
     // SAFETY: the call takes integers and touches no memory of ours.
-    let done = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Creates a tap device in the calling thread's network namespace. It exists until the file is closed.
@@ -55,8 +55,8 @@ pub fn create_tap(name: &str) -> io::Result<std::fs::File> {
     request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI) as libc::c_short;
 
     // SAFETY: the kernel reads and writes only the struct, which outlives the call.
-    let done = unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(tap) }
+    let result = unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(tap) }
 }
 
 /// Takes ownership of a descriptor that `recvmsg` has just returned.
@@ -105,11 +105,11 @@ fn step(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
 fn filtered<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()> {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: both calls take integers, and the second a pointer to a program that outlives it; the kernel copies it.
-    let done = unsafe {
+    let result = unsafe {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
             && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) == 0
     };
-    if done { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Opens a pidfd, through which the process's descriptors can be copied.
@@ -186,11 +186,11 @@ pub fn has_held_call(listener: &OwnedFd) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
     loop {
-        let mut wanted = [PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut wanted, PollTimeout::NONE) {
+        let mut fds = [PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
+        match poll(&mut fds, PollTimeout::NONE) {
             Err(nix::errno::Errno::EINTR) => {}
             Err(_) => return false,
-            Ok(_) => return wanted[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLIN)),
+            Ok(_) => return fds[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLIN)),
         }
     }
 }
@@ -200,29 +200,29 @@ pub fn held_call(listener: &OwnedFd) -> io::Result<Held> {
     use std::os::fd::AsRawFd;
 
     // SAFETY: the struct has only integers, so all zeros is a valid value. The kernel requires it to be zeroed.
-    let mut held: libc::seccomp_notif = unsafe { std::mem::zeroed() };
+    let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
 
     // SAFETY: the kernel fills the struct, whose size matches the one encoded in the ioctl number.
-    unsafe { notif_recv(listener.as_raw_fd(), &raw mut held) }?;
-    Ok(Held { id: held.id, thread: held.pid, args: held.data.args })
+    unsafe { notif_recv(listener.as_raw_fd(), &raw mut call) }?;
+    Ok(Held { id: call.id, thread: call.pid, args: call.data.args })
 }
 
 /// Lets the call proceed, with the arguments as they now are in its process's memory.
-pub fn let_go(listener: &OwnedFd, held: &Held) -> io::Result<()> {
-    answer(listener, held, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
+pub fn let_go(listener: &OwnedFd, call: &Held) -> io::Result<()> {
+    answer(listener, call, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
 }
 
 /// Fails the call with this errno, without executing it.
-pub fn refuse(listener: &OwnedFd, held: &Held, error: i32) -> io::Result<()> {
-    answer(listener, held, -error, 0)
+pub fn refuse(listener: &OwnedFd, call: &Held, error: i32) -> io::Result<()> {
+    answer(listener, call, -error, 0)
 }
 
-fn answer(listener: &OwnedFd, held: &Held, error: i32, flags: u32) -> io::Result<()> {
+fn answer(listener: &OwnedFd, call: &Held, error: i32, flags: u32) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
-    let mut answer = libc::seccomp_notif_resp { id: held.id, val: 0, error, flags };
+    let mut response = libc::seccomp_notif_resp { id: call.id, val: 0, error, flags };
     // SAFETY: the kernel reads the struct, whose size matches the one encoded in the ioctl number.
-    match unsafe { notif_send(listener.as_raw_fd(), &raw mut answer) } {
+    match unsafe { notif_send(listener.as_raw_fd(), &raw mut response) } {
         // The thread was killed while it waited.
         Err(nix::errno::Errno::ENOENT) | Ok(_) => Ok(()),
         Err(error) => Err(error.into()),
@@ -231,12 +231,12 @@ fn answer(listener: &OwnedFd, held: &Held, error: i32, flags: u32) -> io::Result
 
 /// Shuts down this file's ext4 filesystem (`EXT4_IOC_SHUTDOWN`), as if its disk were unplugged. Every later call fails,
 /// including reads, and unwritten data in memory is lost. It works again after being unmounted and mounted.
-pub fn shut_down_filesystem(of: &std::fs::File) -> io::Result<()> {
+pub fn shut_down_filesystem(file: &std::fs::File) -> io::Result<()> {
     const SHUTDOWN: libc::c_ulong = 0x8004_587d; // _IOR('X', 125, __u32)
     let without_log: u32 = 2;
     // SAFETY: the call reads four bytes from the pointer, which live until it returns.
-    let done = unsafe { libc::ioctl(of.as_raw_fd(), SHUTDOWN, &raw const without_log) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), SHUTDOWN, &raw const without_log) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// The first byte of a file, mapped for writing as a database would map it.

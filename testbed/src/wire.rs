@@ -49,8 +49,8 @@ pub enum Order {
     Signal { id: u64, signal: i32 },
     /// Comes with one descriptor: the log.
     StartAgent { argv: Vec<String>, env: Vec<(String, String)>, restart: bool },
-    /// `for_good` also disables restarting.
-    SignalAgent { signal: i32, for_good: bool },
+    /// With `disable_restart`, the agent stays stopped.
+    SignalAgent { signal: i32, disable_restart: bool },
 }
 
 /// A message from the init to the testbed.
@@ -79,11 +79,11 @@ pub fn send<T: Serialize>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd
 /// Receives one message; `None` if the peer has closed the socket.
 pub fn recv<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut bytes = vec![0; PACKET_BYTES];
-    let mut room = nix::cmsg_space!([RawFd; 3]);
+    let mut control_buffer = nix::cmsg_space!([RawFd; 3]);
     let (length, fds) = loop {
         let mut buffer = [IoSliceMut::new(&mut bytes)];
         let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-        let message = match recvmsg::<()>(socket.as_raw_fd(), &mut buffer, Some(&mut room), flags) {
+        let message = match recvmsg::<()>(socket.as_raw_fd(), &mut buffer, Some(&mut control_buffer), flags) {
             Err(nix::errno::Errno::EINTR) => continue,
             Err(nix::errno::Errno::ECONNRESET) => return Ok(None),
             other => other?,

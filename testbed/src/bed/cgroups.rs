@@ -52,7 +52,7 @@ pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
 
 /// Removes the cgroups of one host, killing any processes left in them.
 pub fn remove_host(run: &str, host: &str) -> Result<(), CgroupError> {
-    hierarchies().iter().try_for_each(|h| remove(&h.mount.join(PARENT).join(run).join(host)))
+    hierarchies().iter().try_for_each(|hierarchy| remove(&hierarchy.mount.join(PARENT).join(run).join(host)))
 }
 
 /// Removes all cgroups of a testbed.
@@ -68,11 +68,11 @@ pub fn remove_run(run: &str) -> Result<(), CgroupError> {
 }
 
 /// Removes the cgroups of testbeds whose process has exited.
-pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
+pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
     for hierarchy in hierarchies() {
         let parent = hierarchy.mount.join(PARENT);
         for name in directories(&parent).iter().filter_map(|d| d.file_name()?.to_str()) {
-            if !owner_lives(name)
+            if !is_owner_alive(name)
                 && let Err(error) = remove(&parent.join(name))
             {
                 tracing::warn!(%error, "cannot remove the cgroups of an earlier testbed");
@@ -85,7 +85,11 @@ pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
 
 /// The existing cgroup directories of a run, for tests.
 pub fn of_run(run: &str) -> Vec<PathBuf> {
-    hierarchies().iter().map(|h| h.mount.join(PARENT).join(run)).filter(|p| p.exists()).collect()
+    hierarchies()
+        .iter()
+        .map(|hierarchy| hierarchy.mount.join(PARENT).join(run))
+        .filter(|p| p.exists())
+        .collect()
 }
 
 fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
@@ -95,7 +99,7 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
             delegate(&directory);
         }
 
-        let above = directory.clone();
+        let parent_directory = directory.clone();
         directory.push(name);
 
         match fs::create_dir(&directory) {
@@ -104,7 +108,7 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
         }
 
         if !hierarchy.v2 {
-            inherit_cpuset(&above, &directory)?;
+            inherit_cpuset(&parent_directory, &directory)?;
         }
     }
 
@@ -113,10 +117,12 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
 
 /// In cgroup v1, a new cpuset has no CPUs, so nothing can run in it until it copies its parent's. In v2, an
 /// empty one stands for its parent's.
-fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
+fn inherit_cpuset(parent_directory: &Path, directory: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         match fs::read_to_string(directory.join(file)) {
-            Ok(own) if own.trim().is_empty() => fs::write(directory.join(file), fs::read(above.join(file))?)?,
+            Ok(current) if current.trim().is_empty() => {
+                fs::write(directory.join(file), fs::read(parent_directory.join(file))?)?
+            }
             _ => {}
         }
     }
@@ -126,8 +132,8 @@ fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
 
 /// Enables all available controllers for child cgroups. In cgroup v2, a child has only those that its parent enables.
 fn delegate(directory: &Path) {
-    let offered = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
-    for controller in offered.split_whitespace() {
+    let available = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
+    for controller in available.split_whitespace() {
         let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
     }
 }
@@ -137,16 +143,16 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
         return Ok(());
     }
 
-    let mut last = io::Error::from(Errno::EBUSY);
+    let mut last_error = io::Error::from(Errno::EBUSY);
     let removed = clock::poll(REMOVE_LIMIT, Duration::from_millis(10), || match remove_tree(directory) {
         Ok(()) => Some(()),
         Err(error) => {
-            last = error;
+            last_error = error;
             None
         }
     });
 
-    removed.ok_or_else(|| CgroupError::Directory { path: directory.to_owned(), source: last })
+    removed.ok_or_else(|| CgroupError::Directory { path: directory.to_owned(), source: last_error })
 }
 
 fn remove_tree(directory: &Path) -> io::Result<()> {
@@ -154,8 +160,8 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
 
-    for below in directories(directory) {
-        remove_tree(&below)?;
+    for child in directories(directory) {
+        remove_tree(&child)?;
     }
 
     for pid in fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default().lines() {
@@ -172,16 +178,16 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 
 /// Thaws a host's frozen processes, so that they can be killed.
 pub fn thaw(run: &str, host: &str) {
-    for h in hierarchies().iter() {
-        thaw_tree(&h.mount.join(PARENT).join(run).join(host));
+    for hierarchy in hierarchies().iter() {
+        thaw_tree(&hierarchy.mount.join(PARENT).join(run).join(host));
     }
 }
 
 fn thaw_tree(directory: &Path) {
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
-    for below in directories(directory).iter() {
-        thaw_tree(below);
+    for child in directories(directory).iter() {
+        thaw_tree(child);
     }
 }
 
@@ -196,11 +202,11 @@ fn hierarchies() -> Vec<Hierarchy> {
 
 fn from_mount_table(table: &str) -> Vec<Hierarchy> {
     let mounts = table.lines().filter_map(|line| {
-        let (place, kind) = line.split_once(" - ")?;
+        let (mount_fields, kind) = line.split_once(" - ")?;
         let kind = kind.split_whitespace().next()?;
-        let mount = PathBuf::from(place.split_whitespace().nth(4)?);
+        let mount = PathBuf::from(mount_fields.split_whitespace().nth(4)?);
         matches!(kind, "cgroup" | "cgroup2").then(|| Hierarchy { mount, v2: kind == "cgroup2" })
     });
 
-    mounts.filter(|h| h.mount.starts_with("/sys/fs/cgroup")).collect()
+    mounts.filter(|hierarchy| hierarchy.mount.starts_with("/sys/fs/cgroup")).collect()
 }

@@ -44,24 +44,21 @@ impl BedConfig {
     /// Creates the directory, makes its path absolute, checks that it is on a disk, and clears an earlier testbed's
     /// files.
     pub(super) fn prepared(mut self) -> Result<BedConfig, BedError> {
-        let file = |path: &Path, source| BedError::File { path: path.to_owned(), source };
-        fs::create_dir_all(&self.directory).map_err(|e| file(&self.directory, e))?;
-        self.directory = self.directory.canonicalize().map_err(|e| file(&self.directory, e))?;
+        let file_error = |path: &Path, source| BedError::File { path: path.to_owned(), source };
+        fs::create_dir_all(&self.directory).map_err(|error| file_error(&self.directory, error))?;
+        self.directory = self.directory.canonicalize().map_err(|error| file_error(&self.directory, error))?;
 
         let directory = &self.directory;
         if directory.to_string_lossy().contains([',', ':', '\\']) {
             return Err(BedError::BadPath(directory.clone()));
         }
 
-        let kind = statfs(directory).map_err(|e| file(directory, e.into()))?.filesystem_type();
-        let refused = if kind == TMPFS_MAGIC {
-            Some("tmpfs")
-        } else {
-            (kind == OVERLAYFS_SUPER_MAGIC).then_some("overlay")
-        };
-
-        if let Some(kind) = refused {
-            return Err(BedError::NotOnDisk { path: directory.clone(), kind });
+        let filesystem =
+            statfs(directory).map_err(|error| file_error(directory, error.into()))?.filesystem_type();
+        for (magic, kind) in [(TMPFS_MAGIC, "tmpfs"), (OVERLAYFS_SUPER_MAGIC, "overlay")] {
+            if filesystem == magic {
+                return Err(BedError::NotOnDisk { path: directory.clone(), kind });
+            }
         }
 
         record::clear_earlier(directory)?;
@@ -71,10 +68,14 @@ impl BedConfig {
     pub(super) fn program(&self) -> Result<PathBuf, BedError> {
         let exe =
             env::current_exe().map_err(|source| BedError::File { path: "/proc/self/exe".into(), source })?;
-        let set = env::var_os("TESTBED_BIN").map(PathBuf::from);
-        let is_testbed = exe.ends_with("testbed") || exe.ends_with("skein-testbed");
-        let own = || if is_testbed { Some(exe.clone()) } else { beside(&exe, "testbed") };
-        set.or_else(own).ok_or(BedError::NoProgram(exe))
+        if let Some(path) = env::var_os("TESTBED_BIN") {
+            return Ok(path.into());
+        }
+        if exe.ends_with("testbed") || exe.ends_with("skein-testbed") {
+            return Ok(exe);
+        }
+
+        beside(&exe, "testbed").ok_or(BedError::NoProgram(exe))
     }
 
     pub(super) fn skein(&self) -> Option<PathBuf> {
@@ -92,9 +93,9 @@ pub fn find_skein() -> Option<PathBuf> {
 
 /// Finds a binary in the same build profile, or else in the other one. Tests run from `target/PROFILE/deps`.
 fn beside(exe: &Path, name: &str) -> Option<PathBuf> {
-    let here = exe.parent()?;
-    let profile = if here.ends_with("deps") { here.parent()? } else { here };
+    let exe_directory = exe.parent()?;
+    let profile = if exe_directory.ends_with("deps") { exe_directory.parent()? } else { exe_directory };
     let target = profile.parent()?;
-    let places = [profile.to_owned(), target.join("release"), target.join("debug")];
-    places.into_iter().map(|place| place.join(name)).find(|path| path.is_file())
+    let candidates = [profile.to_owned(), target.join("release"), target.join("debug")];
+    candidates.into_iter().map(|directory| directory.join(name)).find(|path| path.is_file())
 }

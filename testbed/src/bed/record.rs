@@ -66,41 +66,46 @@ impl Record {
         let _ = self.change(|content| content.owner = Process { pid: 0, start: 0 });
     }
 
-    fn change(&self, act: impl FnOnce(&mut Content)) -> Result<(), BedError> {
+    fn change(&self, action: impl FnOnce(&mut Content)) -> Result<(), BedError> {
         let mut content = self.content.lock();
-        act(&mut content);
+        action(&mut content);
 
-        let aside = self.path.with_extension("new");
-        let written = serde_json::to_vec(&*content).map_err(io::Error::from);
-        let done =
-            written.and_then(|bytes| fs::write(&aside, bytes)).and_then(|()| fs::rename(&aside, &self.path));
+        // The rename keeps readers from seeing a partial file.
+        let temporary = self.path.with_extension("new");
+        let write = || -> io::Result<()> {
+            fs::write(&temporary, serde_json::to_vec(&*content)?)?;
+            fs::rename(&temporary, &self.path)
+        };
 
-        done.map_err(|source| BedError::File { path: self.path.clone(), source })
+        write().map_err(|source| BedError::File { path: self.path.clone(), source })
     }
 }
 
 /// Kills an earlier testbed's leftover processes and empties its directory. Fails if the directory has other content.
 pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
-    let file = |source| BedError::File { path: directory.to_owned(), source };
+    let file_error = |source| BedError::File { path: directory.to_owned(), source };
     let path = directory.join(FILE);
     let Ok(bytes) = fs::read(&path) else {
-        let empty = fs::read_dir(directory).map_err(file)?.next().is_none();
-        return if empty { Ok(()) } else { Err(BedError::Foreign(directory.to_owned())) };
+        let is_empty = fs::read_dir(directory).map_err(file_error)?.next().is_none();
+        return if is_empty { Ok(()) } else { Err(BedError::Foreign(directory.to_owned())) };
     };
+
     if let Ok(content) = serde_json::from_slice::<Content>(&bytes) {
         if lives(&content.owner) {
             return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
         }
 
-        content.inits.values().for_each(end);
+        for init in content.inits.values() {
+            end(init);
+        }
         cgroups::remove_run(&content.run)?;
     }
 
-    for entry in fs::read_dir(directory).map_err(file)? {
-        let entry = entry.map_err(file)?;
-        let directory = entry.file_type().map_err(file)?.is_dir();
+    for entry in fs::read_dir(directory).map_err(file_error)? {
+        let entry = entry.map_err(file_error)?;
+        let is_directory = entry.file_type().map_err(file_error)?.is_dir();
         let removed =
-            if directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
+            if is_directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
         removed.map_err(|source| BedError::File { path: entry.path(), source })?;
     }
 
@@ -115,7 +120,9 @@ pub fn clean_up(directory: &Path) -> Result<bool, BedError> {
         return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
     }
 
-    content.inits.values().for_each(end);
+    for init in content.inits.values() {
+        end(init);
+    }
     cgroups::remove_run(&content.run)?;
 
     let entries =
@@ -125,7 +132,8 @@ pub fn clean_up(directory: &Path) -> Result<bool, BedError> {
             let _ = fs::remove_file(&path);
         } else if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"host")) {
             let _ = fs::remove_file(path.join("disk"));
-            let _ = ["data", "srv"].map(|name| fs::remove_dir_all(path.join(name)));
+            let _ = fs::remove_dir_all(path.join("data"));
+            let _ = fs::remove_dir_all(path.join("srv"));
         }
     }
 
@@ -156,9 +164,9 @@ pub fn init_of(directory: &Path, host: &str) -> Option<i32> {
 
 /// A run ID without its sequence number: the name, and the PID and start time of this process.
 pub fn owner_suffix(name: &str) -> Result<String, BedError> {
-    let own = own_process()?;
-    let plain: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-    Ok(format!("{plain}-{}-{}", own.pid, own.start))
+    let process = own_process()?;
+    let sanitized: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
+    Ok(format!("{sanitized}-{}-{}", process.pid, process.start))
 }
 
 /// Whether the process named in a run ID is still running. IDs in any other format count as alive.

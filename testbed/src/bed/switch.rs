@@ -34,6 +34,7 @@ impl Switch {
         let namespace = new_network().map_err(BedError::Namespace)?;
         let outside = Arc::new(new_network().map_err(BedError::Namespace)?);
         let switch = Switch { namespace, outside, cuts: Mutex::default() };
+
         let bridge =
             "link add br0 type bridge stp_state 0 forward_delay 0 mcast_snooping 0\nlink set br0 up\n";
         ip(&switch.namespace, bridge)?;

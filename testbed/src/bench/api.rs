@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::store::load::{self, Figures};
+use super::store::load::{self, Figures, Rounds};
 use super::store::ours::Ours;
 use super::store::{System, table};
 use super::{BenchError, Cluster};
@@ -31,9 +31,9 @@ pub(super) const OPERATIONS: [(&str, Operation); 4] = [
     ("watch", Operation::WatchedCreate),
 ];
 const CLIENTS: [usize; 2] = [1, 16];
-/// The number and length of rounds. A difference of a few percent needs more of them.
-const ROUNDS: (usize, Duration) = (3, Duration::from_secs(2));
-const ACCESS_ROUNDS: (usize, Duration) = (15, Duration::from_millis(400));
+const ROUNDS: Rounds = Rounds { count: 3, length: Duration::from_secs(2) };
+/// A difference of a few percent needs more rounds.
+const ACCESS_ROUNDS: Rounds = Rounds { count: 15, length: Duration::from_millis(400) };
 /// The length of the unmeasured round before each row.
 const WARM_UP: Duration = Duration::from_millis(500);
 
@@ -62,19 +62,21 @@ impl<S: System + Sync> Server<'_, S> {
 /// Measures the named operations, or all of them. Numbers replace the default client counts. With `access` as the
 /// first argument, the peer is skein itself, used by an administrator. With `definitions`, it is a cluster without any.
 pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
-    let [is_access, is_custom] =
-        ["access", "definitions"].map(|mode| arguments.first().is_some_and(|first| first == mode));
+    let mode = arguments.first().map(String::as_str);
+    let is_access = mode == Some("access");
+    let is_custom = mode == Some("definitions");
     let selection = parse(&arguments[usize::from(is_access || is_custom)..])?;
+
     let settings = BedConfig::new("bench-api", 3, directory.join("api"));
     let cluster = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
-    let ours = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
-    ours.request(workload::populate)?;
+    let skein = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
+    skein.request(workload::populate)?;
 
     if is_access {
-        let account = Server { endpoint: ours.request(access::populate)?, ..ours };
+        let account = Server { endpoint: skein.request(access::populate)?, ..skein };
         return compare(
             &account,
-            &Server { name: "administrator", ..ours },
+            &Server { name: "administrator", ..skein },
             selection,
             ACCESS_ROUNDS,
             directory,
@@ -83,7 +85,7 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
 
     if is_custom {
         let before = cluster.memory("VmRSS:");
-        let megabytes = ours.request(definitions::populate)? as f64 / 1e6;
+        let megabytes = skein.request(definitions::populate)? as f64 / 1e6;
         let added: Vec<f64> =
             cluster.memory("VmRSS:").iter().zip(before).map(|(after, before)| after - before).collect();
         println!(
@@ -96,33 +98,33 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
         let plain = Server { name: "without", store: &other, endpoint: leader_endpoint(&other)? };
         plain.request(workload::populate)?;
 
-        return compare(&ours, &plain, selection, ACCESS_ROUNDS, directory);
+        return compare(&skein, &plain, selection, ACCESS_ROUNDS, directory);
     }
 
     let reference = peer::Peer::start(&directory.join("apiserver"))?;
     let peer = Server { name: peer::NAME, store: &reference.etcd, endpoint: reference.endpoint.clone() };
     peer.request(workload::populate)?;
 
-    compare(&ours, &peer, selection, ROUNDS, directory)
+    compare(&skein, &peer, selection, ROUNDS, directory)
 }
 
 fn compare(
-    ours: &Server<'_, Ours>,
+    skein: &Server<'_, Ours>,
     peer: &Server<'_, impl System + Sync>,
     (operations, client_counts): Selection,
-    (rounds, length): (usize, Duration),
+    Rounds { count: rounds, length }: Rounds,
     directory: &Path,
 ) -> Result<(), BenchError> {
     table::header(peer.name);
 
     for (name, operation) in operations {
         for &clients in &client_counts {
-            ours.round(operation, clients, WARM_UP)?;
+            skein.round(operation, clients, WARM_UP)?;
             peer.round(operation, clients, WARM_UP)?;
 
             let disk = operation.writes().then_some(directory);
             table::Row { name, clients, rounds, disk }.compare(
-                &|| ours.round(operation, clients, length),
+                &|| skein.round(operation, clients, length),
                 peer.name,
                 Some(&|| peer.round(operation, clients, length)),
             )?;

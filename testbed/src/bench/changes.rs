@@ -1,7 +1,7 @@
 //! Measures what one change costs each agent in a small and a large cluster, and whether the leader returns the
 //! memory of deleted objects.
 //!
-//! The cost is the CPU time of the agent and its `nft` child from the request until it is quiet, less that of an
+//! The cost is the CPU time of the agent and its `nft` child from the request until it is idle, less that of an
 //! equally long time without a change.
 
 use std::fs;
@@ -23,16 +23,17 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
 const NETWORKING: &str = "/apis/networking.k8s.io/v1/namespaces/default";
 const CHANGES: usize = 21;
 const CLIENTS: usize = 8;
-/// Agents are quiet when none uses more than a tenth of this time.
+/// Agents are idle when none uses more than a tenth of this time.
 const WINDOW: Duration = Duration::from_millis(300);
 
 /// Runs the named rows, or all, each in a new cluster. A number divides the large sizes and the waiting time.
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
-    let words: Vec<&String> = config.only.iter().skip_while(|word| *word != "changes").skip(1).collect();
-    let number = |word: &str| word.parse::<usize>().ok().filter(|number| *number > 0);
-    let divisor = words.iter().find_map(|word| number(word)).unwrap_or(1);
+    let arguments: Vec<&String> =
+        config.only.iter().skip_while(|argument| *argument != "changes").skip(1).collect();
+    let number = |argument: &str| argument.parse::<usize>().ok().filter(|number| *number > 0);
+    let divisor = arguments.iter().find_map(|argument| number(argument)).unwrap_or(1);
 
-    let names: Vec<&String> = words.into_iter().filter(|word| number(word).is_none()).collect();
+    let names: Vec<&String> = arguments.into_iter().filter(|argument| number(argument).is_none()).collect();
     if let Some(unknown) = names.iter().find(|name| ROWS.iter().all(|(known, _)| known != *name)) {
         return Err(BenchError::Unknown((*unknown).clone()));
     }
@@ -63,13 +64,13 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             Ok(api.post(SLICES, &slice)?)
         })?;
 
-        for (what, keeps) in [("added", true), ("replaced", false)] {
+        for (what, keeps_old) in [("added", true), ("replaced", false)] {
             measure(cluster, &format!("an endpoint {what} among {size} Services"), |api, index| {
                 let added = endpoints(2);
-                let kept = endpoints(1).into_iter().take(usize::from(keeps));
+                let kept = endpoints(1).into_iter().take(usize::from(keeps_old));
                 let slice = format!(
                     "{SLICES}/s{}",
-                    index + CHANGES * (2 * usize::from(created > 0) + usize::from(keeps))
+                    index + CHANGES * (2 * usize::from(created > 0) + usize::from(keeps_old))
                 );
 
                 Ok(api
@@ -152,7 +153,7 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
     let count = 20_000 / divisor;
-    let rest = Duration::from_secs(300 / divisor as u64);
+    let settle_time = Duration::from_secs(300 / divisor as u64);
     let pid = pids(cluster)?[0];
     let resident = || kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
     until_quiet(&[pid]);
@@ -167,13 +168,13 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 
     let full = resident();
     in_parallel(cluster, 0..count, |api, index| Ok(api.delete(&format!("{MAPS}/m{index}"))?))?;
-    std::thread::sleep(rest);
+    std::thread::sleep(settle_time);
 
     let after = resident();
     println!(
         "leader's memory: {idle:.0} MB idle, {full:.0} MB with {count} ConfigMaps of 1 kB, {after:.0} MB {} s after \
          their deletion ({:.1} times idle)",
-        rest.as_secs(),
+        settle_time.as_secs(),
         after / idle
     );
 
@@ -189,9 +190,11 @@ fn in_parallel(
     clock::threads(|scope| {
         let client = |first| {
             let api = cluster.api(leader);
-            let own = indexes.clone().skip(first);
+            let client_indexes = indexes.clone().skip(first);
             let request = &request;
-            scope.spawn(move || own.step_by(CLIENTS).try_for_each(|index| request(&api, index).map(drop)))
+            scope.spawn(move || {
+                client_indexes.step_by(CLIENTS).try_for_each(|index| request(&api, index).map(drop))
+            })
         };
 
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
@@ -209,30 +212,36 @@ fn measure(
 ) -> Result<(), BenchError> {
     let api = cluster.api(cluster.leader()?);
     let pids = pids(cluster)?;
-    let used = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<Vec<_>>();
-    let mut costs = [Vec::new(), Vec::new(), Vec::new()];
+    let cpu_times = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<Vec<_>>();
+    let mut means = Vec::new();
+    let mut leaders = Vec::new();
+    let mut followers = Vec::new();
     for index in 0..CHANGES {
         until_quiet(&pids);
-        let before = used();
-        let began = clock::now();
+        let before = cpu_times();
+        let started_at = clock::now();
         change(&api, index)?;
         until_quiet(&pids);
 
-        let after = used();
-        let took = began.elapsed();
+        let after = cpu_times();
+        let took = started_at.elapsed();
         std::thread::sleep(WINDOW);
 
         let share = took.as_secs_f64() / WINDOW.as_secs_f64();
-        let cost: Vec<f64> =
-            (0..).zip(used()).map(|(at, idle)| after[at] - before[at] - (idle - after[at]) * share).collect();
+        let cost: Vec<f64> = (0..)
+            .zip(cpu_times())
+            .map(|(agent, idle)| after[agent] - before[agent] - (idle - after[agent]) * share)
+            .collect();
         let mean = cost.iter().sum::<f64>() / cost.len() as f64;
-        for (all, one) in costs.iter_mut().zip([mean, cost[0], (cost[1] + cost[2]) / 2.0]) {
-            all.push(one);
-        }
+        means.push(mean);
+        leaders.push(cost[0]);
+        followers.push((cost[1] + cost[2]) / 2.0);
     }
 
-    let [mean, leader, follower] =
-        costs.map(|mut all| *all.select_nth_unstable_by(CHANGES / 2, f64::total_cmp).1);
+    let median = |mut costs: Vec<f64>| *costs.select_nth_unstable_by(CHANGES / 2, f64::total_cmp).1;
+    let mean = median(means);
+    let leader = median(leaders);
+    let follower = median(followers);
     println!(
         "{what}: {mean:.1} ms of CPU per agent (leader {leader:.1}, followers {follower:.1}, n {CHANGES})"
     );
@@ -261,8 +270,8 @@ fn until_quiet(pids: &[i32]) {
 fn cpu_ms(pid: i32) -> f64 {
     let read = |path: String| fs::read_to_string(path).unwrap_or_default();
     let stat = read(format!("/proc/{pid}/stat"));
-    let ended = stat.rsplit(')').next().unwrap_or("").split_whitespace().skip(13).take(2);
-    let mut total = 10.0 * ended.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>();
+    let children_ticks = stat.rsplit(')').next().unwrap_or("").split_whitespace().skip(13).take(2);
+    let mut total = 10.0 * children_ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>();
     for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let file = |name: &str| read(format!("{}/{name}", task.path().display()));
         total += file("schedstat").split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0.0) / 1e6;

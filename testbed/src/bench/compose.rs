@@ -25,10 +25,10 @@ impl Engine<'_> {
     /// Runs a client and returns its duration in milliseconds.
     fn timed(&self, client: &str, arguments: &[&str]) -> Result<f64, BenchError> {
         let program = format!("{PREFIX}/bin/{client}");
-        let began = clock::now();
+        let started_at = clock::now();
         let command = self.host.command(std::iter::once(program.as_str()).chain(arguments.iter().copied()));
         command.env("DOCKER_HOST", self.socket).env("COMPOSE_FILE", "/srv/compose.yaml").limit(LIMIT).ok()?;
-        Ok(began.elapsed().as_secs_f64() * 1000.0)
+        Ok(started_at.elapsed().as_secs_f64() * 1000.0)
     }
 }
 

@@ -44,11 +44,11 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
     }
 
     for Tool { name, run, remove } in &tools {
-        let all = format!("seq -f crowd%g {CROWD} | xargs -P {CROWD} -I NAME");
+        let for_each_name = format!("seq -f crowd%g {CROWD} | xargs -P {CROWD} -I NAME");
         let mut times = Vec::new();
         for _ in 0..CROWDS {
-            times.push(timed(cluster, &format!("{all} {run} -d --name NAME {image} sleep 1000"))?);
-            timed(cluster, &format!("{all} {remove} NAME"))?;
+            times.push(timed(cluster, &format!("{for_each_name} {run} -d --name NAME {image} sleep 1000"))?);
+            timed(cluster, &format!("{for_each_name} {remove} NAME"))?;
             let pods = cluster.host(0).data_path().join("pods");
             cluster.wait("the containers' files to be deleted", || {
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
@@ -73,7 +73,7 @@ fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
 
 /// Runs a shell command on the first host and returns its duration in milliseconds.
 pub fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
-    let began = clock::now();
+    let started_at = clock::now();
     cluster.host(0).command(["sh", "-c", line]).limit(LIMIT).ok()?;
-    Ok(began.elapsed().as_secs_f64() * 1000.0)
+    Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }

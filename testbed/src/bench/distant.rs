@@ -48,9 +48,9 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         let mut writes = Vec::new();
         for _ in 0..3 {
             let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
-            let (back, written) = failure::kill(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
-            pods.push(back);
-            writes.push(written);
+            let failover = failure::kill(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
+            pods.push(failover.pods_running_ms);
+            writes.push(failover.first_write_ms);
         }
 
         let role = if is_leader { "leader" } else { "follower" };
@@ -58,6 +58,14 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     }
 
     Ok(())
+}
+
+/// Totals of the events that must not happen while all nodes are alive.
+struct Disruptions {
+    suspicions: usize,
+    deaths: usize,
+    elections: usize,
+    rule_changes: usize,
 }
 
 /// Writes once a second through each node in turn, and counts what must not happen. Withdrawing an endpoint
@@ -74,20 +82,20 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
         hosts.iter().flat_map(|host| std::fs::read_to_string(host.srv_path().join("rules.log"))).collect()
     };
 
-    let counts = || -> Result<[usize; 4], BenchError> {
-        Ok([
-            logged("the set of suspected nodes changed")?,
-            logged("a majority of the voters had no response")?,
-            cluster.status(0)?["term"].as_u64().unwrap_or(0) as usize,
-            rule_changes().matches("# new generation").count(),
-        ])
+    let counts = || -> Result<Disruptions, BenchError> {
+        Ok(Disruptions {
+            suspicions: logged("the set of suspected nodes changed")?,
+            deaths: logged("a majority of the voters had no response")?,
+            elections: cluster.status(0)?["term"].as_u64().unwrap_or(0) as usize,
+            rule_changes: rule_changes().matches("# new generation").count(),
+        })
     };
 
     let before = counts()?;
-    let begun = clock::now();
+    let started_at = clock::now();
     let mut times = Vec::new();
     let mut failed = 0;
-    while begun.elapsed() < LENGTH {
+    while started_at.elapsed() < LENGTH {
         let sent = clock::now();
         let body = json!({"metadata": {"generateName": "write-"}});
         let written = cluster.api(times.len() % 3).post("/api/v1/namespaces/default/configmaps", &body);
@@ -97,7 +105,10 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
     }
 
     let after = counts()?;
-    let [suspicions, deaths, elections, rules] = std::array::from_fn(|index| after[index] - before[index]);
+    let suspicions = after.suspicions - before.suspicions;
+    let deaths = after.deaths - before.deaths;
+    let elections = after.elections - before.elections;
+    let rules = after.rule_changes - before.rule_changes;
     println!(
         "{} s at 60 to 100 ms round trips and 1 % loss, factor {FACTOR}: {suspicions} changes of suspicion, \
          {deaths} deaths, {elections} elections, {rules} changes of packet rules",
@@ -109,5 +120,7 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
 
     // Shows that the monitors work.
     cluster.api(0).delete(&format!("/api/v1/namespaces/default/services/{APP}"))?;
-    cluster.wait("the deleted Service to change the rules", || Ok(counts()?[3] >= after[3] + hosts.len()))
+    cluster.wait("the deleted Service to change the rules", || {
+        Ok(counts()?.rule_changes >= after.rule_changes + hosts.len())
+    })
 }

@@ -11,13 +11,20 @@ use crate::{Kind, clock};
 const APP: &str = "survivors";
 const ROUNDS: usize = 3;
 
+/// The times from a kill until the cluster has recovered.
+pub struct Failover {
+    /// Until all pods run on the remaining hosts.
+    pub pods_running_ms: f64,
+    pub first_write_ms: f64,
+}
+
 /// Measures failover after killing a follower's host.
 pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
         let leader = cluster.leader()?;
         let victim = (0..3).find(|index| *index != leader && *index != 0).unwrap_or(2);
-        times.push(kill(cluster, victim, 0, None)?.0);
+        times.push(kill(cluster, victim, 0, None)?.pods_running_ms);
     }
 
     println!("follower host killed to its pods Running elsewhere: {}", spread(times));
@@ -31,9 +38,9 @@ pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
     for _ in 0..ROUNDS {
         let victim = cluster.leader()?;
         let witness = usize::from(victim == 0);
-        let (back, written) = kill(cluster, victim, witness, None)?;
-        times.push(back);
-        writes.push(written);
+        let failover = kill(cluster, victim, witness, None)?;
+        times.push(failover.pods_running_ms);
+        writes.push(failover.first_write_ms);
     }
 
     println!("leader host killed to its pods Running elsewhere: {}", spread(times));
@@ -41,33 +48,33 @@ pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Runs six pods on three hosts, kills `victim` and watches from `witness`. Returns the milliseconds until six pods run
-/// on the remaining hosts, and until a write succeeds.
+/// Runs six pods on three hosts, kills `victim` and watches from `witness`. Then it boots `victim` again.
 pub fn kill(
     cluster: &Cluster,
     victim: usize,
     witness: usize,
     distance: Option<&Distance>,
-) -> Result<(f64, f64), BenchError> {
+) -> Result<Failover, BenchError> {
     let api = cluster.api(witness);
     api.post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
     start::until_running(cluster, witness, APP, 6)?;
 
     let name = cluster.host(victim).name().to_string();
-    let begun = clock::now();
+    let started_at = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
 
-    let written = clock::threads(|scope| {
-        let writer = scope.spawn(|| first_write(cluster, witness, begun));
-        let back = six_elsewhere(cluster, witness, &name, begun);
-        (back, writer.join())
+    let (rescheduled, written) = clock::threads(|scope| {
+        let writer = scope.spawn(|| first_write(cluster, witness, started_at));
+        let rescheduled = six_elsewhere(cluster, witness, &name, started_at);
+        (rescheduled, writer.join())
     });
-
-    let back = written.0?;
-    let write = written.1.map_err(|_| std::io::Error::other("the writer failed"))??;
+    let pods_running_ms = rescheduled?;
+    let first_write_ms = written.map_err(|_| std::io::Error::other("the writer failed"))??;
 
     cluster.host(victim).boot()?;
-    distance.map(|distance| distance.reapply(&cluster.bed)).transpose().map_err(std::io::Error::other)?;
+    if let Some(distance) = distance {
+        distance.reapply(&cluster.bed).map_err(std::io::Error::other)?;
+    }
     cluster.host(victim).start_agent()?;
     cluster.wait("the host to be back", || {
         let status = cluster.status(witness)?;
@@ -85,19 +92,19 @@ pub fn kill(
         Ok(list["items"].as_array().is_some_and(Vec::is_empty))
     })?;
 
-    Ok((back, write))
+    Ok(Failover { pods_running_ms, first_write_ms })
 }
 
-fn first_write(cluster: &Cluster, witness: usize, begun: std::time::Instant) -> Result<f64, BenchError> {
+fn first_write(cluster: &Cluster, witness: usize, started_at: std::time::Instant) -> Result<f64, BenchError> {
     let path = "/api/v1/namespaces/default/configmaps";
-    let name = format!("write-{}", begun.elapsed().as_nanos());
+    let name = format!("write-{}", started_at.elapsed().as_nanos());
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-    let limit = Duration::from_secs(20);
-    let done = clock::poll(limit, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
+    let timeout = Duration::from_secs(20);
+    let done = clock::poll(timeout, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
 
-    done.map(|_| begun.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
+    done.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
         what: "a write".into(),
-        limit,
+        limit: timeout,
         logs: cluster.directory.clone(),
     })
 }
@@ -106,24 +113,24 @@ fn six_elsewhere(
     cluster: &Cluster,
     witness: usize,
     dead: &str,
-    begun: std::time::Instant,
+    started_at: std::time::Instant,
 ) -> Result<f64, BenchError> {
     let path = format!("/api/v1/namespaces/default/pods?resourceVersion=0&labelSelector=app%3D{APP}");
-    let limit = Duration::from_secs(30);
-    let done = clock::poll(limit, Duration::from_millis(10), || {
+    let timeout = Duration::from_secs(30);
+    let done = clock::poll(timeout, Duration::from_millis(10), || {
         let list = cluster.api(witness).get(&path).ok()?;
-        let up = |pod: &&serde_json::Value| {
+        let is_running_elsewhere = |pod: &&serde_json::Value| {
             pod["status"]["phase"] == "Running"
                 && pod["metadata"]["deletionTimestamp"].is_null()
                 && pod["spec"]["nodeName"] != dead
         };
 
-        (list["items"].as_array()?.iter().filter(up).count() == 6).then_some(())
+        (list["items"].as_array()?.iter().filter(is_running_elsewhere).count() == 6).then_some(())
     });
 
-    done.map(|()| begun.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
+    done.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
         what: "six pods on the other hosts".into(),
-        limit,
+        limit: timeout,
         logs: cluster.directory.clone(),
     })
 }

@@ -1,7 +1,7 @@
 //! Fifty real agents: the time to form a cluster, the idle cost of each node, and failover.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -12,8 +12,17 @@ use crate::{Bed, BedConfig, Host, Kind, clock};
 /// Long enough for the connections of the joins to be released.
 const SETTLE: Duration = Duration::from_secs(40);
 const IDLE: Duration = Duration::from_secs(60);
-const FIGURES: [&str; 6] =
-    ["% of a core", "kB/s sent", "packets/s sent", "handshakes/min", "connections", "MB resident"];
+
+/// One agent's counters and gauges at one time.
+struct Sample {
+    cpu_seconds: f64,
+    sent_bytes: f64,
+    sent_packets: f64,
+    handshakes: f64,
+    connections: f64,
+    resident_kilobytes: f64,
+    taken_at: Instant,
+}
 
 pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
     let count = match arguments {
@@ -32,7 +41,6 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     std::thread::sleep(SETTLE);
     idle(&cluster)?;
     fail(&cluster, "observer")?;
-
     fail(&cluster, "leader")
 }
 
@@ -60,7 +68,7 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
             .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
     }
 
-    let begun = clock::now();
+    let started_at = clock::now();
     cluster.wait("init", || Ok(hosts[0].run(["skein", "init"])?.success()))?;
     hosts[1..].iter().try_for_each(|host| cluster.join(host, &[]))?;
 
@@ -74,19 +82,22 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.wait("every node to be Ready", || Ok(ready(cluster, 0, hosts[index].name())? == "True"))?;
     }
 
-    println!("{} nodes joined one by one and Ready: {:.1} s", hosts.len(), begun.elapsed().as_secs_f64());
+    println!(
+        "{} nodes joined one by one and Ready: {:.1} s",
+        hosts.len(),
+        started_at.elapsed().as_secs_f64()
+    );
     Ok(())
 }
 
-fn ready(cluster: &Cluster, asked: usize, name: &str) -> Result<String, BenchError> {
-    let node = cluster.api(asked).get(&format!("/api/v1/nodes/{name}?resourceVersion=0"))?;
+fn ready(cluster: &Cluster, queried_host: usize, name: &str) -> Result<String, BenchError> {
+    let node = cluster.api(queried_host).get(&format!("/api/v1/nodes/{name}?resourceVersion=0"))?;
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
     Ok(ready.and_then(|ready| ready["status"].as_str()).unwrap_or_default().into())
 }
 
-/// The current values behind [`FIGURES`].
-fn sample(cluster: &Cluster, index: usize) -> Result<[f64; 6], BenchError> {
+fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
     let number = |text: &str, prefix: &str, field: usize| {
         let line = text.lines().find_map(|line| line.trim_start().strip_prefix(prefix));
         let number = line.and_then(|line| line.split_whitespace().nth(field)?.parse::<f64>().ok());
@@ -97,18 +108,20 @@ fn sample(cluster: &Cluster, index: usize) -> Result<[f64; 6], BenchError> {
     let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
     let metrics = cluster.host(index).ok(curl)?.replace("{}", "");
     let links = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
-    Ok([
-        cpu(pid) * 100.0,
-        number(&links, "eth0:", 8)? / 1000.0,
-        number(&links, "eth0:", 9)?,
-        number(&metrics, "skein_mesh_connections_opened_total ", 0)? * 60.0,
-        number(&metrics, "skein_mesh_connections ", 0)?,
-        kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0,
-    ])
+
+    Ok(Sample {
+        cpu_seconds: cpu(pid),
+        sent_bytes: number(&links, "eth0:", 8)?,
+        sent_packets: number(&links, "eth0:", 9)?,
+        handshakes: number(&metrics, "skein_mesh_connections_opened_total ", 0)?,
+        connections: number(&metrics, "skein_mesh_connections ", 0)?,
+        resident_kilobytes: kilobytes(&format!("/proc/{pid}/status"), "VmRSS:"),
+        taken_at: clock::now(),
+    })
 }
 
-fn with_role(cluster: &Cluster, asked: usize, role: &str) -> Result<Vec<usize>, BenchError> {
-    let status = cluster.status(asked)?;
+fn with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result<Vec<usize>, BenchError> {
+    let status = cluster.status(queried_host)?;
     let members = status["members"].as_array().into_iter().flatten().filter(|member| member["role"] == role);
     let index = |name: &serde_json::Value| cluster.bed.hosts().iter().position(|host| *name == host.name());
     Ok(members.filter_map(|member| index(&member["name"])).collect())
@@ -116,7 +129,7 @@ fn with_role(cluster: &Cluster, asked: usize, role: &str) -> Result<Vec<usize>, 
 
 fn idle(cluster: &Cluster) -> Result<(), BenchError> {
     let samples = || -> Result<Vec<_>, BenchError> {
-        (0..cluster.bed.hosts().len()).map(|index| Ok((sample(cluster, index)?, clock::now()))).collect()
+        (0..cluster.bed.hosts().len()).map(|index| sample(cluster, index)).collect()
     };
     let status = cluster.status(0)?;
     let before = samples()?;
@@ -125,18 +138,25 @@ fn idle(cluster: &Cluster) -> Result<(), BenchError> {
     let after = samples()?;
     for role in ["leader", "voter", "observer"] {
         let nodes = with_role(cluster, 0, role)?;
-        let figures = FIGURES.iter().enumerate().map(|(figure, unit)| {
-            let values = nodes.iter().map(|node| {
-                let (old, from) = before[*node];
-                let (new, to) = after[*node];
-                // The first four are rates.
-                if figure < 4 { (new[figure] - old[figure]) / (to - from).as_secs_f64() } else { new[figure] }
-            });
+        let mean = |value: &dyn Fn(usize) -> f64| {
+            nodes.iter().map(|node| value(*node)).sum::<f64>() / nodes.len() as f64
+        };
+        let mean_rate = |counter: fn(&Sample) -> f64| {
+            mean(&|node| {
+                let elapsed = after[node].taken_at - before[node].taken_at;
+                (counter(&after[node]) - counter(&before[node])) / elapsed.as_secs_f64()
+            })
+        };
 
-            format!("{:.2} {unit}", values.sum::<f64>() / nodes.len() as f64)
-        });
-
-        println!("idle {role} (mean of {}): {}", nodes.len(), figures.collect::<Vec<_>>().join(", "));
+        let figures = [
+            format!("{:.2} % of a core", mean_rate(|sample| sample.cpu_seconds) * 100.0),
+            format!("{:.2} kB/s sent", mean_rate(|sample| sample.sent_bytes) / 1000.0),
+            format!("{:.2} packets/s sent", mean_rate(|sample| sample.sent_packets)),
+            format!("{:.2} handshakes/min", mean_rate(|sample| sample.handshakes) * 60.0),
+            format!("{:.2} connections", mean(&|node| after[node].connections)),
+            format!("{:.2} MB resident", mean(&|node| after[node].resident_kilobytes) / 1000.0),
+        ];
+        println!("idle {role} (mean of {}): {}", nodes.len(), figures.join(", "));
     }
 
     let now = cluster.status(0)?;
@@ -152,20 +172,20 @@ fn fail(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
     let missing = || std::io::Error::other("no node has the required role");
     let victim = with_role(cluster, 0, role)?.into_iter().max().ok_or_else(missing)?;
     let witness = *with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
-    let begun = clock::now();
+    let started_at = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
 
     let body = json!({"metadata": {"generateName": "write-"}});
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());
     cluster.wait("a write", write)?;
 
-    let written = begun.elapsed().as_millis();
+    let written = started_at.elapsed().as_millis();
     cluster.wait("the node's death", || {
         Ok(ready(cluster, witness, cluster.host(victim).name())? == "Unknown")
     })?;
     println!(
         "{role} killed: a write succeeds after {written} ms, declared dead after {} ms",
-        begun.elapsed().as_millis()
+        started_at.elapsed().as_millis()
     );
 
     Ok(())

@@ -23,10 +23,10 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     let after = cluster.status(0)?["revision"].clone();
     for (pid, before) in pids.iter().zip(before) {
         let share = (cpu(*pid) - before) / length.as_secs_f64() * 100.0;
-        let [all, own] =
+        let [resident, anonymous] =
             ["VmRSS:", "RssAnon:"].map(|name| kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
         println!(
-            "idle agent: {all:.1} MB resident, {share:.2} % of a core, {own:.1} MB without the binary's pages"
+            "idle agent: {resident:.1} MB resident, {share:.2} % of a core, {anonymous:.1} MB without the binary's pages"
         );
     }
 
@@ -52,8 +52,8 @@ fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
         .map(|pid| kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
         .collect();
 
-    let most = shims.iter().copied().fold(0.0, f64::max);
-    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), most / 1000.0);
+    let largest = shims.iter().copied().fold(0.0, f64::max);
+    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), largest / 1000.0);
     cluster.remove("shims")
 }
 
@@ -65,10 +65,10 @@ const CROWD: usize = 10;
 /// elections.
 pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     let stop = AtomicBool::new(false);
-    let mut looks = 0;
+    let mut polls = 0;
     let mut suspected = 0;
     let mut dead = 0;
-    let before = cluster.status(0)?["term"].as_u64();
+    let first_term = cluster.status(0)?["term"].as_u64();
 
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     crate::clock::threads(|scope| {
@@ -86,7 +86,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
             let Ok(status) = cluster.status(0) else { continue };
 
             for member in status["members"].as_array().into_iter().flatten() {
-                looks += 1;
+                polls += 1;
                 suspected += usize::from(member["state"] == "suspected");
                 dead += usize::from(member["state"] == "dead");
             }
@@ -96,10 +96,10 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     });
 
     println!(
-        "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {looks} polls); term {} to {}",
+        "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {polls} polls); term {} to {}",
         cluster.bed.hosts().len(),
         BUSY.as_secs(),
-        before.unwrap_or(0),
+        first_term.unwrap_or(0),
         cluster.status(0)?["term"]
     );
 

@@ -24,11 +24,11 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         format!("{COMMON} access_log off; server {{ listen 80; return 200 {}; }} }}", "x".repeat(1000)),
     )?;
 
-    let lent = ["/usr", "/lib", "/lib64", "/srv", "/etc/passwd", "/etc/group"]
+    let mounts = ["/usr", "/lib", "/lib64", "/srv", "/etc/passwd", "/etc/group"]
         .map(|path| format!("-v {path}:{path}:ro"))
         .join(" ");
     shell(&format!(
-        "skein run -d --name site -l app=site {lent} {} /usr/sbin/nginx -e stderr -c /srv/pod.conf",
+        "skein run -d --name site -l app=site {mounts} {} /usr/sbin/nginx -e stderr -c /srv/pod.conf",
         cluster.image
     ))?;
     expose(cluster, "site", "ClusterIP", 80)?;

@@ -33,21 +33,25 @@ pub fn figures(cluster: &Cluster) -> Result<(), BenchError> {
 /// Measures throughput between pods on different hosts. Both run this machine's iperf3.
 fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let shell = |line: &str| cluster.host(0).ok(["sh", "-ec", line]);
-    let lent = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
+    let mounts = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
     for (name, node) in [("source", "host1"), ("sink", "host2")] {
         shell(&format!(
-            "skein run -d --name {name} -l app={name} --node {node} {lent} {} /usr/bin/iperf3 -s",
+            "skein run -d --name {name} -l app={name} --node {node} {mounts} {} /usr/bin/iperf3 -s",
             cluster.image
         ))?;
     }
 
     let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
-    let own = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
+    let pod_ip = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
     let send = |to: &Value| {
         format!("skein exec source /usr/bin/iperf3 -c {to} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };
     cluster.wait("the service to respond", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
-    in_turns(cluster.host(0), "TCP, Mbit/s", [("through the VIP", send(&vip)), ("to the pod", send(&own))])?;
+    in_turns(
+        cluster.host(0),
+        "TCP, Mbit/s",
+        [("through the VIP", send(&vip)), ("to the pod", send(&pod_ip))],
+    )?;
     shell("skein rm -f source sink; skein delete service sink")?;
 
     Ok(())
@@ -63,16 +67,18 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
     std::fs::write(host.srv_path().join("unbound.conf"), settings)?;
     std::fs::write(host.srv_path().join("questions"), format!("{NAME} A\n"))?;
 
-    let _served = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
+    let _unbound = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
     let servers = [("ours", "10.43.0.10"), ("unbound", "127.0.0.1")];
-    for (name, at) in servers {
+    for (name, address) in servers {
         cluster.wait(&format!("a response from {name}"), || {
-            Ok(host.ok(["dig", "+short", &format!("@{at}"), NAME])?.trim() == "10.43.0.1")
+            Ok(host.ok(["dig", "+short", &format!("@{address}"), NAME])?.trim() == "10.43.0.1")
         })?;
     }
 
-    let ask = |at| format!("dnsperf -s {at} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'");
-    in_turns(host, "DNS, queries per second", servers.map(|(name, at)| (name, ask(at))))
+    let query = |address| {
+        format!("dnsperf -s {address} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'")
+    };
+    in_turns(host, "DNS, queries per second", servers.map(|(name, address)| (name, query(address))))
 }
 
 fn moves(cluster: &Cluster) -> Result<(), BenchError> {
@@ -85,26 +91,26 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
     cluster.api(0).post(super::start::DEPLOYMENTS, &web)?;
     expose(cluster, "web", "LoadBalancer", 80)?;
 
-    let answers =
+    let responds =
         || Ok(cluster.bed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
-    let holds = |host: &&Host| {
-        host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|said| !said.is_empty())
+    let holds_address = |host: &&Host| {
+        host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|output| !output.is_empty())
     };
     let mut times = Vec::new();
 
     for _ in 0..ROUNDS {
         cluster.wait("one node to hold the address and respond", || {
-            Ok(hosts.iter().filter(holds).count() == 1 && cluster.running("web")? == 3 && answers()?)
+            Ok(hosts.iter().filter(holds_address).count() == 1 && cluster.running("web")? == 3 && responds()?)
         })?;
 
-        let holder = hosts.iter().find(holds).unwrap_or(first).name();
+        let holder = hosts.iter().find(holds_address).unwrap_or(first).name();
         let others: Vec<_> =
             hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
         cluster.bed.partition(&[&[holder], &others])?;
 
-        let began = clock::now();
-        cluster.wait("a response from the next address holder", answers)?;
-        times.push(began.elapsed().as_secs_f64() * 1000.0);
+        let started_at = clock::now();
+        cluster.wait("a response from the next address holder", responds)?;
+        times.push(started_at.elapsed().as_secs_f64() * 1000.0);
         cluster.bed.heal()?;
 
         // Wait until the nodes see each other again.
@@ -118,32 +124,39 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Measures programming the Service rules, without an agent and in a separate network namespace.
 async fn rules() -> io::Result<()> {
-    let own = namespace::new_network()?;
-    namespace::ip(&own, "link set lo up\nlink add eth0 up type veth\naddress add 192.0.2.1/24 dev eth0\n")
-        .map_err(io::Error::other)?;
+    let network = namespace::new_network()?;
+    namespace::ip(
+        &network,
+        "link set lo up\nlink add eth0 up type veth\naddress add 192.0.2.1/24 dev eth0\n",
+    )
+    .map_err(io::Error::other)?;
 
-    let netns = Some(format!("/proc/{}/fd/{}", std::process::id(), own.as_raw_fd()).into());
+    let netns = Some(format!("/proc/{}/fd/{}", std::process::id(), network.as_raw_fd()).into());
     let mut fabric = Fabric::open(FabricConfig { netns }).await.map_err(io::Error::other)?;
-    let mut pass = async |count, first| {
+    let mut reconcile = async |count, first| {
         let desired = Arc::new(services(count, first).ok_or(io::ErrorKind::InvalidInput)?);
-        let began = clock::now();
+        let started_at = clock::now();
         match fabric.reconcile(desired).await.failures.first() {
-            None => Ok(began.elapsed().as_secs_f64() * 1000.0),
+            None => Ok(started_at.elapsed().as_secs_f64() * 1000.0),
             Some(failure) => Err(io::Error::other(format!("{failure:?}"))),
         }
     };
 
-    let mut all = Vec::new();
-    let mut one = Vec::new();
+    let mut full_passes = Vec::new();
+    let mut incremental_passes = Vec::new();
     for _ in 0..3 {
-        pass(0, 1).await?;
-        all.push(pass(10_000, 1).await?);
+        reconcile(0, 1).await?;
+        full_passes.push(reconcile(10_000, 1).await?);
         for first in 2..5 {
-            one.push(pass(10_000, first).await?);
+            incremental_passes.push(reconcile(10_000, first).await?);
         }
     }
 
-    println!("10,000 services programmed: {}\none of them changed: {}", spread(all), spread(one));
+    println!(
+        "10,000 services programmed: {}\none of them changed: {}",
+        spread(full_passes),
+        spread(incremental_passes)
+    );
     Ok(())
 }
 
@@ -203,20 +216,17 @@ pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Val
 /// Prints the medians of the rates that two named commands print, and their ratio.
 pub fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
     let mut rates = [Vec::new(), Vec::new()];
-    for which in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
-        rates[which].push(number(host, &sides[which].1)?);
+    for side in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
+        rates[side].push(number(host, &sides[side].1)?);
     }
 
-    let [one, other] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
-    println!("{what}: {} {one:.0}, {} {other:.0}, ratio {:.2}", sides[0].0, sides[1].0, one / other);
+    let [first, second] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
+    println!("{what}: {} {first:.0}, {} {second:.0}, ratio {:.2}", sides[0].0, sides[1].0, first / second);
     Ok(())
 }
 
 fn number(host: &Host, line: &str) -> Result<f64, BenchError> {
-    let said = host.run(["sh", "-c", line])?;
-    Ok(said
-        .stdout
-        .trim()
-        .parse()
-        .map_err(|_| io::Error::other(format!("no result from {line}: {}", said.stderr)))?)
+    let output = host.run(["sh", "-c", line])?;
+    let no_result = |_| io::Error::other(format!("no result from {line}: {}", output.stderr));
+    Ok(output.stdout.trim().parse().map_err(no_result)?)
 }

@@ -48,27 +48,28 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
         host.address()
     ))?;
 
-    let _served = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
+    let _registry = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
     cluster.wait("docker-registry to respond", || {
         Ok(host.run(["curl", "-sk", &format!("https://{other}/v2/")])?.success())
     })?;
 
-    let places = [("ours", "registry.skein:5000".to_string()), ("docker-registry", other)];
-    let mut times: [[Vec<f64>; 2]; 2] = Default::default();
+    let registries = [("ours", "registry.skein:5000".to_string()), ("docker-registry", other)];
+    let mut pushes = [Vec::new(), Vec::new()];
+    let mut pulls = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
         shell(MAKE)?;
 
         // Alternate the order, because the first to run has a colder disk cache.
-        for which in [round % 2, 1 - round % 2] {
-            let image = format!("docker://{}/bench:{round}", places[which].1);
-            times[0][which].push(copy(host, "dir:/srv/image", &image)?);
-            times[1][which].push(copy(host, &image, "dir:/srv/pulled")?);
+        for index in [round % 2, 1 - round % 2] {
+            let image = format!("docker://{}/bench:{round}", registries[index].1);
+            pushes[index].push(copy(host, "dir:/srv/image", &image)?);
+            pulls[index].push(copy(host, &image, "dir:/srv/pulled")?);
             shell("rm -rf /srv/pulled")?;
         }
     }
 
-    for (what, times) in ["push", "pull"].into_iter().zip(times) {
-        for ((name, _), times) in places.iter().zip(times) {
+    for (what, times) in [("push", pushes), ("pull", pulls)] {
+        for ((name, _), times) in registries.iter().zip(times) {
             println!("{what} of 200 MB, {name}: {}", spread(times));
         }
     }
@@ -78,21 +79,21 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Copies an image with skopeo and returns the duration in milliseconds.
 fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
-    let credentials = |place: &str, side: &str| {
-        if place.contains("registry.skein") {
+    let credentials = |location: &str, side: &str| {
+        if location.contains("registry.skein") {
             vec![format!("--{side}-creds"), "bench:secret".into()]
         } else {
             Vec::new()
         }
     };
 
-    let mut words: Vec<String> = ["skopeo", "--insecure-policy", "copy", "-q"].map(String::from).into();
-    words.extend(credentials(from, "src").into_iter().chain(credentials(to, "dest")));
-    words.extend([from.into(), to.into()]);
+    let mut argv: Vec<String> = ["skopeo", "--insecure-policy", "copy", "-q"].map(String::from).into();
+    argv.extend(credentials(from, "src").into_iter().chain(credentials(to, "dest")));
+    argv.extend([from.into(), to.into()]);
 
-    let began = crate::clock::now();
-    host.command(&words).limit(LIMIT).ok()?;
-    Ok(began.elapsed().as_secs_f64() * 1000.0)
+    let started_at = crate::clock::now();
+    host.command(&argv).limit(LIMIT).ok()?;
+    Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }
 
 /// Six hosts: two have a pushed image, and one or all of the others fetch, verify and sync it. Nothing is unpacked.
@@ -125,14 +126,14 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
 
             let layers = shell("find /srv/image -size +1M -printf '%f '")?;
             let layers: Vec<&str> = layers.split_whitespace().collect();
-            let lacks = |host: &&Host| {
+            let lacks_layers = |host: &&Host| {
                 !layers.iter().any(|layer| host.data_path().join("blobs/sha256").join(layer).exists())
             };
-            let takers: Vec<&Host> = hosts.iter().filter(lacks).take(*count).collect();
+            let receivers: Vec<&Host> = hosts.iter().filter(lacks_layers).take(*count).collect();
 
             // Skip the round if a third copy was made because a holder seemed dead.
-            if takers.len() == *count {
-                times.push(fetch(&takers, &layers)?);
+            if receivers.len() == *count {
+                times.push(fetch(&receivers, &layers)?);
             }
 
             shell("skein rmi registry.skein:5000/bench/app:1")?;
@@ -154,17 +155,17 @@ fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
         layers.join(",")
     );
 
-    let began = crate::clock::now();
+    let started_at = crate::clock::now();
     crate::clock::threads(|scope| {
-        let asking: Vec<_> = hosts
+        let fetches: Vec<_> = hosts
             .iter()
             .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).limit(LIMIT).ok()))
             .collect();
 
-        asking
+        fetches
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)).map(drop))
     })?;
 
-    Ok(began.elapsed().as_secs_f64() * 1000.0)
+    Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }

@@ -22,7 +22,7 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
     }
 
     let is_wanted = |part| parts.is_empty() || parts.contains(&part);
-    let failed = |why| BenchError::Io(std::io::Error::other(why));
+    let failed = |reason| BenchError::Io(std::io::Error::other(reason));
 
     if is_wanted("leader") {
         let before = kilobytes("/proc/self/status", "VmRSS:");

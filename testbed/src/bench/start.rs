@@ -26,7 +26,7 @@ pub fn deployment(image: &str, name: &str, replicas: u32) -> Value {
 
 /// Watches until `count` pods of an application are running, and returns the milliseconds that this took.
 pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -> Result<f64, BenchError> {
-    let begun = clock::now();
+    let started_at = clock::now();
     let mut running = std::collections::BTreeSet::new();
     let path =
         format!("/api/v1/namespaces/default/pods?watch=true&timeoutSeconds=60&labelSelector=app%3D{app}");
@@ -43,7 +43,7 @@ pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -
         }
 
         if running.len() == count {
-            return Ok(begun.elapsed().as_secs_f64() * 1000.0);
+            return Ok(started_at.elapsed().as_secs_f64() * 1000.0);
         }
     }
 
@@ -59,10 +59,10 @@ pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for round in 0..20 {
         let name = format!("one{round}");
-        let begun = clock::now();
+        let started_at = clock::now();
         cluster.api(0).post(DEPLOYMENTS, &deployment(&cluster.image, &name, 1))?;
         until_running(cluster, 0, &name, 1)?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        times.push(started_at.elapsed().as_secs_f64() * 1000.0);
         cluster.remove(&name)?;
     }
 
@@ -82,10 +82,10 @@ pub fn scale(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.api(0).post(DEPLOYMENTS, &deployment(&cluster.image, &name, 1))?;
         until_running(cluster, 0, &name, 1)?;
 
-        let begun = clock::now();
+        let started_at = clock::now();
         cluster.api(0).merge(&format!("{DEPLOYMENTS}/{name}"), &json!({"spec": {"replicas": 30}}))?;
         until_running(cluster, 0, &name, 30)?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        times.push(started_at.elapsed().as_secs_f64() * 1000.0);
         cluster.remove(&name)?;
     }
 

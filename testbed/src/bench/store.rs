@@ -91,48 +91,50 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         return Err(BenchError::Unknown(format!("store {unknown}")));
     }
 
-    let named = |name: &str| only.iter().any(|only| *only == name);
-    let all = only.iter().all(|name| *name == "ours");
-    let wanted = |name: &str| all || named(name);
+    let is_named = |name: &str| only.iter().any(|only| *only == name);
+    let selects_all = only.iter().all(|name| *name == "ours");
+    let is_selected = |name: &str| selects_all || is_named(name);
 
     let other = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
     if let Some(path) = other.as_ref().filter(|path| !path.is_file()) {
-        let why = format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
-        return Err(std::io::Error::other(why).into());
+        let message =
+            format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
+        return Err(std::io::Error::other(message).into());
     }
 
-    if other.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(named) {
-        let why = "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";
-        return Err(std::io::Error::other(why).into());
+    if other.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(is_named) {
+        let message =
+            "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";
+        return Err(std::io::Error::other(message).into());
     }
 
-    if named("restart") {
-        return restart::run(directory, !named("ours"));
+    if is_named("restart") {
+        return restart::run(directory, !is_named("ours"));
     }
-    if named("observers") {
+    if is_named("observers") {
         return observers::run(directory, &counts);
     }
 
     let ours = ours::Ours::start(&directory.join("ours"))?;
     if let Some(other) = other {
         let other = ours::Ours::of(Cluster::form_of("bench-other", &directory.join("other"), other)?)?;
-        return beside(&wanted, &clients, &ours, ("other", Some(&other)), directory);
+        return beside(&is_selected, &clients, &ours, ("other", Some(&other)), directory);
     }
 
-    let etcd = if named("ours") { None } else { Some(etcd::Etcd::start(&directory.join("etcd"), &[])?) };
-    beside(&wanted, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
+    let etcd = if is_named("ours") { None } else { Some(etcd::Etcd::start(&directory.join("etcd"), &[])?) };
+    beside(&is_selected, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
 
-    if wanted("memory")
+    if is_selected("memory")
         && let Some(etcd) = &etcd
     {
         // Rounds have a fixed duration, so the faster system has more keys by now.
         fill_up(&ours, etcd)?;
         fill_up(etcd, &ours)?;
-        memory("with equal key counts", &ours);
-        memory("with equal key counts", etcd);
+        print_memory("with equal key counts", &ours);
+        print_memory("with equal key counts", etcd);
     }
 
-    if wanted("kills") {
+    if is_selected("kills") {
         kills::run(&ours)?;
         if let Some(etcd) = &etcd {
             kills::run(etcd)?;
@@ -142,23 +144,26 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn memory<S: System>(when: &str, system: &S) {
+fn print_memory<S: System>(when: &str, system: &S) {
     let keys = system.written().load(Ordering::Relaxed);
-    let all = system.memory("VmRSS:");
-    let own = system.memory("RssAnon:");
-    println!("resident MB {when}: {} {all:.0?} (without files {own:.0?}), {keys} keys", system.name());
+    let resident = system.memory("VmRSS:");
+    let anonymous = system.memory("RssAnon:");
+    println!(
+        "resident MB {when}: {} {resident:.0?} (without files {anonymous:.0?}), {keys} keys",
+        system.name()
+    );
 }
 
-/// Writes to `one` with the maximum number of clients until it has as many keys as `other`.
-fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchError> {
-    let keys = |of: &AtomicU64| of.load(Ordering::Relaxed);
-    while keys(one.written()) < keys(other.written()) {
-        let before = keys(one.written());
-        load::round(one, Work::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
+/// Writes to `system` with the maximum number of clients until it has as many keys as `other`.
+fn fill_up<A: System + Sync, B: System>(system: &A, other: &B) -> Result<(), BenchError> {
+    let keys = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    while keys(system.written()) < keys(other.written()) {
+        let before = keys(system.written());
+        load::round(system, Work::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
 
-        if keys(one.written()) == before {
-            let why = format!("{} stopped accepting writes at {before} keys", one.name());
-            return Err(BenchError::Io(std::io::Error::other(why)));
+        if keys(system.written()) == before {
+            let message = format!("{} stopped accepting writes at {before} keys", system.name());
+            return Err(BenchError::Io(std::io::Error::other(message)));
         }
     }
 
@@ -167,7 +172,7 @@ fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchE
 
 /// Compares skein's writes and reads with those of another system.
 fn beside<S: System + Sync>(
-    wanted: &dyn Fn(&str) -> bool,
+    is_selected: &dyn Fn(&str) -> bool,
     clients: &[usize],
     ours: &ours::Ours,
     (title, other): (&str, Option<&S>),
@@ -176,7 +181,7 @@ fn beside<S: System + Sync>(
     table::header(title);
 
     for (name, work) in [("writes", Work::Put), ("reads", Work::Read), ("local", Work::Local)] {
-        if wanted(name) {
+        if is_selected(name) {
             for &clients in clients {
                 let rounds = if (work, clients) == (Work::Put, 1) { ROUNDS_ALONE } else { ROUNDS };
                 let row =
@@ -186,11 +191,11 @@ fn beside<S: System + Sync>(
                 row.compare(&|| load::round(ours, work, clients, ROUND), title, peer)?;
             }
 
-            if wanted("memory") {
+            if is_selected("memory") {
                 let when = format!("after {name}");
-                memory(&when, ours);
-                for other in other {
-                    memory(&when, other);
+                print_memory(&when, ours);
+                if let Some(other) = other {
+                    print_memory(&when, other);
                 }
             }
         }

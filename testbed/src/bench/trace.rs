@@ -24,12 +24,14 @@ pub fn print(cluster: &Cluster, name: &str, span_ms: f64) {
     }
 
     lines.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let Some(begun) = lines.iter().find(|(_, line)| line.contains(name)).map(|(at, _)| *at) else { return };
+    let Some(started_at) = lines.iter().find(|(_, line)| line.contains(name)).map(|(at, _)| *at) else {
+        return;
+    };
 
     println!("  the slowest, since the controllers first saw it:");
-    for (at, line) in lines.iter().filter(|(at, _)| (begun..=begun + span_ms).contains(at)) {
+    for (at, line) in lines.iter().filter(|(at, _)| (started_at..=started_at + span_ms).contains(at)) {
         if line.contains(name) || line.contains("planned") {
-            println!("  {:>7.1} ms  {line}", at - begun);
+            println!("  {:>7.1} ms  {line}", at - started_at);
         }
     }
 }

@@ -127,10 +127,10 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
     let url = format!("rsync://{}/", host.address());
     cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
 
-    let began = clock::now();
+    let started_at = clock::now();
     shell(cluster, to, &format!("rsync -aHAX --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
 
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     shell(cluster, to, &format!("rm -r {COPY}; sync -f /var/lib/skein"))?;
     Ok(seconds)
 }
@@ -140,10 +140,10 @@ fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), B
     let old = warm(cluster, from)?;
     shell(cluster, from, &format!(": > {old}/beats"))?;
 
-    let began = clock::now();
+    let started_at = clock::now();
     shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
 
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     let path = place(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
     let copied = beats()?.len();

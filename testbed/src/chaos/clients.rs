@@ -75,8 +75,8 @@ impl<'a> Clients<'a> {
         self.history.lock().calls.len()
     }
 
-    fn note(&self, note: impl FnOnce(&mut History)) {
-        note(&mut self.history.lock());
+    fn note(&self, update: impl FnOnce(&mut History)) {
+        update(&mut self.history.lock());
     }
 
     fn stopped(&self) -> bool {
@@ -131,52 +131,62 @@ impl<'a> Clients<'a> {
     }
 
     /// Sends and records one request. Returns the revision in the response, or 0.
-    fn call(&self, host: usize, key: u64, ask: Ask, revision: Option<u64>) -> u64 {
+    fn call(&self, host: usize, key: u64, request: Ask, revision: Option<u64>) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.time();
-        let answer = send(&api, key, ask, revision);
+        let response = send(&api, key, request, revision);
         let returned = self.time();
-        let told = told(ask, answer);
-        let seen = if let Told::Done { revision, .. } = told { revision } else { 0 };
+        let outcome = told(request, response);
+        let seen = if let Told::Done { revision, .. } = outcome { revision } else { 0 };
         self.saw(seen);
-        self.note(|history| history.calls.push(Call { host, key, ask, told, called, returned }));
+        self.note(|history| {
+            history.calls.push(Call { host, key, ask: request, told: outcome, called, returned })
+        });
 
         seen
     }
 
     /// Sends and records one list request. Returns the list's revision, or 0.
-    fn list(&self, host: usize, wanted: Wanted) -> u64 {
+    fn list(&self, host: usize, freshness: Wanted) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.time();
-        let (query, stale, at_least) = match wanted {
+        let (query, stale, at_least) = match freshness {
             Wanted::Newest => (String::new(), false, 0),
             Wanted::Any => ("?resourceVersion=0".to_owned(), true, 0),
             Wanted::AtLeast(seen) => (format!("?resourceVersion={seen}"), true, seen),
         };
 
         let Ok((list, unsure)) = api.get_warned(&format!("{MAPS}{query}")) else { return 0 };
-        let (Some(at), Some(items)) = (revision_of(&list), list["items"].as_array()) else { return 0 };
+        let (Some(revision), Some(items)) = (revision_of(&list), list["items"].as_array()) else { return 0 };
 
         let items = items.iter().filter_map(|map| Some((key_of(map)?, value_of(map)?, revision_of(map)?)));
-        let list =
-            List { host, stale, at_least, unsure, at, items: items.collect(), called, returned: self.time() };
-        self.saw(at);
+        let list = List {
+            host,
+            stale,
+            at_least,
+            unsure,
+            at: revision,
+            items: items.collect(),
+            called,
+            returned: self.time(),
+        };
+        self.saw(revision);
         self.note(|history| history.lists.push(list));
 
-        at
+        revision
     }
 
     /// Watches all changes from the start, resuming at a random agent each time.
     pub fn follow(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 101).wrapping_mul(0x9e37_79b9));
-        let mut at = self.note_began();
+        let mut revision = self.note_began();
         while !self.stopped() {
-            at = self.watch(rng.random_range(0..self.cluster.len()), at, rng.random_range(1..=3));
+            revision = self.watch(rng.random_range(0..self.cluster.len()), revision, rng.random_range(1..=3));
         }
 
         // Finally, with all faults healed, catch up with every write.
         for host in 0..self.cluster.len() {
-            at = self.watch(host, at, 1);
+            revision = self.watch(host, revision, 1);
         }
     }
 
@@ -223,22 +233,22 @@ impl<'a> Clients<'a> {
             }
         }
 
-        let heard = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(from);
+        let reached = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(from);
         self.note(|history| history.watches.push(watch));
-        heard
+        reached
     }
 
     /// Whether the cluster has recovered: a write succeeds at every agent, and all of them list the same state.
     pub fn is_whole(&self) -> bool {
-        let mut shown: Vec<BTreeMap<u64, u64>> = Vec::new();
+        let mut states: Vec<BTreeMap<u64, u64>> = Vec::new();
         for host in 0..self.cluster.len() {
             let before = self.answered();
             self.call(host, 0, Ask::Write(self.fresh()), None);
             self.call(host, 0, Ask::Create(self.fresh()), None);
 
             let history = self.history.lock();
-            let written = history.calls[before.min(history.calls.len())..].iter();
-            if !written.into_iter().any(|call| matches!(call.told, Told::Done { .. })) {
+            let new_calls = &history.calls[before.min(history.calls.len())..];
+            if !new_calls.iter().any(|call| matches!(call.told, Told::Done { .. })) {
                 return false;
             }
         }
@@ -248,10 +258,10 @@ impl<'a> Clients<'a> {
             self.list(host, Wanted::Newest);
             let history = self.history.lock();
             let Some(list) = history.lists.get(before) else { return false };
-            shown.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());
+            states.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());
         }
 
-        shown.windows(2).all(|pair| pair[0] == pair[1])
+        states.windows(2).all(|pair| pair[0] == pair[1])
     }
 
     fn lists(&self) -> usize {
@@ -259,11 +269,11 @@ impl<'a> Clients<'a> {
     }
 }
 
-fn send(api: &Api, key: u64, ask: Ask, revision: Option<u64>) -> Result<Value, HttpError> {
+fn send(api: &Api, key: u64, request: Ask, revision: Option<u64>) -> Result<Value, HttpError> {
     let path = format!("{MAPS}/hot-{key}");
     let map =
         |value: u64| json!({"metadata": {"name": format!("hot-{key}")}, "data": {"v": value.to_string()}});
-    match ask {
+    match request {
         Ask::Read => api.get(&path),
         Ask::Create(value) => api.post(MAPS, &map(value)),
         Ask::Write(value) => api.merge(&path, &json!({"data": {"v": value.to_string()}})),
@@ -277,9 +287,9 @@ fn send(api: &Api, key: u64, ask: Ask, revision: Option<u64>) -> Result<Value, H
 }
 
 /// Classifies the outcome of a request from its response.
-fn told(ask: Ask, answer: Result<Value, HttpError>) -> Told {
-    match answer {
-        Ok(_) if ask == Ask::Delete => Told::Done { value: 0, revision: 0 },
+fn told(request: Ask, response: Result<Value, HttpError>) -> Told {
+    match response {
+        Ok(_) if request == Ask::Delete => Told::Done { value: 0, revision: 0 },
         Ok(map) => match (value_of(&map), revision_of(&map)) {
             (Some(value), Some(revision)) => Told::Done { value, revision },
             // The response was truncated.

@@ -58,20 +58,16 @@ impl Cluster {
     /// The indexes of the voters' hosts, according to the first host that responds.
     pub fn voting(&self) -> Vec<usize> {
         let status = (0..self.len()).find_map(|index| self.status(index)).unwrap_or_default();
-        (0..self.len())
-            .filter(|index| {
-                let names = status["voters"].as_array().into_iter().flatten();
-                names.into_iter().any(|name| name == self.host(*index).name())
-            })
-            .collect()
+        let names = status["voters"].as_array().map_or(&[][..], Vec::as_slice);
+        (0..self.len()).filter(|index| names.iter().any(|name| name == self.host(*index).name())).collect()
     }
 
     /// Retries a command on each host in turn until it succeeds.
-    pub fn type_somewhere(&self, words: &[&str]) -> Result<(), ChaosError> {
-        self.wait(&words.join(" "), || {
+    pub fn type_somewhere(&self, argv: &[&str]) -> Result<(), ChaosError> {
+        self.wait(&argv.join(" "), || {
             (0..self.len()).any(|index| {
-                let typed = self.host(index).command(words.iter().copied()).limit(COMMAND).run();
-                typed.is_ok_and(|output| output.success())
+                let output = self.host(index).command(argv.iter().copied()).limit(COMMAND).run();
+                output.is_ok_and(|output| output.success())
             })
         })
     }
@@ -103,8 +99,8 @@ impl Cluster {
         self.bed.hosts().iter().position(|host| host.name() == name)
     }
 
-    pub fn wait(&self, what: &str, test: impl Fn() -> bool) -> Result<(), ChaosError> {
-        let found = clock::poll(LIMIT, Duration::from_millis(50), || test().then_some(()));
+    pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
+        let found = clock::poll(LIMIT, Duration::from_millis(50), || condition().then_some(()));
         found.ok_or_else(|| ChaosError::Late { what: what.to_owned(), limit: LIMIT })
     }
 }

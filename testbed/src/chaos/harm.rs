@@ -55,12 +55,12 @@ impl<'a> Harm<'a> {
 
     /// Injects one fault, and ends it.
     pub fn once(&mut self) -> Result<(), ChaosError> {
-        let voting = self.cluster.voting();
+        let voters = self.cluster.voting();
         // The list is empty if no host responded.
-        if !voting.is_empty() {
-            self.voting.insert(voting.clone());
-            self.obeyed.drained |= self.drained.is_some_and(|host| !voting.contains(&host));
-            self.obeyed.pinned |= self.pinned && voting.len() != self.cluster.voters;
+        if !voters.is_empty() {
+            self.voting.insert(voters.clone());
+            self.obeyed.drained |= self.drained.is_some_and(|host| !voters.contains(&host));
+            self.obeyed.pinned |= self.pinned && voters.len() != self.cluster.voters;
         }
 
         let victim = self.victim();
@@ -73,7 +73,9 @@ impl<'a> Harm<'a> {
             }
             2 => {
                 self.told("kill -9 of all agents".into());
-                (0..self.cluster.len()).try_for_each(|index| self.kill_agent(index))?;
+                for index in 0..self.cluster.len() {
+                    self.kill_agent(index)?;
+                }
             }
             3..5 => {
                 let pause = self.between(300, 4_000);
@@ -81,12 +83,12 @@ impl<'a> Harm<'a> {
                 self.pause(victim, pause)?;
             }
             5 => {
-                let down = self.between(200, 4_000);
-                self.told(format!("{name} down for {down:?}"));
+                let downtime = self.between(200, 4_000);
+                self.told(format!("{name} down for {downtime:?}"));
 
                 let host = self.cluster.host(victim);
                 host.kill(Kind::Silent)?;
-                std::thread::sleep(down);
+                std::thread::sleep(downtime);
                 host.boot()?;
                 host.start_agent()?;
             }
@@ -99,7 +101,7 @@ impl<'a> Harm<'a> {
                 self.cluster.bed.cut(&name, to)?;
                 self.then_heal()?;
             }
-            10..12 => self.drain_another(&voting)?,
+            10..12 => self.drain_another(&voters)?,
             12 => self.pin_another()?,
             _ => {
                 self.told(format!("{name} partitioned and paused"));
@@ -110,8 +112,8 @@ impl<'a> Harm<'a> {
             }
         }
 
-        let rest = self.between(50, 800);
-        std::thread::sleep(rest);
+        let interval = self.between(50, 800);
+        std::thread::sleep(interval);
         Ok(())
     }
 
@@ -123,9 +125,9 @@ impl<'a> Harm<'a> {
 
     /// Undrains the previously drained host and drains a voter, so that an observer takes its vote. The next fault
     /// overlaps with that change.
-    fn drain_another(&mut self, voting: &[usize]) -> Result<(), ChaosError> {
+    fn drain_another(&mut self, voters: &[usize]) -> Result<(), ChaosError> {
         self.undrain()?;
-        let Some(&voter) = voting.choose(&mut self.rng) else { return Ok(()) };
+        let Some(&voter) = voters.choose(&mut self.rng) else { return Ok(()) };
         let name = self.cluster.host(voter).name();
         self.told(format!("{name} drained"));
         self.cluster.type_somewhere(&["skein", "node", "drain", name])?;
@@ -162,8 +164,8 @@ impl<'a> Harm<'a> {
         leader.unwrap_or(other)
     }
 
-    fn between(&mut self, least: u64, most: u64) -> Duration {
-        Duration::from_millis(self.rng.random_range(least..most))
+    fn between(&mut self, min_ms: u64, max_ms: u64) -> Duration {
+        Duration::from_millis(self.rng.random_range(min_ms..max_ms))
     }
 
     fn told(&self, what: String) {
@@ -176,8 +178,8 @@ impl<'a> Harm<'a> {
 
     fn pause(&self, index: usize, length: Duration) -> Result<(), ChaosError> {
         let host = self.cluster.host(index);
-        let Some(inside) = host.agent_pid()? else { return Ok(()) };
-        let Some(pid) = host.machine_pid(inside)? else { return Ok(()) };
+        let Some(inner_pid) = host.agent_pid()? else { return Ok(()) };
+        let Some(pid) = host.machine_pid(inner_pid)? else { return Ok(()) };
         let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
         std::thread::sleep(length);
 

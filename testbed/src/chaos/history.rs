@@ -1,6 +1,8 @@
 //! The recorded requests and responses of a chaos run, which can be saved and checked again. Times are
 //! microseconds since the start. Each value written to a key is unique, and 0 means absent.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -8,6 +10,7 @@ pub struct History {
     pub seed: u64,
     pub hosts: usize,
     /// Watches start after this revision. No key was written before it.
+    #[serde(rename = "began")]
     pub began: u64,
     pub calls: Vec<Call>,
     pub lists: Vec<List>,
@@ -16,14 +19,30 @@ pub struct History {
 }
 
 /// One request for one key, with its outcome.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     pub host: usize,
     pub key: u64,
+    #[serde(rename = "ask")]
     pub ask: Ask,
+    #[serde(rename = "told")]
     pub told: Told,
     pub called: u64,
     pub returned: u64,
+}
+
+/// A violation quotes its call with the field names of the history file, where it can be looked up.
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call")
+            .field("host", &self.host)
+            .field("key", &self.key)
+            .field("ask", &self.ask)
+            .field("told", &self.told)
+            .field("called", &self.called)
+            .field("returned", &self.returned)
+            .finish()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +87,9 @@ pub struct List {
     pub at_least: u64,
     /// The agent warned that its latest changes may be missing, because no leader had confirmed them since it started
     /// (docs/decisions/0223).
-    #[serde(default)]
+    #[serde(default, rename = "unsure")]
     pub unsure: bool,
+    #[serde(rename = "at")]
     pub at: u64,
     /// Key, value, revision.
     pub items: Vec<(u64, u64, u64)>,
@@ -82,6 +102,7 @@ pub struct List {
 pub struct Watch {
     pub host: usize,
     pub from: u64,
+    #[serde(rename = "told")]
     pub told: Vec<Event>,
     /// The latest bookmark, if no event followed it.
     pub bookmark: Option<u64>,

@@ -43,25 +43,27 @@ type Changes = Canon<u64, u64>;
 
 /// Checks a history. Returns statistics and the violations, of which a valid history has none.
 pub fn judge(history: &History) -> (Counts, Vec<String>) {
-    let mut wrong = Vec::new();
-    let canon = canon(history, &mut wrong);
-    let heard = heard_without_gap(history);
+    let mut violations = Vec::new();
+    let changes = canon(history, &mut violations);
+    let covered = heard_without_gap(history);
 
     for watch in &history.watches {
-        let told: Vec<_> = watch.told.iter().map(|event| (event.revision, event.key, event.value)).collect();
-        let judged = canon.session(watch.from, &told, watch.bookmark);
-        wrong.extend(judged.err().map(|error| format!("host{}: {error}", watch.host + 1)));
+        let events: Vec<_> =
+            watch.told.iter().map(|event| (event.revision, event.key, event.value)).collect();
+        if let Err(error) = changes.session(watch.from, &events, watch.bookmark) {
+            violations.push(format!("host{}: {error}", watch.host + 1));
+        }
     }
 
-    acknowledged(history, &canon, heard, &mut wrong);
-    lists(history, &canon, heard, &mut wrong);
-    revisions(history, &mut wrong);
-    errors(history, &mut wrong);
+    acknowledged(history, &changes, covered, &mut violations);
+    check_lists(history, &changes, covered, &mut violations);
+    revisions(history, &mut violations);
+    errors(history, &mut violations);
 
     let mut counts = Counts {
         operations: history.calls.iter().filter(|call| call.told != Told::Nothing).count(),
         unknown: history.calls.iter().filter(|call| call.told == Told::Unknown).count(),
-        changes: canon.changes().count(),
+        changes: changes.changes().count(),
         watches: history.watches.len(),
         lists: history.lists.len(),
         stale_lists: history.lists.iter().filter(|list| list.stale).count(),
@@ -71,43 +73,48 @@ pub fn judge(history: &History) -> (Counts, Vec<String>) {
         ..Counts::default()
     };
 
-    registers(history, heard, &mut counts, &mut wrong);
-    vacuous(history, heard, &counts, &mut wrong);
-    (counts, wrong)
+    registers(history, covered, &mut counts, &mut violations);
+    vacuous(history, covered, &counts, &mut violations);
+    (counts, violations)
 }
 
 /// Reports missing coverage as a failure, so that a run cannot pass vacuously.
-fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<String>) {
+fn vacuous(history: &History, covered: u64, counts: &Counts, violations: &mut Vec<String>) {
     if [counts.operations, counts.lists, counts.carried, counts.watches].contains(&0) {
-        wrong.push(format!("nothing to check: {counts:?}"));
+        violations.push(format!("nothing to check: {counts:?}"));
     }
     if counts.undecided > 0 {
-        wrong.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
+        violations.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
     }
 
     // The run may end before the watches deliver the last writes.
     let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
-    let heard_of = |call: &&Call| match call.told {
-        Told::Done { revision, .. } => revision <= heard || call.returned + LAST_WORDS >= ended,
+    let is_covered = |call: &&Call| match call.told {
+        Told::Done { revision, .. } => revision <= covered || call.returned + LAST_WORDS >= ended,
         _ => true,
     };
-    let unheard = history.calls.iter().filter(|call| call.ask.value().is_some() && !heard_of(call)).count();
+    let uncovered =
+        history.calls.iter().filter(|call| call.ask.value().is_some() && !is_covered(call)).count();
 
-    if unheard > 0 {
-        wrong.push(format!(
-            "the watches have a gap after revision {heard}: {unheard} later acknowledged writes were not checked"
+    if uncovered > 0 {
+        violations.push(format!(
+            "the watches have a gap after revision {covered}: {uncovered} later acknowledged writes were not checked"
         ));
     }
 }
 
 /// Merges the changes from all watches, and reports disagreements between them.
-fn canon(history: &History, wrong: &mut Vec<String>) -> Changes {
-    let mut canon = Changes::default();
-    for (watch, event) in history.watches.iter().flat_map(|w| w.told.iter().map(move |event| (w, event))) {
-        let learned = canon.learn(event.revision, &event.key, &event.value);
-        wrong.extend(learned.err().map(|error| format!("host{}: {error}", watch.host + 1)));
+fn canon(history: &History, violations: &mut Vec<String>) -> Changes {
+    let mut changes = Changes::default();
+    for watch in &history.watches {
+        for event in &watch.told {
+            if let Err(error) = changes.learn(event.revision, &event.key, &event.value) {
+                violations.push(format!("host{}: {error}", watch.host + 1));
+            }
+        }
     }
-    canon
+
+    changes
 }
 
 /// The revision up to which the watches together cover every change without a gap.
@@ -120,30 +127,30 @@ fn heard_without_gap(history: &History) -> u64 {
         .collect();
 
     spans.sort_unstable();
-    let mut heard = history.began;
+    let mut covered = history.began;
     for (from, to) in spans {
-        if from <= heard {
-            heard = heard.max(to);
+        if from <= covered {
+            covered = covered.max(to);
         }
     }
 
-    heard
+    covered
 }
 
 /// C3: an acknowledged write is in the history at its reported revision. A write reported as not applied is not.
-fn acknowledged(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>) {
+fn acknowledged(history: &History, changes: &Changes, covered: u64, violations: &mut Vec<String>) {
     let values: BTreeSet<(u64, u64)> =
-        canon.changes().filter_map(|(_, key, after)| after.map(|value| (*key, value))).collect();
+        changes.changes().filter_map(|(_, key, after)| after.map(|value| (*key, value))).collect();
     for call in &history.calls {
         let Some(value) = call.ask.value() else { continue };
         match call.told {
             Told::Done { revision, .. }
-                if revision <= heard && canon.at(revision, &call.key) != Some(&Some(value)) =>
+                if revision <= covered && changes.at(revision, &call.key) != Some(&Some(value)) =>
             {
-                wrong.push(format!("C3: {call:?} was acknowledged and is not in the history"));
+                violations.push(format!("C3: {call:?} was acknowledged and is not in the history"));
             }
             Told::Nothing | Told::Absent | Told::Conflict if values.contains(&(call.key, value)) => {
-                wrong.push(format!("A1: {call:?} was reported as not applied but is in the history"));
+                violations.push(format!("A1: {call:?} was reported as not applied but is in the history"));
             }
             _ => {}
         }
@@ -151,14 +158,14 @@ fn acknowledged(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<
 }
 
 /// A5: a list equals the result of all changes up to its revision. A6: an agent's lists never go back in time.
-fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>) {
-    for list in history.lists.iter().filter(|list| list.at <= heard) {
-        let shown: BTreeMap<u64, (u64, u64)> =
+fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &mut Vec<String>) {
+    for list in history.lists.iter().filter(|list| list.at <= covered) {
+        let listed: BTreeMap<u64, (u64, u64)> =
             list.items.iter().map(|(key, value, revision)| (*key, (*revision, *value))).collect();
-        let expected = canon.fold(list.at);
-        if shown != expected {
-            wrong.push(format!(
-                "A5: host{} listed {shown:?} at {}; the changes add up to {expected:?}",
+        let expected = changes.fold(list.at);
+        if listed != expected {
+            violations.push(format!(
+                "A5: host{} listed {listed:?} at {}; the changes add up to {expected:?}",
                 list.host + 1,
                 list.at
             ));
@@ -166,7 +173,7 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
     }
 
     for list in history.lists.iter().filter(|list| list.at < list.at_least) {
-        wrong.push(format!(
+        violations.push(format!(
             "A6: host{} listed {} to a client that had seen and requested {}",
             list.host + 1,
             list.at,
@@ -175,12 +182,12 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
     }
 
     for host in 0..history.hosts {
-        let own = history.lists.iter().filter(|list| list.host == host);
-        backwards("A6", own.collect(), wrong);
+        let of_host = history.lists.iter().filter(|list| list.host == host);
+        backwards("A6", of_host.collect(), violations);
     }
 
     let fresh = history.lists.iter().filter(|list| !list.stale);
-    backwards("A1", fresh.collect(), wrong);
+    backwards("A1", fresh.collect(), violations);
 }
 
 /// An agent that restarts without a leader may lack the changes of this many microseconds before it died. This covers a
@@ -190,12 +197,12 @@ const LAST_MOMENT: u64 = 1_000_000;
 /// Whether each consecutive run of lists newer than `at` lasted at most `LAST_MOMENT`, as it does if the agent died
 /// right then. `ended` is sorted by completion time.
 fn is_of_the_last_moment(ended: &[&List], at: u64) -> bool {
-    let newer = ended.chunk_by(|one, next| (one.at > at) == (next.at > at)).filter(|run| run[0].at > at);
-    newer.into_iter().all(|run| run[run.len() - 1].returned - run[0].returned <= LAST_MOMENT)
+    let runs = ended.chunk_by(|list, next| (list.at > at) == (next.at > at));
+    runs.filter(|run| run[0].at > at).all(|run| run[run.len() - 1].returned - run[0].returned <= LAST_MOMENT)
 }
 
 /// A list that began after another had ended must not be older, unless the agent warned that it may be.
-fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
+fn backwards(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
     let mut ended: Vec<&List> = lists.clone();
     ended.sort_by_key(|list| list.returned);
@@ -208,36 +215,40 @@ fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
             next += 1;
         }
 
-        let was_told = list.unsure && list.stale && is_of_the_last_moment(&ended[..next], list.at);
-        if list.at < newest && !was_told {
-            wrong.push(format!("{name}: host{} listed {} after {newest} was shown", list.host + 1, list.at));
+        let is_excused = list.unsure && list.stale && is_of_the_last_moment(&ended[..next], list.at);
+        if list.at < newest && !is_excused {
+            violations.push(format!(
+                "{name}: host{} listed {} after {newest} was shown",
+                list.host + 1,
+                list.at
+            ));
         }
     }
 }
 
 /// A4: a watch can resume anywhere in the history window. It may fail only with 410, and only if it is behind the
 /// window.
-fn errors(history: &History, wrong: &mut Vec<String>) {
+fn errors(history: &History, violations: &mut Vec<String>) {
     for watch in &history.watches {
-        let Some((code, told)) = watch.error else { continue };
-        // `made` is the latest start of a write that the watch had already covered. Its position is no older than that.
-        let heard = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
+        let Some((code, failed_at)) = watch.error else { continue };
+        // `last_write_at` is the latest start of a write that the watch had already covered. Its position is no older than that.
+        let covered = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
         let before = history.calls.iter().filter(|call| match call.told {
-            Told::Done { revision, .. } => call.ask.value().is_some() && revision <= heard,
+            Told::Done { revision, .. } => call.ask.value().is_some() && revision <= covered,
             _ => false,
         });
-        let made = before.map(|call| call.called).max().unwrap_or(0);
+        let last_write_at = before.map(|call| call.called).max().unwrap_or(0);
         let newest =
-            history.calls.iter().filter(|call| call.called <= told).filter_map(|call| match call.told {
+            history.calls.iter().filter(|call| call.called <= failed_at).filter_map(|call| match call.told {
                 Told::Done { revision, .. } => Some(revision),
                 _ => None,
             });
 
-        let behind = newest.max().unwrap_or(0).saturating_sub(heard);
-        let is_inside = told < made + HISTORY_MS * 1_000 && behind < HISTORY_REVISIONS;
-        if code != 410 || is_inside {
-            wrong.push(format!(
-                "A4: host{} ended a watch from {} with error {code} after {heard}, {behind} revisions behind",
+        let behind = newest.max().unwrap_or(0).saturating_sub(covered);
+        let is_in_window = failed_at < last_write_at + HISTORY_MS * 1_000 && behind < HISTORY_REVISIONS;
+        if code != 410 || is_in_window {
+            violations.push(format!(
+                "A4: host{} ended a watch from {} with error {code} after {covered}, {behind} revisions behind",
                 watch.host + 1,
                 watch.from
             ));
@@ -247,42 +258,42 @@ fn errors(history: &History, wrong: &mut Vec<String>) {
 
 /// A1 and A2, by revision: a write that starts after another was acknowledged has a higher revision, and a non-stale
 /// list includes every write that was acknowledged before it started.
-fn revisions(history: &History, wrong: &mut Vec<String>) {
-    let mut acked: Vec<(u64, u64)> = Vec::new();
-    let mut asked: Vec<(u64, u64, String)> = Vec::new();
+fn revisions(history: &History, violations: &mut Vec<String>) {
+    let mut acknowledged: Vec<(u64, u64)> = Vec::new();
+    let mut requests: Vec<(u64, u64, String)> = Vec::new();
     for call in &history.calls {
         if let (Some(_), Told::Done { revision, .. }) = (call.ask.value(), call.told) {
-            acked.push((call.returned, revision));
-            asked.push((call.called, revision.saturating_sub(1), format!("{call:?}")));
+            acknowledged.push((call.returned, revision));
+            requests.push((call.called, revision.saturating_sub(1), format!("{call:?}")));
         }
     }
 
     for list in history.lists.iter().filter(|list| !list.stale) {
-        asked.push((list.called, list.at, format!("a list at {} of host{}", list.at, list.host + 1)));
+        requests.push((list.called, list.at, format!("a list at {} of host{}", list.at, list.host + 1)));
     }
 
-    acked.sort_unstable();
-    asked.sort_unstable();
+    acknowledged.sort_unstable();
+    requests.sort_unstable();
 
     let mut newest = 0;
     let mut next = 0;
-    for (called, at_most, what) in asked {
-        while acked.get(next).is_some_and(|(returned, _)| *returned < called) {
-            newest = newest.max(acked[next].1);
+    for (called, at_most, what) in requests {
+        while acknowledged.get(next).is_some_and(|(returned, _)| *returned < called) {
+            newest = newest.max(acknowledged[next].1);
             next += 1;
         }
 
         if at_most < newest {
-            wrong.push(format!("A1: {what} began after {newest} was acknowledged"));
+            violations.push(format!("A1: {what} began after {newest} was acknowledged"));
         }
     }
 }
 
 /// A1: each key behaves as a linearizable register.
-fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec<String>) {
+fn registers(history: &History, covered: u64, counts: &mut Counts, violations: &mut Vec<String>) {
     let seen = first_seen(history);
-    let complete = history.calls.iter().all(|call| match call.told {
-        Told::Done { revision, .. } => revision <= heard,
+    let is_complete = history.calls.iter().all(|call| match call.told {
+        Told::Done { revision, .. } => revision <= covered,
         _ => true,
     });
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
@@ -292,7 +303,7 @@ fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec
         if call.told == Told::Unknown {
             counts.unknown_done += usize::from(first.is_some());
         }
-        if let Some(operation) = operation(call, first, complete) {
+        if let Some(operation) = operation(call, first, is_complete) {
             keys.entry(call.key).or_default().push(operation);
         }
     }
@@ -301,7 +312,7 @@ fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec
         match linear::within(&operations, STEPS) {
             Ok(true) => {}
             Ok(false) => {
-                wrong.push(format!(
+                violations.push(format!(
                     "A1: the {} operations on key {key} are not linearizable",
                     operations.len()
                 ));
@@ -339,23 +350,23 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
     seen
 }
 
-/// Converts a call to a register operation. `first` is when its value was first seen. If the watches are `complete`, a
+/// Converts a call to a register operation. `first` is when its value was first seen. If the watches have no gap (`is_complete`), a
 /// write with an unknown outcome whose value was never seen did not happen.
-fn operation(call: &Call, first: Option<u64>, complete: bool) -> Option<Operation> {
+fn operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Operation> {
     let act = match (call.ask, call.told) {
         (_, Told::Nothing) | (Ask::Read, Told::Unknown | Told::Conflict) => return None,
         (Ask::Write(_) | Ask::Delete, Told::Conflict) => return None,
         (_, Told::Absent) => Act::Read(0),
         (Ask::Read, Told::Done { value, .. }) => Act::Read(value),
-        (Ask::Create(new), told) => Act::Swap(0, new, told != Told::Conflict),
+        (Ask::Create(new), outcome) => Act::Swap(0, new, outcome != Told::Conflict),
         (Ask::Write(new), _) => Act::Write(new),
-        (Ask::Swap { expected, new }, told) => Act::Swap(expected, new, told != Told::Conflict),
+        (Ask::Swap { expected, new }, outcome) => Act::Swap(expected, new, outcome != Told::Conflict),
         (Ask::Delete, _) => Act::Write(0),
     };
 
     let returned = match (call.told, first) {
         (Told::Unknown, Some(first)) => first.max(call.called),
-        (Told::Unknown, None) if complete && call.ask != Ask::Delete => return None,
+        (Told::Unknown, None) if is_complete && call.ask != Ask::Delete => return None,
         (Told::Unknown, None) => u64::MAX,
         _ => call.returned,
     };
@@ -374,5 +385,4 @@ impl Ask {
 }
 
 #[cfg(test)]
-#[path = "judge/tests.rs"]
 mod tests;

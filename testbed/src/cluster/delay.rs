@@ -72,13 +72,13 @@ impl Drop for DelayLine {
     }
 }
 
-fn start(mut tap: File, times: Arc<Times>) -> io::Result<()> {
-    let (queue, waiting) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
-    let mut back = tap.try_clone()?;
+fn start(mut tap: File, latency: Arc<Times>) -> io::Result<()> {
+    let (queue, delayed) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
+    let mut writer = tap.try_clone()?;
     clock::thread("testbed-release", move || {
-        for (due, frame) in waiting {
+        for (due, frame) in delayed {
             std::thread::sleep(due.saturating_duration_since(clock::now()));
-            let _ = back.write(&frame);
+            let _ = writer.write(&frame);
         }
     })?;
 
@@ -92,8 +92,8 @@ fn start(mut tap: File, times: Arc<Times>) -> io::Result<()> {
                 Err(_) => return,
             };
 
-            let jitter = rng.random_range(0..=times.jitter_ms.load(Ordering::Relaxed));
-            let due = clock::now() + Duration::from_millis(times.delay_ms.load(Ordering::Relaxed) + jitter);
+            let jitter = rng.random_range(0..=latency.jitter_ms.load(Ordering::Relaxed));
+            let due = clock::now() + Duration::from_millis(latency.delay_ms.load(Ordering::Relaxed) + jitter);
             let _ = queue.try_send((due, buffer[..length].to_vec()));
         }
     })

@@ -33,7 +33,7 @@ impl Distance {
 
     /// Replaces the shortest delay in each direction.
     pub fn set_delay(&self, delay: Duration) {
-        for line in self.0.iter() {
+        for line in &self.0 {
             line.set(delay);
         }
     }

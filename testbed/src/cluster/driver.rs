@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::error::ClusterError;
@@ -89,8 +88,4 @@ pub fn create_directory(host: &Host) -> Result<(), ClusterError> {
 /// A node keeps its hardware address across boots, so its peers' ARP caches stay valid.
 pub fn hardware_address(host: &Host) -> String {
     format!("52:54:00:4d:00:{:02x}", host.address().octets()[3])
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

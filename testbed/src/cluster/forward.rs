@@ -107,10 +107,10 @@ pub fn connect_unix(path: &Path) -> io::Result<UnixStream> {
 }
 
 /// A socket address holds only 107 bytes, so the directory is named by a descriptor.
-fn with_short_path<T>(path: &Path, act: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
+fn with_short_path<T>(path: &Path, action: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
     let (directory, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
     let directory = File::open(directory)?;
-    act(Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name))
+    action(Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name))
 }
 
 /// Copies between two sockets in both directions until both have ended or one fails.

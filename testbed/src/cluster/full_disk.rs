@@ -9,7 +9,7 @@ use scenario::cluster::NodeState;
 use scenario::session::items;
 use serde_json::json;
 
-use super::driver::{TIMEOUT, lock};
+use super::driver::TIMEOUT;
 use super::error::ClusterError;
 use super::nodes::Nodes;
 use crate::clock;
@@ -72,7 +72,7 @@ impl Nodes {
 
     /// Deletes the ballast if there is one and the cluster accepts writes. It does not while most voters are full.
     pub fn delete_leftover_ballast(&self) {
-        if *lock(&self.has_ballast) {
+        if *self.has_ballast.lock() {
             self.delete_ballast(DELETE_LIMIT);
         }
     }
@@ -112,13 +112,13 @@ impl Nodes {
         let writer = *self.serving().first().ok_or(ClusterError::NoAgent)?;
         let apply = ["skein", "apply", "--server-side", "-f", "-"];
 
-        *lock(&self.has_ballast) = true;
+        *self.has_ballast.lock() = true;
         self.driver.ok(writer, &apply, ballast.to_string().as_bytes(), self.scaled(TIMEOUT)).map(drop)
     }
 
-    fn delete_ballast(&self, limit: Duration) {
+    fn delete_ballast(&self, timeout: Duration) {
         let delete = ["skein", "delete", "configmap", BALLAST, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
-        let deleted = clock::poll(self.scaled(limit), PAUSE, || self.ask(&delete).ok());
-        *lock(&self.has_ballast) = deleted.is_none();
+        let deleted = clock::poll(self.scaled(timeout), PAUSE, || self.ask(&delete).ok());
+        *self.has_ballast.lock() = deleted.is_none();
     }
 }

@@ -8,7 +8,7 @@ use scenario::cluster::Applied;
 use scenario::cluster::NodeState::{self, AgentStopped, Down, Paused, Running};
 use scenario::fault::{Fault, Group, Target};
 
-use super::driver::{TIMEOUT, lock};
+use super::driver::TIMEOUT;
 use super::error::ClusterError;
 use super::full_disk::Filled;
 use super::network::Cut;
@@ -24,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 impl Nodes {
     pub fn inject(&self, fault: &Fault, rng: &mut impl Rng) -> Result<Applied, ClusterError> {
         fault.validate().map_err(ClusterError::InvalidFault)?;
-        let injecting = lock(&self.injecting);
+        let injecting = self.injecting.lock();
 
         let mut fault = fault.clone();
         let mut hosts = self.resolve(&mut fault, rng)?;
@@ -33,8 +33,8 @@ impl Nodes {
             Fault::Partition { groups, one_way, port, .. } => {
                 let present = self.nodes().into_iter().filter(|node| PRESENT.contains(&node.state));
                 if groups.len() == 1 && hosts.len() == present.count() {
-                    let why = "a group of all nodes is cut off from none: separate groups with spaces";
-                    return Err(ClusterError::InvalidFault(why.into()));
+                    let message = "a group of all nodes is cut off from none: separate groups with spaces";
+                    return Err(ClusterError::InvalidFault(message.into()));
                 }
 
                 let groups = groups.iter().map(|Group(all)| all.iter().map(Target::to_string).collect());
@@ -64,9 +64,15 @@ impl Nodes {
             }
             Fault::Remove { .. } => {
                 drop(injecting);
-                hosts.iter().try_for_each(|host| self.remove(host))?;
+                for host in &hosts {
+                    self.remove(host)?;
+                }
             }
-            _ => hosts.iter().try_for_each(|host| self.apply(&fault, host))?,
+            _ => {
+                for host in &hosts {
+                    self.apply(&fault, host)?;
+                }
+            }
         }
 
         Ok(Applied { description, nodes: hosts.iter().map(|host| host.name().to_owned()).collect() })
@@ -123,7 +129,7 @@ impl Nodes {
         taken: &[&Host],
         rng: &mut impl Rng,
     ) -> Result<String, ClusterError> {
-        let free = |states: &[NodeState]| -> Vec<String> {
+        let available = |states: &[NodeState]| -> Vec<String> {
             let names = self.hosts_in(states).into_iter().map(|host| host.name().to_owned());
             names.filter(|name| taken.iter().all(|host| host.name() != name)).collect()
         };
@@ -142,12 +148,12 @@ impl Nodes {
             Target::Leader => return Ok(roles()?.0),
             Target::Follower => {
                 let (leader, voters) = roles()?;
-                let others = free(&[Running]).into_iter().filter(|name| *name != leader);
+                let others = available(&[Running]).into_iter().filter(|name| *name != leader);
                 let (voting, observing): (Vec<_>, Vec<_>) = others.partition(|name| voters.contains(name));
                 if voting.is_empty() { observing } else { voting }
             }
             // A network fault on a powered-off node would have no effect.
-            Target::Random => free(if states == PRESENT { AWAKE } else { states }),
+            Target::Random => available(if states == PRESENT { AWAKE } else { states }),
         };
 
         candidates.choose(rng).cloned().ok_or_else(|| ClusterError::NoTarget(target.to_string()))
@@ -206,7 +212,7 @@ impl Nodes {
     /// Returns the nodes that it started or resumed.
     fn heal(&self, all: bool) -> Result<Vec<&Host>, ClusterError> {
         self.network.heal()?;
-        for node in lock(&self.records).iter_mut() {
+        for node in self.records.lock().iter_mut() {
             node.slow_disk = None;
             node.full_disk = false;
             node.clock = None;
@@ -219,21 +225,24 @@ impl Nodes {
         if !all {
             return Ok(Vec::new());
         }
+
         let stopped = self.hosts_in(&[Paused, Down, AgentStopped]);
-        self.hosts_in(&[Paused]).into_iter().try_for_each(|host| self.resume(host))?;
+        for host in self.hosts_in(&[Paused]) {
+            self.resume(host)?;
+        }
         in_parallel(self.hosts_in(STOPPED), |host| self.start(host))?;
         Ok(stopped)
     }
 
     fn boot_new(&self) -> Result<&Host, ClusterError> {
         let hosts = self.bed.hosts();
-        let count = lock(&self.records).len();
+        let count = self.records.lock().len();
         let full =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
         let host = hosts.get(count).ok_or_else(full)?;
 
         // It counts as removed until it has joined, so it is neither queried nor chosen as a target.
-        lock(&self.records).push(Node { removed: true, ..Node::default() });
+        self.records.lock().push(Node { removed: true, ..Node::default() });
         self.power_on(host).inspect_err(|_| drop(self.discard(host)))?;
 
         Ok(host)
@@ -282,7 +291,7 @@ impl Nodes {
             removed.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
         })?;
 
-        let _injecting = lock(&self.injecting);
+        let _injecting = self.injecting.lock();
         self.discard(host)
     }
 

@@ -38,9 +38,9 @@ pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
     let env = ["env", "-u", "SKEIN_SOCKET", &path, &prompt];
     let enter = ["nsenter", "--target", &init, "--all", "--"];
     let limits = ["setpriv", "--bounding-set=-sys_time,-sys_boot,-sys_module"];
-    let inside = if command.is_empty() { vec!["bash".to_owned()] } else { command.to_vec() };
+    let program = if command.is_empty() { vec!["bash".to_owned()] } else { command.to_vec() };
 
-    [&env[..], &enter, &limits].concat().into_iter().map(str::to_owned).chain(inside).collect()
+    [&env[..], &enter, &limits].concat().into_iter().map(str::to_owned).chain(program).collect()
 }
 
 impl Namespaces {

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use scenario::fault::{Percent, Port, Span};
 
 use super::delay::DelayLine;
-use super::driver::lock;
 use super::error::ClusterError;
 use crate::bed::Bed;
 use crate::bed::switch::OUTSIDE_PORT;
@@ -78,8 +77,11 @@ impl Network {
 
     pub fn set_silent(&self, node: &str, silent: bool) -> Result<(), ClusterError> {
         self.change(|faults| {
-            faults.silent.remove(node);
-            faults.silent.extend(silent.then(|| node.to_owned()));
+            if silent {
+                faults.silent.insert(node.to_owned());
+            } else {
+                faults.silent.remove(node);
+            }
         })
     }
 
@@ -101,7 +103,7 @@ impl Network {
     }
 
     pub fn describe(&self) -> Vec<String> {
-        let faults = lock(&self.faults);
+        let faults = self.faults.lock();
         let cuts = faults.cuts.iter().map(|cut| cut.description.clone());
         let loss = faults.loss.iter().map(|(node, share)| format!("loss {node} {share}"));
         let delays = faults.delays.iter().map(|(node, time)| format!("delay {node} {time}"));
@@ -110,7 +112,7 @@ impl Network {
 
     /// How many of `peers` a node is cut off from, and whether its link is bad.
     pub fn impairment(&self, node: &str, peers: &[&str]) -> (usize, bool) {
-        let faults = lock(&self.faults);
+        let faults = self.faults.lock();
         let is_cut =
             |peer: &str| faults.cuts.iter().any(|cut| cut.drops(node, peer) || cut.drops(peer, node));
         let is_bad = faults.loss.contains_key(node) || faults.delays.contains_key(node);
@@ -118,10 +120,10 @@ impl Network {
     }
 
     /// Records the change only if the kernel accepts it.
-    fn change(&self, act: impl FnOnce(&mut Faults)) -> Result<(), ClusterError> {
-        let mut lines = lock(&self.lines);
-        let mut faults = lock(&self.faults).clone();
-        act(&mut faults);
+    fn change(&self, action: impl FnOnce(&mut Faults)) -> Result<(), ClusterError> {
+        let mut lines = self.lines.lock();
+        let mut faults = self.faults.lock().clone();
+        action(&mut faults);
 
         let switch = self.bed.switch().namespace();
         let mut script = String::new();
@@ -138,7 +140,7 @@ impl Network {
             }
 
             let has_port = namespace::ip(switch, &format!("link show {port}\n")).is_ok();
-            if let Some(line) = lines.get(node).filter(|_| has_port) {
+            if has_port && let Some(line) = lines.get(node) {
                 line.set(time.0);
                 script += &line.rules();
             }
@@ -146,7 +148,7 @@ impl Network {
 
         namespace::tool(switch.as_fd(), "nft", &["-f", "-"], &script)?;
         lines.retain(|node, _| faults.delays.contains_key(node));
-        *lock(&self.faults) = faults;
+        *self.faults.lock() = faults;
 
         Ok(())
     }

@@ -8,7 +8,7 @@ use scenario::cluster::{NodeState, NodeStatus};
 use scenario::fault::Span;
 use serde_json::Value;
 
-use super::driver::{AGENT_SOCKET, Driver, TIMEOUT, lock};
+use super::driver::{AGENT_SOCKET, Driver, TIMEOUT};
 use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
@@ -48,10 +48,10 @@ pub struct Nodes {
 /// Acts on all nodes at once, and returns the first error after all have finished.
 pub fn in_parallel<T: Send>(
     nodes: impl IntoIterator<Item = T>,
-    act: impl Fn(T) -> Result<(), ClusterError> + Sync,
+    action: impl Fn(T) -> Result<(), ClusterError> + Sync,
 ) -> Result<(), ClusterError> {
     clock::threads(|scope| {
-        let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| act(node))).collect();
+        let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| action(node))).collect();
 
         for thread in threads {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -85,7 +85,10 @@ impl Nodes {
 
     /// Boots a node and waits until its agent listens.
     pub fn power_on(&self, host: &Host) -> Result<(), ClusterError> {
-        self.change(host, |node| (node.paused, node.agent_stopped) = (false, false));
+        self.change(host, |node| {
+            node.paused = false;
+            node.agent_stopped = false;
+        });
         self.driver.power_on(host)?;
         self.network.reapply()?;
         self.apply_clock_fault(host)?;
@@ -144,12 +147,13 @@ impl Nodes {
         mut attempt: impl FnMut() -> Result<T, ClusterError>,
     ) -> Result<T, ClusterError> {
         let timeout = self.scaled(TIMEOUT / 2);
-        let mut last = String::new();
-        let pause = self.scaled(Duration::from_millis(100));
-        let found = clock::poll(timeout, pause, || attempt().map_err(|error| last = error.to_string()).ok());
+        let mut last_error = String::new();
+        let interval = self.scaled(Duration::from_millis(100));
+        let found =
+            clock::poll(timeout, interval, || attempt().map_err(|error| last_error = error.to_string()).ok());
 
         let timeout = slowdown::stretch(timeout);
-        found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last })
+        found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last: last_error })
     }
 
     pub fn scaled(&self, timeout: Duration) -> Duration {
@@ -182,9 +186,16 @@ impl Nodes {
         self.on_any(|host| self.driver.ok(host, argv, &[], self.scaled(QUERY_TIMEOUT)))
     }
 
-    pub fn on_any<T>(&self, act: impl Fn(&Host) -> Result<T, ClusterError>) -> Result<T, ClusterError> {
-        let none = Err(ClusterError::NoAgent);
-        self.serving().into_iter().fold(none, |result, host| result.or_else(|_| act(host)))
+    pub fn on_any<T>(&self, action: impl Fn(&Host) -> Result<T, ClusterError>) -> Result<T, ClusterError> {
+        let mut result = Err(ClusterError::NoAgent);
+        for host in self.serving() {
+            result = action(host);
+            if result.is_ok() {
+                break;
+            }
+        }
+
+        result
     }
 
     /// The nodes whose agent runs, least impaired first.
@@ -211,7 +222,7 @@ impl Nodes {
     }
 
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        let nodes = lock(&self.records).clone();
+        let nodes = self.records.lock().clone();
         let status = |(node, host): (&Node, &Host)| {
             let state = match node {
                 Node { removed: true, .. } => NodeState::Removed,
@@ -245,12 +256,12 @@ impl Nodes {
         }
     }
 
-    pub fn change<T>(&self, host: &Host, act: impl FnOnce(&mut Node) -> T) -> T {
-        let mut nodes = lock(&self.records);
+    pub fn change<T>(&self, host: &Host, action: impl FnOnce(&mut Node) -> T) -> T {
+        let mut nodes = self.records.lock();
         let mut all = nodes.iter_mut().zip(self.bed.hosts());
         match all.find(|(_, other)| other.name() == host.name()) {
-            Some((node, _)) => act(node),
-            None => act(&mut Node::default()),
+            Some((node, _)) => action(node),
+            None => action(&mut Node::default()),
         }
     }
 
@@ -274,11 +285,11 @@ mod tests {
 
     #[test]
     fn nodes_are_acted_on_at_once_and_one_failure_stops_no_other() {
-        let begun = AtomicUsize::new(0);
+        let started_at = AtomicUsize::new(0);
 
         let result = in_parallel(0..3, |node| {
-            begun.fetch_add(1, Ordering::SeqCst);
-            let all_have_begun = || (begun.load(Ordering::SeqCst) == 3).then_some(());
+            started_at.fetch_add(1, Ordering::SeqCst);
+            let all_have_begun = || (started_at.load(Ordering::SeqCst) == 3).then_some(());
             clock::poll(TIMEOUT, Duration::from_millis(1), all_have_begun).unwrap();
 
             if node == 0 { Err(ClusterError::NoAgent) } else { Ok(()) }

@@ -78,17 +78,7 @@ fn upstream(name: &str) -> io::Result<Option<Upstream>> {
 }
 
 fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        match part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)))
-        {
-            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            None => bytes.extend("%".bytes().chain(part.bytes())),
-        }
-    }
-
-    bytes
+    percent_encoding::percent_decode_str(text).collect()
 }
 
 impl Proxy {
@@ -106,7 +96,8 @@ impl Proxy {
         let port = uri.port_u16().unwrap_or(80);
         let is_tunnel = method == "CONNECT";
         let upstream = if is_tunnel { &self.https } else { &self.http };
-        let upstream = upstream.as_ref().filter(|_| host != MACHINE && !is_excepted(&self.exceptions, host));
+        let is_direct = host == MACHINE || is_excepted(&self.exceptions, host);
+        let upstream = if is_direct { None } else { upstream.as_ref() };
 
         let mut server = match upstream {
             Some(upstream) => connect(&upstream.host, upstream.port)?,

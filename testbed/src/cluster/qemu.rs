@@ -17,7 +17,7 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::driver::{self, AGENT_SOCKET, Driver, TIMEOUT, lock};
+use super::driver::{self, AGENT_SOCKET, Driver, TIMEOUT};
 use super::error::{ClusterError, at, doing};
 use super::{Machines, System, forward};
 use crate::bed::{Bed, OUTSIDE};
@@ -163,7 +163,7 @@ impl Qemu {
         });
         outcome.unwrap_or_else(|| Err(self.boot_failure(host)))?;
 
-        if let Some(machine) = lock(&self.machines).get_mut(host.name()) {
+        if let Some(machine) = self.machines.lock().get_mut(host.name()) {
             machine.ssh = Some(ssh);
         }
         Ok(())
@@ -240,7 +240,7 @@ impl Driver for Qemu {
 
         self.report(host, &format!("booting {}", self.system(host).name()));
         let machine = Machine { qemu: self.launch(host, binary)?, ssh: None };
-        lock(&self.machines).insert(host.name().to_owned(), machine);
+        self.machines.lock().insert(host.name().to_owned(), machine);
         self.connect(host)?;
         self.report(host, "booted");
 
@@ -256,13 +256,13 @@ impl Driver for Qemu {
     }
 
     fn power_off(&self, host: &Host) -> Result<(), ClusterError> {
-        let machine = lock(&self.machines).remove(host.name());
+        let machine = self.machines.lock().remove(host.name());
         drop(machine);
         Ok(())
     }
 
     fn is_on(&self, host: &Host) -> bool {
-        let mut machines = lock(&self.machines);
+        let mut machines = self.machines.lock();
         let is_on = machines.get_mut(host.name()).is_some_and(|machine| machine.qemu.is_running());
         if !is_on {
             // The guest may have powered itself off.
@@ -274,7 +274,7 @@ impl Driver for Qemu {
 
     /// Unlike QEMU's own `stop`, a signal lets the guest's clock run on.
     fn set_paused(&self, host: &Host, paused: bool) -> Result<(), ClusterError> {
-        let machines = lock(&self.machines);
+        let machines = self.machines.lock();
         let Some(machine) = machines.get(host.name()) else { return Ok(()) };
         let signal = if paused { Signal::SIGSTOP } else { Signal::SIGCONT };
         machine.qemu.signal(signal).map_err(doing("signal QEMU"))
@@ -300,11 +300,11 @@ impl Driver for Qemu {
             writeln!(monitor, "{}\n{throttle}", json!({"execute": "qmp_capabilities"}))?;
 
             let lines = BufReader::new(monitor).lines().map_while(Result::ok);
-            let mut answers =
+            let mut responses =
                 lines.filter(|line| line.starts_with("{\"return") || line.starts_with("{\"error"));
-            match answers.nth(1).unwrap_or_else(|| "no answer".to_owned()) {
-                answer if answer.starts_with("{\"return") => Ok(()),
-                answer => Err(io::Error::other(answer)),
+            match responses.nth(1).unwrap_or_else(|| "no answer".to_owned()) {
+                response if response.starts_with("{\"return") => Ok(()),
+                response => Err(io::Error::other(response)),
             }
         };
 
@@ -353,7 +353,7 @@ impl Driver for Qemu {
 
 impl Drop for Qemu {
     fn drop(&mut self) {
-        lock(&self.machines).clear();
+        self.machines.lock().clear();
         for host in self.bed.hosts() {
             let _ = fs::remove_file(host.disk_path());
         }

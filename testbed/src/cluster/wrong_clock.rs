@@ -56,11 +56,11 @@ impl Nodes {
         grep.args(["-qF", &OFFSET_LINK.to_string_lossy()]).arg(skein).env("LC_ALL", "C");
 
         if !grep.status().map_err(doing("run grep"))?.success() {
-            let why = format!(
+            let message = format!(
                 "{} is too old for 'clock': use the skein of this testbed's release",
                 skein.display()
             );
-            return Err(ClusterError::InvalidFault(why));
+            return Err(ClusterError::InvalidFault(message));
         }
         Ok(())
     }

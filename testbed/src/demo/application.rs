@@ -37,9 +37,9 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
     for name in ["web", store_name] {
         transcript.step(&format!("skein rollout status deployment/{name}"), || {
             let seconds = cluster.cluster.scaled(ROLLOUT).as_secs().to_string();
-            let words = ["skein", "rollout", "status", &format!("deployment/{name}"), "--timeout", &seconds];
-            let said = cluster.cluster.run("host1", &words, b"", ROLLOUT * 2)?.ok()?;
-            Ok((said.trim().lines().last().unwrap_or("").to_owned(), ()))
+            let argv = ["skein", "rollout", "status", &format!("deployment/{name}"), "--timeout", &seconds];
+            let output = cluster.cluster.run("host1", &argv, b"", ROLLOUT * 2)?.ok()?;
+            Ok((output.trim().lines().last().unwrap_or("").to_owned(), ()))
         })?;
     }
 
@@ -87,15 +87,22 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
 fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
     cluster.transcript.step("NodePort on each host, from outside", || {
         // Without a readiness probe, a pod is ready once its process runs, shortly before the process listens.
-        let answered = cluster.wait("responses from all pods on all hosts", SETTLED, || {
-            let mut all = BTreeSet::new();
+        let responded = cluster.wait("responses from all pods on all hosts", SETTLED, || {
+            let mut names = BTreeSet::new();
             for host in cluster.names() {
-                all.extend(answers_of(cluster, &host, web)?);
+                names.extend(answers_of(cluster, &host, web)?);
             }
-            Ok(if all.len() == web.len() { Ok(all.len()) } else { Err(format!("only {all:?} responded")) })
+            Ok(if names.len() == web.len() {
+                Ok(names.len())
+            } else {
+                Err(format!("only {names:?} responded"))
+            })
         })?;
 
-        Ok((format!("{} requests, {answered} pods responded", REQUESTS_PER_HOST * cluster.names().len()), ()))
+        Ok((
+            format!("{} requests, {responded} pods responded", REQUESTS_PER_HOST * cluster.names().len()),
+            (),
+        ))
     })
 }
 
@@ -108,8 +115,8 @@ pub fn web_probe(cluster: &Cluster<'_>) -> Probe {
 pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTreeSet<String>, DemoError> {
     let mut names = BTreeSet::new();
     for _ in 0..REQUESTS_PER_HOST {
-        let answer = web_probe(cluster).attempt(&cluster.session, host);
-        match answer {
+        let response = web_probe(cluster).attempt(&cluster.session, host);
+        match response {
             Ok(name) if web.iter().any(|pod| pod.name == name) => names.insert(name),
             other => {
                 let expected = format!("http://{host}:{NODE_PORT} to respond with the name of a web pod");

@@ -95,8 +95,9 @@ impl Cluster<'_> {
         let mut holders = String::new();
         for archive in [&images.web, &images.store] {
             let bytes = std::fs::read(archive)?;
-            let said = self.cluster.run("host1", &["skein", "image", "load"], &bytes, COMMAND_LIMIT)?.ok()?;
-            holders = said.trim().rsplit_once(" on ").map_or(said.clone(), |(_, on)| on.to_owned());
+            let output =
+                self.cluster.run("host1", &["skein", "image", "load"], &bytes, COMMAND_LIMIT)?.ok()?;
+            holders = output.trim().rsplit_once(" on ").map_or(output.clone(), |(_, on)| on.to_owned());
         }
 
         Ok(format!("synced on {holders}"))

@@ -112,25 +112,25 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
         .check(&cluster.session)
         .map_err(|error| DemoError::expected("responses from the survivors", error))?;
 
-    let (mut line, killed) = clock::threads(|scope| {
+    let (mut milestones, killed) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| prober.run(&cluster.session, &stop));
         cluster.sleep(QUIET)?;
 
-        let (line, killed) = kill(cluster, applications, &name, &survivors, &prober)?;
+        let (milestones, killed) = kill(cluster, applications, &name, &survivors, &prober)?;
         let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
 
         // Each request goes to a random pod, so no fixed number of them is sure to reach the replacement.
         clock::poll(REPLACED, QUIET / 10, || serving(&prober.samples(), &web, applications, killed));
-        cluster.sleep(QUIET).map(|()| (line, killed))
+        cluster.sleep(QUIET).map(|()| (milestones, killed))
     })?;
 
-    let asked = prober.samples();
+    let samples = prober.samples();
     let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
-    line.extend(serving(&asked, &web, applications, killed).map(|after| (Moment::Serving, after)));
-    tell(cluster, &line)?;
+    milestones.extend(serving(&samples, &web, applications, killed).map(|after| (Moment::Serving, after)));
+    tell(cluster, &milestones)?;
 
-    judge(cluster, &asked, killed)?;
+    judge(cluster, &samples, killed)?;
     cluster.transcript.step("pods spread over the survivors", || new_spread(&name, &web))?;
     show(cluster, web.iter());
     cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
@@ -167,13 +167,13 @@ pub fn comes_back(
     })?;
 
     cluster.transcript.step("it runs none of the replaced pods", || {
-        let wanted = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
+        let expected_count = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         let server = cluster.flavor.web_process();
-        cluster.wait(&format!("{wanted} {server} on {name}"), RETURN, || {
+        cluster.wait(&format!("{expected_count} {server} on {name}"), RETURN, || {
             let running = processes(cluster, name, server)?.len();
             // A server may have child processes.
-            let right = if wanted == 0 { running == 0 } else { running >= wanted };
-            Ok(if right { Ok(()) } else { Err(format!("{running} processes of {server}")) })
+            let matches = if expected_count == 0 { running == 0 } else { running >= expected_count };
+            Ok(if matches { Ok(()) } else { Err(format!("{running} processes of {server}")) })
         })?;
 
         Ok((String::new(), ()))
@@ -181,15 +181,16 @@ pub fn comes_back(
 
     cluster.transcript.step("its NodePort responds", || {
         let web = cluster.pods(name, "web")?;
-        let answered = cluster
-            .wait("answers", RETURN, || Ok(answers_of(cluster, name, &web).map_err(|e| e.to_string())))?;
-        let same = cluster
+        let responders = cluster.wait("answers", RETURN, || {
+            Ok(answers_of(cluster, name, &web).map_err(|error| error.to_string()))
+        })?;
+        let is_same_pod = cluster
             .pods(name, cluster.flavor.store_name())?
             .iter()
             .any(|pod| pod.name == applications.store.name);
         let expected =
             || DemoError::Expected { expected: "the same pod of the store".into(), found: "another".into() };
-        if same { Ok((format!("{} pods responded", answered.len()), ())) } else { Err(expected()) }
+        if is_same_pod { Ok((format!("{} pods responded", responders.len()), ())) } else { Err(expected()) }
     })
 }
 
@@ -204,9 +205,9 @@ fn took_part(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(),
     let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.filter(|c| c["type"] == "Ready").any(|c| c["status"] == "True");
     let voter = matches!(role, Some("voter" | "leader"));
-    let holds = state == Some("alive") && voter && ready;
+    let is_member = state == Some("alive") && voter && ready;
 
-    Ok(if holds { Ok(()) } else { Err(format!("state {state:?}, role {role:?}, node ready {ready}")) })
+    Ok(if is_member { Ok(()) } else { Err(format!("state {state:?}, role {role:?}, node ready {ready}")) })
 }
 
 fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -> Result<(), DemoError> {
@@ -264,18 +265,18 @@ fn kill(
         let killed_ms = cluster.now_ms();
 
         let victim = Victim { name, pods, killed: clock::now() };
-        let line = clock::threads(|scope| {
+        let milestones = clock::threads(|scope| {
             let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACED));
             let done = inject(cluster, &Fault::Kill { target: Target::Name(name.to_owned()) });
-            let line = watch.join().unwrap_or_default();
-            done.map(|()| line)
+            let milestones = watch.join().unwrap_or_default();
+            done.map(|()| milestones)
         })?;
 
         if cluster.is_interrupted() {
             return Err(DemoError::Interrupted);
         }
 
-        Ok(("a power loss, as its peers see it".to_owned(), (line, killed_ms)))
+        Ok(("a power loss, as its peers see it".to_owned(), (milestones, killed_ms)))
     })
 }
 
@@ -286,21 +287,25 @@ fn replacements(web: &[Pod], applications: &Applications) -> BTreeSet<String> {
 }
 
 /// The time from the kill to the first response of a replacement pod.
-fn serving(asked: &[Sample], web: &[Pod], applications: &Applications, killed_ms: u64) -> Option<Duration> {
+fn serving(samples: &[Sample], web: &[Pod], applications: &Applications, killed_ms: u64) -> Option<Duration> {
     let new = replacements(web, applications);
-    let answers = asked.iter().filter(|one| one.result.as_ref().is_ok_and(|name| new.contains(name)));
-    answers.map(|one| Duration::from_millis((one.at_ms + one.took_ms).saturating_sub(killed_ms))).min()
+    let responses =
+        samples.iter().filter(|sample| sample.result.as_ref().is_ok_and(|name| new.contains(name)));
+    responses
+        .map(|sample| Duration::from_millis((sample.at_ms + sample.took_ms).saturating_sub(killed_ms)))
+        .min()
 }
 
-fn tell(cluster: &Cluster<'_>, line: &Timeline) -> Result<(), DemoError> {
-    let mut moments: Vec<_> = line.iter().collect();
+fn tell(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), DemoError> {
+    let mut moments: Vec<_> = milestones.iter().collect();
     moments.sort_by_key(|(_, after)| **after);
 
     for (moment, after) in moments {
         cluster.transcript.line(&format!("{:>6} ms  {}", after.as_millis(), moment.name()));
     }
 
-    let missing: Vec<&str> = Moment::ALL.iter().filter(|m| !line.contains_key(m)).map(|m| m.name()).collect();
+    let missing: Vec<&str> =
+        Moment::ALL.iter().filter(|m| !milestones.contains_key(m)).map(|m| m.name()).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -309,10 +314,10 @@ fn tell(cluster: &Cluster<'_>, line: &Timeline) -> Result<(), DemoError> {
     Err(DemoError::Expected { expected, found: "it was not seen".to_owned() })
 }
 
-fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), DemoError> {
+fn judge(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> Result<(), DemoError> {
     cluster.transcript.step("requests to the survivors meanwhile", || {
         let ProbeResult { requests, failed, slowest_ms, .. } =
-            ProbeResult::of("web", asked, cluster.now_ms());
+            ProbeResult::of("web", samples, cluster.now_ms());
         let longest = span(slowest_ms);
 
         let limit_ms = cluster.cluster.scaled(LONGEST_WAIT).as_millis() as u64;
@@ -320,11 +325,11 @@ fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), 
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }
 
-        let bad = asked.iter().filter(|one| one.result.is_err() || one.took_ms > limit_ms).take(8);
-        let bad = bad.map(|one| {
-            let after = one.at_ms.saturating_sub(killed_ms);
-            let took = span(one.took_ms);
-            format!("\n{after} ms after the kill, took {took}: {:?}", one.result)
+        let bad = samples.iter().filter(|sample| sample.result.is_err() || sample.took_ms > limit_ms).take(8);
+        let bad = bad.map(|sample| {
+            let after = sample.at_ms.saturating_sub(killed_ms);
+            let took = span(sample.took_ms);
+            format!("\n{after} ms after the kill, took {took}: {:?}", sample.result)
         });
 
         let expected = format!("no failed request, no wait above {}", span(limit_ms));
@@ -337,9 +342,9 @@ fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), 
 
 fn new_spread(dead: &str, web: &[Pod]) -> Result<(String, ()), DemoError> {
     let nodes: BTreeSet<&str> = web.iter().map(|pod| pod.node.as_str()).collect();
-    let holds = web.len() == WEB_REPLICAS && nodes.len() == 2 && !nodes.contains(dead);
+    let is_spread = web.len() == WEB_REPLICAS && nodes.len() == 2 && !nodes.contains(dead);
     let expected = || format!("{WEB_REPLICAS} web pods across both survivors");
-    if holds {
+    if is_spread {
         Ok((String::new(), ()))
     } else {
         Err(DemoError::Expected { expected: expected(), found: format!("{web:?}") })

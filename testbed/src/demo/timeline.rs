@@ -54,17 +54,17 @@ pub struct Victim<'v> {
 }
 
 /// Polls until all milestones but the last are reached, the timeout expires, or the demo is interrupted.
-pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], limit: Duration) -> Timeline {
-    let lines: Vec<Timeline> = clock::threads(|scope| {
+pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], timeout: Duration) -> Timeline {
+    let timelines: Vec<Timeline> = clock::threads(|scope| {
         let watchers: Vec<_> = survivors
             .iter()
-            .flat_map(|host| [Look::Status, Look::Endpoints, Look::Pods].map(|look| (*host, look)))
-            .map(|(host, look)| scope.spawn(move || follow(cluster, victim, host, look, limit)))
+            .flat_map(|host| [Look::Status, Look::Endpoints, Look::Pods].map(|query| (*host, query)))
+            .map(|(host, query)| scope.spawn(move || follow(cluster, victim, host, query, timeout)))
             .collect();
         watchers.into_iter().filter_map(|watcher| watcher.join().ok()).collect()
     });
 
-    merge(&lines, survivors.len())
+    merge(&timelines, survivors.len())
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -85,37 +85,44 @@ impl Look {
 }
 
 /// A milestone is reached when the last survivor has seen it.
-fn merge(lines: &[Timeline], survivors: usize) -> Timeline {
+fn merge(timelines: &[Timeline], survivors: usize) -> Timeline {
     let mut merged = Timeline::new();
-    for moment in Moment::ALL {
-        let seen: Vec<Duration> = lines.iter().filter_map(|line| line.get(&moment).copied()).collect();
+    for milestone in Moment::ALL {
+        let seen: Vec<Duration> =
+            timelines.iter().filter_map(|timeline| timeline.get(&milestone).copied()).collect();
         if let Some(last) = seen.iter().max().filter(|_| seen.len() == survivors) {
-            merged.insert(moment, *last);
+            merged.insert(milestone, *last);
         }
     }
 
     merged
 }
 
-fn follow(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str, look: Look, limit: Duration) -> Timeline {
-    let mut line = Timeline::new();
-    clock::poll(limit, PAUSE, || {
+fn follow(
+    cluster: &Cluster<'_>,
+    victim: &Victim<'_>,
+    host: &str,
+    query: Look,
+    timeout: Duration,
+) -> Timeline {
+    let mut timeline = Timeline::new();
+    clock::poll(timeout, PAUSE, || {
         // A query that fails temporarily counts as no progress.
-        let seen = match look {
+        let seen = match query {
             Look::Status => status(cluster, victim.name, host),
             Look::Endpoints => endpoints(cluster, victim, host),
             Look::Pods => pods(cluster, victim.name, host),
         };
 
-        for moment in seen.unwrap_or_default() {
-            line.entry(moment).or_insert_with(|| victim.killed.elapsed());
+        for milestone in seen.unwrap_or_default() {
+            timeline.entry(milestone).or_insert_with(|| victim.killed.elapsed());
         }
 
-        let all = look.moments().iter().all(|moment| line.contains_key(moment));
+        let all = query.moments().iter().all(|milestone| timeline.contains_key(milestone));
         (all || cluster.is_interrupted()).then_some(())
     });
 
-    line
+    timeline
 }
 
 fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>, DemoError> {

@@ -16,24 +16,24 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    pub fn on_stdout(begun: Instant) -> Transcript {
-        Transcript { begun }
+    pub fn on_stdout(started_at: Instant) -> Transcript {
+        Transcript { begun: started_at }
     }
 
     /// Runs a step and prints its result. The caller that ends the demo prints the details of a failure.
     pub fn step<T>(
         &self,
         what: &str,
-        act: impl FnOnce() -> Result<(String, T), DemoError>,
+        action: impl FnOnce() -> Result<(String, T), DemoError>,
     ) -> Result<T, DemoError> {
-        let begun = clock::now();
-        let (outcome, value) = act().inspect_err(|error| {
+        let started_at = clock::now();
+        let (outcome, value) = action().inspect_err(|error| {
             if !matches!(error, DemoError::Interrupted) {
                 print(&format!("  {} {what}", paint(RED, "✗")));
             }
         })?;
 
-        let time = paint(DIM, &format!("{:>7}", short(begun.elapsed())));
+        let time = paint(DIM, &format!("{:>7}", short(started_at.elapsed())));
         print(&format!("  {} {what:WIDTH$} {time}  {outcome}", paint(GREEN, "✓")));
         Ok(value)
     }
@@ -62,7 +62,7 @@ impl Transcript {
 
     pub fn log(&self, title: &str, lines: &[&str]) {
         print(&format!("\n{}", paint(BOLD, title)));
-        for line in lines.iter() {
+        for line in lines {
             self.line(line);
         }
     }

@@ -58,10 +58,14 @@ impl Host {
     }
 
     /// Waits until an agent other than `previous` runs.
-    pub fn agent_after(&self, previous: Option<i32>, limit: Duration) -> Result<i32, HostError> {
+    pub fn agent_after(&self, previous: Option<i32>, timeout: Duration) -> Result<i32, HostError> {
         let link = self.link()?;
-        let found = link.wait_agent(limit, |agent| agent.pid.filter(|pid| Some(*pid) != previous));
-        found.ok_or_else(|| HostError::Late { host: self.name.clone(), what: "restart its agent", limit })
+        let found = link.wait_agent(timeout, |agent| agent.pid.filter(|pid| Some(*pid) != previous));
+        found.ok_or_else(|| HostError::Late {
+            host: self.name.clone(),
+            what: "restart its agent",
+            limit: timeout,
+        })
     }
 
     /// The agent's pid inside the host.
@@ -76,8 +80,8 @@ impl Host {
 
     fn agent_ended(&self, link: &Link, pid: i32) -> Result<End, HostError> {
         let ended = link.wait_agent(AGENT_LIMIT, |agent| agent.last.filter(|(ended, _)| *ended == pid));
-        let late =
+        let timed_out =
             || HostError::Late { host: self.name.clone(), what: "see its agent exit", limit: AGENT_LIMIT };
-        ended.map(|(_, end)| end).ok_or_else(late)
+        ended.map(|(_, end)| end).ok_or_else(timed_out)
     }
 }

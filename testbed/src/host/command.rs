@@ -43,14 +43,14 @@ impl<'h> Command<'h> {
     }
 
     /// Sets the timeout, after which the command and its process group are killed.
-    pub fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn limit(mut self, timeout: Duration) -> Self {
+        self.limit = timeout;
         self
     }
 
     pub fn run(self) -> Result<Output, HostError> {
-        let limit = self.limit;
-        self.spawn()?.wait(limit)
+        let timeout = self.limit;
+        self.spawn()?.wait(timeout)
     }
 
     /// Standard output of a command that must succeed.
@@ -68,14 +68,23 @@ impl<'h> Command<'h> {
 
         let link = host.link()?;
         let command = self.argv.join(" ");
-        let begun = clock::now();
+        let started_at = clock::now();
         let started =
             link.start(self.argv, self.env, [input.as_fd(), output.as_fd(), error.as_fd()], START_LIMIT);
         let refused =
             |reason| HostError::NotStarted { host: host.name().to_owned(), command: command.clone(), reason };
         let (id, pid) = started.map_err(refused)?;
 
-        Ok(Process { host: host.name().to_owned(), command, link, id, pid, begun, stdout, stderr })
+        Ok(Process {
+            host: host.name().to_owned(),
+            command,
+            link,
+            id,
+            pid,
+            begun: started_at,
+            stdout,
+            stderr,
+        })
     }
 }
 
@@ -122,16 +131,16 @@ impl Process {
     }
 
     /// Waits for the command to exit, and kills it on timeout.
-    pub fn wait(self, limit: Duration) -> Result<Output, HostError> {
-        let ended = self.link.ended(self.id, limit);
+    pub fn wait(self, timeout: Duration) -> Result<Output, HostError> {
+        let ended = self.link.ended(self.id, timeout);
         let timed_out = ended.is_none();
         if timed_out {
             self.signal(Signal::SIGKILL)?;
         }
 
-        let late =
+        let not_reaped =
             || HostError::Late { host: self.host.clone(), what: "reap a killed command", limit: KILL_LIMIT };
-        let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(late)?;
+        let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(not_reaped)?;
         let took = self.begun.elapsed();
         let stdout = self.stdout.finish();
         let stderr = self.stderr.finish();

@@ -78,10 +78,10 @@ impl Link {
     }
 
     /// Waits until the init has built the root filesystem.
-    pub fn ready(&self, limit: Duration) -> Result<(), String> {
+    pub fn ready(&self, timeout: Duration) -> Result<(), String> {
         let ready =
-            self.wait(limit, |state| state.ready.clone().or(state.gone.then(|| Err(GONE.to_owned()))));
-        ready.unwrap_or_else(|| Err(format!("its init was not ready within {limit:?}")))
+            self.wait(timeout, |state| state.ready.clone().or(state.gone.then(|| Err(GONE.to_owned()))));
+        ready.unwrap_or_else(|| Err(format!("its init was not ready within {timeout:?}")))
     }
 
     /// Starts a command with these standard input, output and error descriptors, and waits until it runs.
@@ -90,12 +90,13 @@ impl Link {
         argv: Vec<String>,
         env: Vec<(String, String)>,
         fds: [BorrowedFd<'_>; 3],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(u64, i32), String> {
         let id = self.lock().asked();
-        wire::send(self.socket.as_fd(), &Order::Run { id, argv, env }, &fds).map_err(|e| e.to_string())?;
+        wire::send(self.socket.as_fd(), &Order::Run { id, argv, env }, &fds)
+            .map_err(|error| error.to_string())?;
 
-        let known = self.wait(limit, |state| match state.commands.get(&id) {
+        let known = self.wait(timeout, |state| match state.commands.get(&id) {
             Some(CommandState::Asked) if !state.gone => None,
             Some(CommandState::Running(pid)) => Some(Ok((id, *pid))),
             // It exited before we saw it running.
@@ -104,12 +105,12 @@ impl Link {
             Some(CommandState::Asked) | None => Some(Err(GONE.to_owned())),
         });
 
-        known.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
+        known.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
     /// Waits for a command to exit; `None` on timeout. If the host died, the command is reported as killed by SIGKILL.
-    pub fn ended(&self, id: u64, limit: Duration) -> Option<End> {
-        self.wait(limit, |state| match state.commands.get(&id) {
+    pub fn ended(&self, id: u64, timeout: Duration) -> Option<End> {
+        self.wait(timeout, |state| match state.commands.get(&id) {
             Some(CommandState::Ended(end)) => Some(*end),
             _ => state.gone.then_some(End::Signal(Signal::SIGKILL as i32)),
         })
@@ -129,7 +130,7 @@ impl Link {
         env: Vec<(String, String)>,
         restart: bool,
         log: BorrowedFd<'_>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<i32, String> {
         let before = {
             let mut state = self.lock();
@@ -138,9 +139,9 @@ impl Link {
         };
 
         wire::send(self.socket.as_fd(), &Order::StartAgent { argv, env, restart }, &[log])
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| error.to_string())?;
 
-        let started = self.wait(limit, |state| match (&state.agent.refused, state.agent.pid) {
+        let started = self.wait(timeout, |state| match (&state.agent.refused, state.agent.pid) {
             (Some(reason), _) => Some(Err(reason.clone())),
             (None, Some(pid)) if state.agent.starts > before => Some(Ok(pid)),
             (None, None) if state.agent.starts > before => {
@@ -149,35 +150,35 @@ impl Link {
             _ => state.gone.then(|| Err(GONE.to_owned())),
         });
 
-        started.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
+        started.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
-    pub fn signal_agent(&self, signal: Signal, for_good: bool) -> io::Result<()> {
-        wire::send(self.socket.as_fd(), &Order::SignalAgent { signal: signal as i32, for_good }, &[])
+    pub fn signal_agent(&self, signal: Signal, disable_restart: bool) -> io::Result<()> {
+        wire::send(self.socket.as_fd(), &Order::SignalAgent { signal: signal as i32, disable_restart }, &[])
     }
 
     pub fn agent(&self) -> AgentState {
         self.lock().agent.clone()
     }
 
-    pub fn wait_agent<T>(&self, limit: Duration, look: impl Fn(&AgentState) -> Option<T>) -> Option<T> {
-        self.wait(limit, |state| look(&state.agent))
+    pub fn wait_agent<T>(&self, timeout: Duration, check: impl Fn(&AgentState) -> Option<T>) -> Option<T> {
+        self.wait(timeout, |state| check(&state.agent))
     }
 
-    fn wait<T>(&self, limit: Duration, look: impl Fn(&State) -> Option<T>) -> Option<T> {
-        let end = clock::now() + slowdown::stretch(limit);
+    fn wait<T>(&self, timeout: Duration, check: impl Fn(&State) -> Option<T>) -> Option<T> {
+        let deadline = clock::now() + slowdown::stretch(timeout);
         let mut state = self.lock();
         loop {
-            if let Some(found) = look(&state) {
+            if let Some(found) = check(&state) {
                 return Some(found);
             }
 
-            let left = end.saturating_duration_since(clock::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(clock::now());
+            if remaining.is_zero() {
                 return None;
             }
 
-            self.changed.wait_for(&mut state, left);
+            self.changed.wait_for(&mut state, remaining);
         }
     }
 
@@ -213,7 +214,7 @@ impl State {
     }
 
     /// Updates a command's state. Reports for commands that are no longer tracked are ignored.
-    fn command(&mut self, id: u64, now: CommandState) {
-        self.commands.entry(id).and_modify(|state| *state = now);
+    fn command(&mut self, id: u64, new_state: CommandState) {
+        self.commands.entry(id).and_modify(|state| *state = new_state);
     }
 }

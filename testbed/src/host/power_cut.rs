@@ -47,6 +47,6 @@ impl Host {
 
 /// losetup compares inodes. The path that the kernel reports for a loop device is wrong once its mount is detached.
 fn has_loop_device(image: &Path) -> bool {
-    let listed = Command::new("losetup").env("PATH", PATH).arg("--associated").arg(image).output();
-    listed.is_ok_and(|listed| !listed.stdout.is_empty())
+    let output = Command::new("losetup").env("PATH", PATH).arg("--associated").arg(image).output();
+    output.is_ok_and(|output| !output.stdout.is_empty())
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-use super::layer::{Entry, Layer, hex};
+use super::layer::{Entry, Layer};
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
@@ -49,8 +49,8 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
-    let aside = archive.with_extension("new");
-    let mut tar = Builder::new(BufWriter::new(File::create(&aside)?));
+    let temporary = archive.with_extension("new");
+    let mut tar = Builder::new(BufWriter::new(File::create(&temporary)?));
     file(&mut tar, "oci-layout", layout.len() as u64, &layout[..])?;
     file(&mut tar, "index.json", index.len() as u64, index.as_slice())?;
 
@@ -63,7 +63,7 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     }
 
     tar.into_inner()?.flush()?;
-    fs::rename(aside, archive)
+    fs::rename(temporary, archive)
 }
 
 fn descriptor(kind: &str, digest: &str, size: u64) -> Value {
@@ -71,7 +71,7 @@ fn descriptor(kind: &str, digest: &str, size: u64) -> Value {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn file(tar: &mut Builder<impl Write>, path: &str, size: u64, bytes: impl Read) -> io::Result<()> {

@@ -49,12 +49,12 @@ fn is_static(program: &[u8]) -> Option<bool> {
 
 /// Builds a web server and a store of keys. That takes milliseconds, so they are not cached.
 pub fn build(cache: &Path) -> Result<Images, ImageError> {
-    let begun = clock::now();
+    let started_at = clock::now();
     let flavor = Flavor::BusyBox;
     let directory = cache.join("images/busybox");
-    let _held = lock(&directory)?;
+    let _lock = lock(&directory)?;
 
-    let busybox = static_busybox().map_err(|e| at(Path::new("/bin/busybox"), e))?;
+    let busybox = static_busybox().map_err(|error| at(Path::new("/bin/busybox"), error))?;
     let mut base = vec![Entry::directory("bin"), Entry::program("bin/busybox", busybox)];
     // BusyBox runs under any name that starts with its own, which tells the two servers' processes apart.
     for name in APPLETS.into_iter().chain([flavor.web_process(), flavor.store_process()]) {
@@ -64,13 +64,13 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     base.push(Entry::program("www/cgi-bin/keys", STORE.into()));
 
     let layer_file = directory.join("base.layer");
-    let layer = Layer::write(&layer_file, &base).map_err(|e| at(&layer_file, e))?;
+    let layer = Layer::write(&layer_file, &base).map_err(|error| at(&layer_file, error))?;
     let write = |file: &str, name: &'static str, line: String| {
         let path = directory.join(file);
         let config = config(&["sh", "-c", &line], "80/tcp", "SIGTERM");
         let image = Image { name, files: Vec::new(), config };
 
-        archive::write(&path, &image, &[&layer]).map_err(|e| at(&path, e))?;
+        archive::write(&path, &image, &[&layer]).map_err(|error| at(&path, error))?;
         Ok::<_, ImageError>(path)
     };
 
@@ -79,8 +79,8 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     let web = write("web.tar", flavor.web_image(), web_line)?;
     let store = write("store.tar", flavor.store_image(), serve(flavor.store_process()))?;
 
-    fs::remove_file(&layer_file).map_err(|e| at(&layer_file, e))?;
-    Ok(Images { flavor, directory, web, store, built: Some(begun.elapsed()) })
+    fs::remove_file(&layer_file).map_err(|error| at(&layer_file, error))?;
+    Ok(Images { flavor, directory, web, store, built: Some(started_at.elapsed()) })
 }
 
 #[cfg(test)]

@@ -108,16 +108,16 @@ pub fn entries(root: &Path) -> io::Result<Vec<Entry>> {
 
 fn walk(
     root: &Path,
-    below: &Path,
-    seen: &mut BTreeMap<u64, PathBuf>,
+    relative: &Path,
+    inodes: &mut BTreeMap<u64, PathBuf>,
     found: &mut Vec<Entry>,
 ) -> io::Result<()> {
     let mut names: Vec<_> =
-        fs::read_dir(root.join(below))?.map(|e| e.map(|e| e.file_name())).collect::<Result<_, _>>()?;
+        fs::read_dir(root.join(relative))?.map(|e| e.map(|e| e.file_name())).collect::<Result<_, _>>()?;
     names.sort();
 
-    for path in names.iter().map(|name| below.join(name)) {
-        if LEFT_OUT.iter().any(|out| path == Path::new(out)) {
+    for path in names.iter().map(|name| relative.join(name)) {
+        if LEFT_OUT.iter().any(|excluded| path == Path::new(excluded)) {
             continue;
         }
 
@@ -130,19 +130,19 @@ fn walk(
         } else if kind.is_symlink() {
             Content::Symlink(fs::read_link(&source)?)
         } else if kind.is_file() {
-            let first = seen.entry(meta.ino()).or_insert_with(|| path.clone());
+            let first = inodes.entry(meta.ino()).or_insert_with(|| path.clone());
             if *first == path { Content::Source(source) } else { Content::Hardlink(first.clone()) }
         } else {
             continue;
         };
 
-        let directory =
+        let should_descend =
             matches!(content, Content::Directory) && !EMPTY.iter().any(|empty| path == Path::new(empty));
         let owner = (u64::from(meta.uid()), u64::from(meta.gid()));
         found.push(Entry { path: path.clone(), mode: meta.mode() & 0o7777, owner, content });
 
-        if directory {
-            walk(root, &path, seen, found)?;
+        if should_descend {
+            walk(root, &path, inodes, found)?;
         }
     }
 
@@ -205,7 +205,7 @@ impl<W: Write> Hashing<W> {
     }
 
     fn end(self) -> (W, String, u64) {
-        (self.inner, hex(&self.hash.finalize()), self.count)
+        (self.inner, hex::encode(self.hash.finalize()), self.count)
     }
 }
 
@@ -220,10 +220,6 @@ impl<W: Write> Write for Hashing<W> {
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
     }
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Resu
     let directory = cache.join("images").join(format!("{folder}-{SUITE}"));
     let file = directory.join("postgres.tar");
     let layer_file = directory.join("root.layer");
-    let _held = lock(&directory)?;
+    let _lock = lock(&directory)?;
 
     if file.exists() {
         return Ok(file);
@@ -33,14 +33,14 @@ fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Resu
 
     let mirror = mirror::of_this_machine(SUITE)?;
     let base = root::with_debian(&directory.join("root"), SUITE, packages, &mirror, |root| {
-        let entries = layer::entries(root).map_err(|e| at(root, e))?;
-        Layer::write(&layer_file, &entries).map_err(|e| at(&layer_file, e))
+        let entries = layer::entries(root).map_err(|error| at(root, error))?;
+        Layer::write(&layer_file, &entries).map_err(|error| at(&layer_file, error))
     })?;
 
     let config = json!({"Env": ["PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGINT"});
     let image = Image { name, files: Vec::new(), config };
-    archive::write(&file, &image, &[&base]).map_err(|e| at(&file, e))?;
-    fs::remove_file(&layer_file).map_err(|e| at(&layer_file, e))?;
+    archive::write(&file, &image, &[&base]).map_err(|error| at(&file, error))?;
+    fs::remove_file(&layer_file).map_err(|error| at(&layer_file, error))?;
 
     Ok(file)
 }

@@ -12,50 +12,53 @@ use super::mirror::Mirror;
 use super::{ImageError, at};
 use crate::namespace::on_own_thread;
 
-/// Builds the root at `place`, passes it to `act`, and then discards it.
+/// Builds the root in `directory`, passes it to `action`, and then discards it.
 pub fn with_debian<T: Send>(
-    place: &Path,
+    directory: &Path,
     suite: &str,
     packages: &str,
     mirror: &Mirror,
-    act: impl FnOnce(&Path) -> Result<T, ImageError> + Send,
+    action: impl FnOnce(&Path) -> Result<T, ImageError> + Send,
 ) -> Result<T, ImageError> {
-    fs::create_dir_all(place).map_err(|e| at(place, e))?;
-    let log = place.with_extension("log");
-    let made = on_own_thread(|| {
-        private_tmpfs(place).map_err(|e| at(place, e.into()))?;
-        debootstrap(place, suite, packages, mirror, &log)?;
-        act(place)
+    fs::create_dir_all(directory).map_err(|error| at(directory, error))?;
+    let log = directory.with_extension("log");
+    let result = on_own_thread(|| {
+        private_tmpfs(directory).map_err(|error| at(directory, error.into()))?;
+        debootstrap(directory, suite, packages, mirror, &log)?;
+        action(directory)
     });
 
-    fs::remove_dir(place).map_err(|e| at(place, e))?;
-    made.map_err(|e| at(place, e))?
+    fs::remove_dir(directory).map_err(|error| at(directory, error))?;
+    result.map_err(|error| at(directory, error))?
 }
 
-fn private_tmpfs(place: &Path) -> nix::Result<()> {
+fn private_tmpfs(directory: &Path) -> nix::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let nothing = None::<&str>;
     mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing)?;
-    mount(Some("tmpfs"), place, Some("tmpfs"), MsFlags::empty(), Some("mode=755,size=1500m"))
+    mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some("mode=755,size=1500m"))
 }
 
 fn debootstrap(
-    place: &Path,
+    directory: &Path,
     suite: &str,
     packages: &str,
     mirror: &Mirror,
     log: &Path,
 ) -> Result<(), ImageError> {
-    let output = fs::File::create(log).map_err(|e| at(log, e))?;
+    let output = fs::File::create(log).map_err(|error| at(log, error))?;
     let mut command = Command::new("debootstrap");
-    command.args(["--variant=minbase", &format!("--include={packages}"), suite]).arg(place).arg(&mirror.url);
+    command
+        .args(["--variant=minbase", &format!("--include={packages}"), suite])
+        .arg(directory)
+        .arg(&mirror.url);
     command.env("DEBIAN_FRONTEND", "noninteractive").env("LC_ALL", "C");
 
     if let Some(proxy) = &mirror.proxy {
         command.env("http_proxy", proxy).env("https_proxy", proxy);
     }
 
-    command.stdin(Stdio::null()).stderr(output.try_clone().map_err(|e| at(log, e))?).stdout(output);
+    command.stdin(Stdio::null()).stderr(output.try_clone().map_err(|error| at(log, error))?).stdout(output);
     let status = command.status().map_err(ImageError::NoDebootstrap)?;
     if status.success() {
         return Ok(());

@@ -39,9 +39,9 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 
 /// Builds the root filesystem and switches to it. None of this machine's mounts stays reachable.
 pub fn build(setup: &Setup) -> Result<(), RootError> {
-    let nothing = None::<&str>;
+    let none = None::<&str>;
     let all = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    step("making mounts private", "/", mount(nothing, "/", nothing, all, nothing))?;
+    step("making mounts private", "/", mount(none, "/", none, all, none))?;
 
     let root = overlay(&setup.stage)?;
     pseudo(&root)?;
@@ -68,18 +68,18 @@ fn overlay(stage: &Path) -> Result<PathBuf, RootError> {
     }
 
     let options = format!("lowerdir=/,upperdir={},workdir={}", upper.display(), work.display());
-    let done = mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
-    step("mounting an overlay at", &root, done)?;
+    let result = mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
+    step("mounting an overlay at", &root, result)?;
 
     Ok(root)
 }
 
 /// Mounts /proc for the PID namespace, and /sys for the network namespace with this machine's cgroups in it.
 fn pseudo(root: &Path) -> Result<(), RootError> {
-    let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     for kind in ["proc", "sysfs"] {
-        let at = root.join(if kind == "proc" { "proc" } else { "sys" });
-        step("mounting", &at, mount(Some(kind), &at, Some(kind), quiet, None::<&str>))?;
+        let target = root.join(if kind == "proc" { "proc" } else { "sys" });
+        step("mounting", &target, mount(Some(kind), &target, Some(kind), restricted, None::<&str>))?;
     }
 
     let cgroups = root.join("sys/fs/cgroup");
@@ -118,10 +118,10 @@ fn devices(dev: &Path) -> Result<(), RootError> {
     tmpfs(&dev.join("shm"), "mode=1777")
 }
 
-fn attach(root: &Path, wanted: &Bind) -> Result<(), RootError> {
-    let target = root.join(wanted.target.strip_prefix("/").unwrap_or(&wanted.target));
+fn attach(root: &Path, request: &Bind) -> Result<(), RootError> {
+    let target = root.join(request.target.strip_prefix("/").unwrap_or(&request.target));
     let (directory, file) =
-        if wanted.source.is_dir() { (Some(&*target), None) } else { (target.parent(), Some(&target)) };
+        if request.source.is_dir() { (Some(&*target), None) } else { (target.parent(), Some(&target)) };
     if let Some(directory) = directory {
         step("creating", directory, fs::create_dir_all(directory))?;
     }
@@ -135,8 +135,8 @@ fn attach(root: &Path, wanted: &Bind) -> Result<(), RootError> {
         step("creating", file, fs::write(file, ""))?;
     }
 
-    bind(&wanted.source, &target, MsFlags::empty())?;
-    if wanted.writable {
+    bind(&request.source, &target, MsFlags::empty())?;
+    if request.writable {
         return Ok(());
     }
 
@@ -145,9 +145,9 @@ fn attach(root: &Path, wanted: &Bind) -> Result<(), RootError> {
 }
 
 /// The kernel releases the loop device when the host's mount namespace ends.
-fn mount_image(image: &Path, at: &Path) -> io::Result<()> {
+fn mount_image(image: &Path, target: &Path) -> io::Result<()> {
     let options = ["--no-mtab", "-t", "ext4", "-o", "loop,noinit_itable"];
-    let output = std::process::Command::new("mount").args(options).arg(image).arg(at).output()?;
+    let output = std::process::Command::new("mount").args(options).arg(image).arg(target).output()?;
     if output.status.success() {
         return Ok(());
     }
@@ -160,8 +160,7 @@ fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
         hosts += &format!("{address} {name}\n");
     }
 
-    let id: String =
-        setup.hostname.bytes().chain(setup.address.bytes()).map(|b| format!("{b:02x}")).collect();
+    let id = hex::encode(format!("{}{}", setup.hostname, setup.address));
     let contents = [
         ("etc/hostname", format!("{}\n", setup.hostname)),
         ("etc/hosts", hosts),
@@ -192,18 +191,26 @@ fn enter(root: &Path) -> Result<(), RootError> {
     step("entering", "/", chdir("/"))
 }
 
-fn tmpfs(at: &Path, options: &str) -> Result<(), RootError> {
-    step("mounting a tmpfs at", at, mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), Some(options)))
+fn tmpfs(target: &Path, options: &str) -> Result<(), RootError> {
+    step(
+        "mounting a tmpfs at",
+        target,
+        mount(Some("tmpfs"), target, Some("tmpfs"), MsFlags::empty(), Some(options)),
+    )
 }
 
-fn bind(source: &Path, target: &Path, more: MsFlags) -> Result<(), RootError> {
-    step("binding", source, mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | more, None::<&str>))
+fn bind(source: &Path, target: &Path, extra_flags: MsFlags) -> Result<(), RootError> {
+    step(
+        "binding",
+        source,
+        mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | extra_flags, None::<&str>),
+    )
 }
 
 fn step<T, E: Into<io::Error>>(
     what: &'static str,
     path: impl AsRef<Path>,
-    done: Result<T, E>,
+    result: Result<T, E>,
 ) -> Result<T, RootError> {
-    done.map_err(|source| RootError::Step { what, path: path.as_ref().to_owned(), source: source.into() })
+    result.map_err(|source| RootError::Step { what, path: path.as_ref().to_owned(), source: source.into() })
 }

@@ -28,13 +28,14 @@ impl Forwards {
     /// The local ports differ from the nodes', which a real agent on this machine would need.
     pub fn open_standard(&mut self, cluster: &Cluster) -> io::Result<()> {
         let standard = [("api", API_PORT, 16443), ("ingress http", 80, 8080), ("ingress https", 443, 8443)];
-        standard.into_iter().try_for_each(|(name, port, preferred)| {
-            self.open(cluster, Wanted { name: name.to_owned(), address: None, port, preferred }, None)
-                .map(drop)
-        })
+        for (name, port, preferred) in standard {
+            self.open(cluster, Wanted { name: name.to_owned(), address: None, port, preferred }, None)?;
+        }
+
+        Ok(())
     }
 
-    pub fn open(&mut self, cluster: &Cluster, wanted: Wanted, local: Option<u16>) -> io::Result<Endpoint> {
+    pub fn open(&mut self, cluster: &Cluster, spec: Wanted, local: Option<u16>) -> io::Result<Endpoint> {
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let listener = match local {
             Some(port) => bind(port).map_err(|error| {
@@ -42,10 +43,10 @@ impl Forwards {
                     "cannot listen on 127.0.0.1:{port}: {error}; choose another --local port"
                 ))
             })?,
-            None => bind(wanted.preferred).or_else(|_| bind(0))?,
+            None => bind(spec.preferred).or_else(|_| bind(0))?,
         };
 
-        let Wanted { name, address, port, .. } = wanted;
+        let Wanted { name, address, port, .. } = spec;
         let endpoint = Endpoint { name, local: listener.local_addr()?, address, port };
         self.0.push((endpoint.clone(), cluster.forward(listener, address, port).map_err(io::Error::other)?));
 
@@ -56,14 +57,16 @@ impl Forwards {
     pub fn follow(&mut self, cluster: &Cluster, services: &Value) {
         let mut missing: Vec<Wanted> = items(&services["items"]).flat_map(of_service).collect();
         self.0.retain(|(open, _)| {
-            let same = |w: &Wanted| (&w.name, w.address, w.port) == (&open.name, open.address, open.port);
+            let same = |spec: &Wanted| {
+                (&spec.name, spec.address, spec.port) == (&open.name, open.address, open.port)
+            };
             let found = missing.iter().position(same).map(|index| missing.remove(index));
             found.is_some() || !open.name.starts_with(SERVICE)
         });
 
-        for wanted in missing {
+        for spec in missing {
             // The next list retries it.
-            let _ = self.open(cluster, wanted, None);
+            let _ = self.open(cluster, spec, None);
         }
     }
 

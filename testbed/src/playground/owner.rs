@@ -18,7 +18,7 @@ use super::forwards::{Forwards, Wanted};
 use super::protocol::{self, CONTROL_SOCKET, Launch, Request, Status};
 use crate::clock;
 use crate::cluster::forward::Forward;
-use crate::cluster::{Cluster, ClusterError, DriverKind, lock};
+use crate::cluster::{Cluster, ClusterError, DriverKind};
 
 struct Owner {
     launch: Launch,
@@ -96,13 +96,13 @@ impl Owner {
 
     fn converse(&self, client: &UnixStream) -> io::Result<()> {
         let request: Request = protocol::receive(&mut BufReader::new(client))?;
-        let answer = self.answer(&request).map_err(|error| error.to_string());
+        let response = self.answer(&request).map_err(|error| error.to_string());
 
         if let Request::Inject(fault) = &request {
-            eprintln!("{fault}: {}", json!(answer));
+            eprintln!("{fault}: {}", json!(response));
         }
 
-        let sent = protocol::send(client, &answer);
+        let sent = protocol::send(client, &response);
         if matches!(request, Request::Down) {
             let _ = self.stop.send(());
         }
@@ -117,8 +117,8 @@ impl Owner {
             Request::Shell { node, command } if node == "outside" => json!(self.outside_shell(command)),
             Request::Shell { node, command } => json!(self.cluster.shell(node, command)?),
             &Request::Forward { port, address, local } => {
-                let wanted = Wanted { name: format!("port {port}"), address, port, preferred: port };
-                json!(lock(&self.forwards).open(&self.cluster, wanted, local)?)
+                let spec = Wanted { name: format!("port {port}"), address, port, preferred: port };
+                json!(self.forwards.lock().open(&self.cluster, spec, local)?)
             }
             Request::Inject(fault) => json!(self.cluster.inject(fault, &mut SmallRng::from_os_rng())?),
             Request::Down => json!(std::process::id()),
@@ -136,7 +136,7 @@ impl Owner {
             nodes: self.cluster.nodes(),
             faults: self.cluster.faults(),
             socket: self.cluster.socket(),
-            forwards: lock(&self.forwards).list(),
+            forwards: self.forwards.lock().list(),
         }
     }
 
@@ -144,7 +144,7 @@ impl Owner {
         if !self.launch.bare
             && let Ok(services) = self.cluster.query(&["get", "services", "--all-namespaces"])
         {
-            lock(&self.forwards).follow(&self.cluster, &services);
+            self.forwards.lock().follow(&self.cluster, &services);
         }
     }
 

@@ -78,10 +78,13 @@ impl fmt::Display for Status {
             writeln!(f, "\nLOCAL             REMOTE              FORWARD")?;
         }
 
-        self.forwards.iter().try_for_each(|Endpoint { name, local, address, port }| {
-            let remote = format!("{}:{port}", address.map_or("any node".to_owned(), |a| a.to_string()));
-            writeln!(f, "{local:<17} {remote:<19} {name}")
-        })
+        for Endpoint { name, local, address, port } in &self.forwards {
+            let remote =
+                format!("{}:{port}", address.map_or("any node".to_owned(), |address| address.to_string()));
+            writeln!(f, "{local:<17} {remote:<19} {name}")?;
+        }
+
+        Ok(())
     }
 }
 

@@ -117,7 +117,7 @@ pub fn all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
     ]
 }
 
-fn durability(name: &str, history: &Durability, fewest: usize) -> Check {
+fn durability(name: &str, history: &Durability, min_count: usize) -> Check {
     let count = history.acknowledged.len();
     let Some(found) = &history.found else {
         return Check::new(
@@ -133,7 +133,7 @@ fn durability(name: &str, history: &Durability, fewest: usize) -> Check {
         .map(|(number, at)| format!("number {number}, acknowledged at {}, is lost", timestamp(*at)))
         .collect();
 
-    Check::new(name, format!("{count} acknowledged, {} lost", lost.len()), lost, count >= fewest)
+    Check::new(name, format!("{count} acknowledged, {} lost", lost.len()), lost, count >= min_count)
 }
 
 fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
@@ -150,9 +150,11 @@ fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
         let skew_ms = if old.node == new.node { 0 } else { skew_ms };
         if old.last_ms > new.first_ms + skew_ms {
             let pod = &new.pod;
-            let late = span(old.last_ms - new.first_ms);
-            overlaps
-                .push(format!("{pod} made progress on {} {late} after it started on {}", old.node, new.node));
+            let overlap = span(old.last_ms - new.first_ms);
+            overlaps.push(format!(
+                "{pod} made progress on {} {overlap} after it started on {}",
+                old.node, new.node
+            ));
         }
     }
 
@@ -161,15 +163,18 @@ fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
 }
 
 fn addresses(samples: &[Holders]) -> Check {
-    let wrong = samples.iter().filter(|sample| sample.answers.len() != 1).map(|sample| {
+    let violations = samples.iter().filter(|sample| sample.answers.len() != 1).map(|sample| {
         let Holders { at_ms, address, answers } = sample;
         format!("{address} had {} holders at {}: {answers:?}", answers.len(), timestamp(*at_ms))
     });
-    let wrong: Vec<String> = wrong.collect();
-    let summary =
-        format!("{} ARP queries after settling, {} without exactly one holder", samples.len(), wrong.len());
+    let violations: Vec<String> = violations.collect();
+    let summary = format!(
+        "{} ARP queries after settling, {} without exactly one holder",
+        samples.len(),
+        violations.len()
+    );
 
-    Check::new("addresses", summary, wrong, !samples.is_empty())
+    Check::new("addresses", summary, violations, !samples.is_empty())
 }
 
 fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -> Check {
@@ -182,15 +187,20 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -
         attempts().filter(|attempt| attempt.control).map(|attempt| attempt.at_ms).collect();
 
     let times: Vec<u64> = [0].into_iter().chain(controls.iter().copied()).chain([end_ms]).collect();
-    let blind_ms = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
+    let longest_gap_ms = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
     let summary = format!(
         "{} forbidden requests with a working control (longest gap {}), {} got through",
         controls.len(),
-        span(blind_ms),
+        span(longest_gap_ms),
         breaches.len()
     );
 
-    Check::new(name, summary, breaches, controls.len() >= FEWEST_CONTROLS && blind_ms <= LONGEST_BLIND_MS)
+    Check::new(
+        name,
+        summary,
+        breaches,
+        controls.len() >= FEWEST_CONTROLS && longest_gap_ms <= LONGEST_BLIND_MS,
+    )
 }
 
 pub fn freshness(changes: &[Change]) -> Check {
@@ -245,17 +255,17 @@ fn leaks(
     after: &BTreeMap<String, Result<BTreeSet<String>, String>>,
 ) -> Check {
     let listed = || after.iter().filter_map(|(node, resources)| Some((node, resources.as_ref().ok()?)));
-    let left =
+    let leftovers =
         listed().flat_map(|(node, now)| leaked(before, now).into_iter().map(move |r| format!("{node}: {r}")));
-    let left: Vec<String> = left.collect();
+    let leftovers: Vec<String> = leftovers.collect();
     let count = listed().count();
     let summary = format!(
         "{count} of {} nodes inspected after deleting all pods, {} leftovers",
         after.len(),
-        left.len()
+        leftovers.len()
     );
 
-    Check::new("leaks", summary, left, count > 0 && count == after.len())
+    Check::new("leaks", summary, leftovers, count > 0 && count == after.len())
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ const QUERY_LIMIT: Duration = Duration::from_secs(10);
 pub fn install(
     session: &Session,
     scenario: &Scenario,
-    prober: bool,
+    with_prober: bool,
     rng: &mut StdRng,
 ) -> Result<(), RunError> {
     session.cluster.load_busybox()?;
@@ -46,11 +46,15 @@ pub fn install(
         }
     }
 
-    if prober {
+    if with_prober {
         session.skein(&["apply", "-f", "-"], PROBER.as_bytes(), COMMAND_LIMIT)?;
     }
 
-    scenario.setup.iter().try_for_each(|step| step.action.execute(session, rng).map(drop))
+    for step in &scenario.setup {
+        step.action.execute(session, rng)?;
+    }
+
+    Ok(())
 }
 
 pub fn wait_until_ready(session: &Session, probers: &[Prober]) -> Result<(), RunError> {
@@ -77,9 +81,10 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
 
     if problems.is_empty() {
         let check = session.cluster.run(&node, &["skein", "net", "check"], b"", COMMAND_LIMIT)?;
-        problems.extend((!check.success()).then(|| {
-            format!("skein net check: {}{}", check.stdout.trim().replace('\n', "; "), check.stderr.trim())
-        }));
+        if !check.success() {
+            let stdout = check.stdout.trim().replace('\n', "; ");
+            problems.push(format!("skein net check: {stdout}{}", check.stderr.trim()));
+        }
         problems.extend(probers.iter().filter_map(|prober| prober.check(session).err()));
     }
 
@@ -88,14 +93,19 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
 
 fn membership(status: &Value, nodes: &[String]) -> Vec<String> {
     let members = || items(&status["members"]);
-    let unwell = members().filter(|member| member["state"] != "alive");
+    let unhealthy = members().filter(|member| member["state"] != "alive");
     let mut problems: Vec<String> =
-        unwell.map(|m| format!("{} as {}", text(m, "/name"), text(m, "/state"))).collect();
+        unhealthy.map(|member| format!("{} as {}", text(member, "/name"), text(member, "/state"))).collect();
     let missing = nodes.iter().filter(|node| !members().any(|member| member["name"] == **node));
     problems.extend(missing.map(|node| format!("no member {node}")));
-    problems.extend(text(status, "/leader").is_empty().then(|| "no leader".to_owned()));
+    if text(status, "/leader").is_empty() {
+        problems.push("no leader".to_owned());
+    }
 
     let voters = items(&status["voters"]).count();
-    problems.extend((nodes.len() >= 3 && voters < 3).then(|| format!("only {voters} voters")));
+    if nodes.len() >= 3 && voters < 3 {
+        problems.push(format!("only {voters} voters"));
+    }
+
     problems
 }

@@ -101,9 +101,9 @@ impl Freshness {
     }
 
     fn problems(&self, session: &Session, node: &str, setting: u16) -> Vec<String> {
-        let get = |name: &str, limit: Duration| {
+        let get = |name: &str, timeout: Duration| {
             let port = self.node_ports.get(name).ok_or(format!("the Service has no node port for {name}"))?;
-            Probe::http(name, node, *port, "/", limit).attempt(session, "")
+            Probe::http(name, node, *port, "/", timeout).attempt(session, "")
         };
         let mut problems = Vec::new();
 
@@ -116,15 +116,15 @@ impl Freshness {
             Err(error) => problems.push(format!("its Service fails: {error}")),
         }
 
-        let begun = clock::now();
+        let started_at = clock::now();
         if let Err(error) = get(&gate(setting), REQUEST_LIMIT) {
             problems.push(format!("a request that the policy allows fails: {error}"));
         }
 
         // A denial is a timeout, which means something only if an allowed request is much faster.
-        let denial_limit = (begun.elapsed() * 3).clamp(SHORTEST_DENIAL, REQUEST_LIMIT);
+        let denial_timeout = (started_at.elapsed() * 3).clamp(SHORTEST_DENIAL, REQUEST_LIMIT);
         let previous = (setting + SETTINGS - 1) % SETTINGS;
-        if get(&gate(previous), denial_limit).is_ok() {
+        if get(&gate(previous), denial_timeout).is_ok() {
             problems.push("a request that the policy denies gets through".to_owned());
         }
         problems

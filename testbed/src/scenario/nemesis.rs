@@ -111,16 +111,20 @@ impl Nemesis<'_> {
     fn irreplaceable(&self) -> Result<impl Fn(&String) -> bool + use<>, RunError> {
         let list = self.session.json(&self.session.api_node()?, &["get", "persistentvolumes,pods", "-A"])?;
         Ok(move |node: &String| {
-            let names = |value: &serde_json::Value| value.to_string().contains(&format!("\"{node}\""));
+            let mentions_node =
+                |value: &serde_json::Value| value.to_string().contains(&format!("\"{node}\""));
             items(&list["items"]).any(|object| {
                 let spec = &object["spec"];
                 let owner = text(object, "/metadata/ownerReferences/0/kind");
                 let has_data = items(&spec["volumes"]).any(|volume| volume["hostPath"].is_object())
                     && text(object, "/metadata/namespace") != "chaos";
-                let pinned =
-                    owner.is_empty() || has_data || names(&spec["nodeSelector"]) || names(&spec["affinity"]);
+                let pinned = owner.is_empty()
+                    || has_data
+                    || mentions_node(&spec["nodeSelector"])
+                    || mentions_node(&spec["affinity"]);
 
-                names(&spec["nodeAffinity"]) || (spec["nodeName"] == **node && owner != "DaemonSet" && pinned)
+                mentions_node(&spec["nodeAffinity"])
+                    || (spec["nodeName"] == **node && owner != "DaemonSet" && pinned)
             })
         })
     }
@@ -165,11 +169,11 @@ impl Nemesis<'_> {
     }
 
     /// Waits for convergence, then records the state of the cluster.
-    pub fn settle(&mut self, limit: Duration) -> Result<bool, RunError> {
+    pub fn settle(&mut self, timeout: Duration) -> Result<bool, RunError> {
         let session = self.session;
         let at_ms = self.session.now_ms();
         let mut problems = Vec::new();
-        let waited = session.wait("convergence", limit, || {
+        let waited = session.wait("convergence", timeout, || {
             problems =
                 deploy::problems(session, self.probers).unwrap_or_else(|error| vec![error.to_string()]);
             Ok(if problems.is_empty() { Ok(()) } else { Err(String::new()) })

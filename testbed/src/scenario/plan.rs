@@ -96,12 +96,18 @@ impl Plan {
     }
 
     fn theme(&mut self) -> Theme {
-        use Theme::{Change, Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single, UnfitAndKill};
+        use Theme::{Change, Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single};
 
         if self.themes.is_empty() {
             self.themes =
                 vec![Single, Single, Single, Overlap, Overlap, QuorumLoss, Pause, Drain, Rollout, Replace];
-            self.themes.extend([Change, Change, UnfitAndKill, UnfitAndKill, Theme::SlowDisksAndKill]);
+            self.themes.extend([
+                Change,
+                Change,
+                Theme::UnfitAndKill,
+                Theme::UnfitAndKill,
+                Theme::SlowDisksAndKill,
+            ]);
             self.themes.shuffle(&mut self.rng);
         }
 
@@ -167,8 +173,8 @@ impl Plan {
         vec![first, self.wait(0, 4000), second, self.wait(3000, 16_000)]
     }
 
-    fn wait(&mut self, least_ms: u64, most_ms: u64) -> Step {
-        Step::Wait(Duration::from_millis(self.rng.random_range(least_ms / 100..=most_ms / 100) * 100))
+    fn wait(&mut self, min_ms: u64, max_ms: u64) -> Step {
+        Step::Wait(Duration::from_millis(self.rng.random_range(min_ms / 100..=max_ms / 100) * 100))
     }
 
     fn steps(&mut self) -> Vec<Step> {
@@ -205,7 +211,8 @@ impl Plan {
         order.shuffle(&mut self.rng);
 
         // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
-        if !std::mem::replace(&mut self.opened, true) {
+        if !self.opened {
+            self.opened = true;
             let isolate = Step::Do("partition {0} {rest}".to_owned());
             let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];
             return Episode { victim: Victim::Fenced, order, steps };

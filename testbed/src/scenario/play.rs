@@ -37,8 +37,8 @@ pub struct Chaos<'a> {
 pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result<Outcome, RunError> {
     let mut rng = StdRng::seed_from_u64(seed);
     let probers = probers(scenario);
-    let inside = probers.iter().any(|prober| prober.probe.from == Origin::Cluster);
-    deploy::install(session, scenario, inside, &mut rng)?;
+    let needs_prober_pod = probers.iter().any(|prober| prober.probe.from == Origin::Cluster);
+    deploy::install(session, scenario, needs_prober_pod, &mut rng)?;
     let checks_freshness = scenario.timeline.iter().any(|step| matches!(step.action, Action::CheckFreshness));
     let freshness = checks_freshness.then(|| Freshness::install(session)).transpose()?;
     deploy::wait_until_ready(session, &probers)?;
@@ -93,7 +93,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     });
 
     let probes = results(probers, duration_ms);
-    let judge = || {
+    let run_checks = || {
         let mut checks = checks::all(&lock(&workloads.histories), duration_ms, chaos.skew_ms);
         if chaos.budget.total.or(chaos.budget.longest).is_some() {
             checks.extend(probes.iter().map(|probe| budget(probe, chaos.budget)));
@@ -106,7 +106,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         workloads.read_back(session);
 
         // Looking for leaks deletes all pods, and with them the evidence of another failure.
-        if chaos.sabotage.is_empty() && judge().iter().any(|check| !check.details.is_empty()) {
+        if chaos.sabotage.is_empty() && run_checks().iter().any(|check| !check.details.is_empty()) {
             return Ok(());
         }
 
@@ -115,7 +115,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         nemesis.tolerate(workloads.collect(session))
     });
 
-    let mut checks = judge();
+    let mut checks = run_checks();
     checks.push(steps(nemesis.executed, nemesis.failures, finished.is_err()));
 
     let histories = json!({"probes": samples(probers), "workloads": &*lock(&workloads.histories)});

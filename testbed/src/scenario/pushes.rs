@@ -48,7 +48,7 @@ pub fn image(number: u64) -> io::Result<[String; 3]> {
 }
 
 pub fn digest(blob: &str) -> String {
-    Sha256::digest(blob).iter().fold("sha256:".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    format!("sha256:{}", hex::encode(Sha256::digest(blob)))
 }
 
 impl Registry {

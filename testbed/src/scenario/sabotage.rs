@@ -45,10 +45,11 @@ impl Sabotage {
             let nodes = session.nodes_in(&[NodeState::Running]);
             nodes.iter().try_for_each(|node| session.ok(node, &["sh", "-c", script]).map(drop))
         };
-        let recorded = |what: &str, seen: &dyn Fn(&Histories) -> bool| {
-            let look =
-                || Ok(if seen(&lock(&workloads.histories)) { Ok(()) } else { Err("none yet".to_owned()) });
-            session.wait(what, COMMAND_LIMIT, look)
+        let recorded = |what: &str, is_recorded: &dyn Fn(&Histories) -> bool| {
+            let check = || {
+                Ok(if is_recorded(&lock(&workloads.histories)) { Ok(()) } else { Err("none yet".to_owned()) })
+            };
+            session.wait(what, COMMAND_LIMIT, check)
         };
 
         let crossed = |barrier| {

@@ -58,8 +58,8 @@ impl scenario::cluster::Cluster for Cluster {
         Cluster::leader(self)
     }
 
-    fn pods(&self, leader: &str, limit: Duration) -> Result<Value, Failure> {
-        Ok(json(self, leader, &["get", "pods", "-A"], limit)?)
+    fn pods(&self, leader: &str, timeout: Duration) -> Result<Value, Failure> {
+        Ok(json(self, leader, &["get", "pods", "-A"], timeout)?)
     }
 
     fn inject(&self, fault: &Fault, rng: &mut StdRng) -> Result<Applied, Failure> {
@@ -71,12 +71,12 @@ impl scenario::cluster::Cluster for Cluster {
         Ok(())
     }
 
-    fn skein(&self, args: &[&str], limit: Duration) -> Result<String, Failure> {
-        Ok(skein(self, args, b"", limit)?)
+    fn skein(&self, args: &[&str], timeout: Duration) -> Result<String, Failure> {
+        Ok(skein(self, args, b"", timeout)?)
     }
 
-    fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-        self.outside().connect(to, limit)
+    fn connect(&self, to: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+        self.outside().connect(to, timeout)
     }
 
     fn run_outside(&self, argv: &[&str]) -> io::Result<Output> {
@@ -85,14 +85,14 @@ impl scenario::cluster::Cluster for Cluster {
         self.outside().run(env.chain(argv.iter().copied()))
     }
 
-    fn run_inside(&self, node: &str, argv: &[&str], limit: Duration) -> Result<Output, Failure> {
-        let seconds = limit.as_secs_f64();
+    fn run_inside(&self, node: &str, argv: &[&str], timeout: Duration) -> Result<Output, Failure> {
+        let seconds = timeout.as_secs_f64();
         let script = format!(
             "{FIND_PROBER}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
         );
         let argv = [&["sh", "-c", &script, "probe"], argv].concat();
 
-        match self.run(node, &argv, b"", limit + Duration::from_secs(5))? {
+        match self.run(node, &argv, b"", timeout + Duration::from_secs(5))? {
             output if output.code() == Some(NO_PROBER) => {
                 Err(format!("the prober pod is not running on {node}").into())
             }
@@ -100,14 +100,14 @@ impl scenario::cluster::Cluster for Cluster {
         }
     }
 
-    fn scaled(&self, limit: Duration) -> Duration {
-        Cluster::scaled(self, limit)
+    fn scaled(&self, timeout: Duration) -> Duration {
+        Cluster::scaled(self, timeout)
     }
 }
 
-fn json(cluster: &Cluster, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
+fn json(cluster: &Cluster, node: &str, args: &[&str], timeout: Duration) -> Result<Value, RunError> {
     let argv = [&["skein"], args, &["-o", "json"]].concat();
-    let output = cluster.run(node, &argv, b"", limit)?.ok()?;
+    let output = cluster.run(node, &argv, b"", timeout)?.ok()?;
     serde_json::from_str(&output)
         .map_err(|error| RunError::expected(format!("JSON from `{}`", argv.join(" ")), error.to_string()))
 }
@@ -119,8 +119,8 @@ fn api_node(cluster: &Cluster) -> Result<String, RunError> {
     node.ok_or_else(|| RunError::expected("a node with a running agent", "there is none"))
 }
 
-fn skein(cluster: &Cluster, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
-    Ok(cluster.run(&api_node(cluster)?, &[&["skein"], args].concat(), stdin, limit)?.ok()?)
+fn skein(cluster: &Cluster, args: &[&str], stdin: &[u8], timeout: Duration) -> Result<String, RunError> {
+    Ok(cluster.run(&api_node(cluster)?, &[&["skein"], args].concat(), stdin, timeout)?.ok()?)
 }
 
 /// Commands on the nodes of a session's cluster.
@@ -133,12 +133,12 @@ pub trait OnNodes {
         self.json_within(node, args, COMMAND_LIMIT)
     }
 
-    fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError>;
+    fn json_within(&self, node: &str, args: &[&str], timeout: Duration) -> Result<Value, RunError>;
 
     /// The node to send commands to: the leader, or else any node with a running agent.
     fn api_node(&self) -> Result<String, RunError>;
 
-    fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError>;
+    fn skein(&self, args: &[&str], stdin: &[u8], timeout: Duration) -> Result<String, RunError>;
 
     /// Saves the agents' logs and the state that routes requests, because the nodes are about to be destroyed.
     fn keep_evidence(&self, directory: &Path) -> io::Result<()>;
@@ -149,16 +149,16 @@ impl OnNodes for Session {
         Ok(self.cluster.run(node, argv, b"", COMMAND_LIMIT)?.ok()?)
     }
 
-    fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
-        json(&self.cluster, node, args, limit)
+    fn json_within(&self, node: &str, args: &[&str], timeout: Duration) -> Result<Value, RunError> {
+        json(&self.cluster, node, args, timeout)
     }
 
     fn api_node(&self) -> Result<String, RunError> {
         api_node(&self.cluster)
     }
 
-    fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
-        skein(&self.cluster, args, stdin, limit)
+    fn skein(&self, args: &[&str], stdin: &[u8], timeout: Duration) -> Result<String, RunError> {
+        skein(&self.cluster, args, stdin, timeout)
     }
 
     fn keep_evidence(&self, directory: &Path) -> io::Result<()> {
@@ -185,7 +185,10 @@ impl OnNodes for Session {
 
             let state = EVIDENCE.map(|line| {
                 let output = self.cluster.run(&node.name, &["sh", "-c", line], b"", Duration::from_secs(5));
-                format!("--- {line}\n{}\n", output.map_or_else(|e| e.to_string(), |o| o.stdout + &o.stderr))
+                format!(
+                    "--- {line}\n{}\n",
+                    output.map_or_else(|error| error.to_string(), |o| o.stdout + &o.stderr)
+                )
             });
             std::fs::write(directory.join(format!("{}.txt", node.name)), state.concat())?;
         }

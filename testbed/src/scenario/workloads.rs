@@ -1,11 +1,12 @@
 //! Drives the built-in workloads of a chaos run and records their histories. It does not check them.
 
-use parking_lot::Mutex;
-use scenario::observer::{Observer, Pod};
-use scenario::probe::Probe;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+
+use parking_lot::Mutex;
+use scenario::observer::{Observer, Pod};
+use scenario::probe::Probe;
 
 use super::checks::{self, Barrier, Crossing, Histories, Holders, Instance};
 use super::freshness::Freshness;
@@ -98,8 +99,14 @@ impl Workloads {
         });
     }
 
-    fn query(&self, session: &Session, path: &str, expect: &str, limit: Duration) -> Result<String, String> {
-        let probe = Probe::http("database", &self.database, 80, &format!("/cgi-bin/{path}"), limit);
+    fn query(
+        &self,
+        session: &Session,
+        path: &str,
+        expect: &str,
+        timeout: Duration,
+    ) -> Result<String, String> {
+        let probe = Probe::http("database", &self.database, 80, &format!("/cgi-bin/{path}"), timeout);
         Probe { expect: Some(expect.to_owned()), ..probe }.attempt(session, "")
     }
 
@@ -187,8 +194,8 @@ impl Workloads {
 
     /// Records which hardware addresses answer ARP for each load balancer address.
     pub fn record_holders(&self, session: &Session) -> Result<(), RunError> {
-        let ask = |address: &String| -> Result<Holders, RunError> {
-            let begun = clock::now();
+        let query_holders = |address: &String| -> Result<Holders, RunError> {
+            let started_at = clock::now();
             loop {
                 let output = session.cluster.outside().run(["sh", "-c", ARP, address])?;
                 if !output.stderr.trim().is_empty() {
@@ -198,7 +205,7 @@ impl Workloads {
                 let replies = output.stdout.lines().filter(|line| line.contains("reply from"));
                 let answers: BTreeSet<String> =
                     replies.filter_map(|line| line.split(['[', ']']).nth(1).map(str::to_owned)).collect();
-                if answers.len() == 1 || begun.elapsed() > HOLDERS_LIMIT {
+                if answers.len() == 1 || started_at.elapsed() > HOLDERS_LIMIT {
                     return Ok(Holders { at_ms: session.now_ms(), address: address.clone(), answers });
                 }
             }
@@ -206,7 +213,8 @@ impl Workloads {
 
         let addresses = balancer_addresses(session)?;
         clock::threads(|scope| {
-            let queries: Vec<_> = addresses.iter().map(|address| scope.spawn(|| ask(address))).collect();
+            let queries: Vec<_> =
+                addresses.iter().map(|address| scope.spawn(|| query_holders(address))).collect();
             for holders in queries.into_iter().filter_map(|query| query.join().ok()) {
                 lock(&self.histories).holders.push(holders?);
             }
@@ -236,9 +244,9 @@ impl Workloads {
         let kinds = "cronjobs,jobs,deployments,statefulsets,daemonsets,replicasets,pods";
         let node = session.api_node()?;
         session.wait("all pods to be deleted", COMMAND_LIMIT * 2, || {
-            let left = session.json(&node, &["get", kinds, "-A"])?;
+            let remaining = session.json(&node, &["get", kinds, "-A"])?;
             let namespaces: BTreeSet<&str> =
-                items(&left["items"]).map(|o| text(o, "/metadata/namespace")).collect();
+                items(&remaining["items"]).map(|o| text(o, "/metadata/namespace")).collect();
             for namespace in &namespaces {
                 session.ok(&node, &["skein", "delete", kinds, "--all", "-n", namespace, "--no-wait"])?;
             }
@@ -246,14 +254,14 @@ impl Workloads {
             Ok(if namespaces.is_empty() { Ok(()) } else { Err(format!("some remain in {namespaces:?}")) })
         })?;
 
-        let begun = clock::now();
+        let started_at = clock::now();
         for node in session.nodes_in(&[NodeState::Running]) {
             let found = loop {
                 let found = resources(session, &node).map_err(|error| error.to_string());
-                let clean = found
+                let is_clean = found
                     .as_ref()
                     .is_ok_and(|now| checks::leaked(&lock(&self.histories).before, now).is_empty());
-                if clean || begun.elapsed() > LEAKS_LIMIT {
+                if is_clean || started_at.elapsed() > LEAKS_LIMIT {
                     break found;
                 }
 

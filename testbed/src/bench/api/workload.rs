@@ -136,9 +136,9 @@ pub async fn round(
         let mut latencies = Vec::new();
         let mut completed = vec![0; clients];
         while let Some(result) = tasks.join_next().await {
-            let (number, own) = result??;
-            completed[number] = own.len();
-            latencies.extend(own);
+            let (number, client_latencies) = result??;
+            completed[number] = client_latencies.len();
+            latencies.extend(client_latencies);
         }
 
         if !watchers.is_empty() {

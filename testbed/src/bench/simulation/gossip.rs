@@ -13,8 +13,9 @@ use super::leader::cpu_time;
 const DELAY_MS: u64 = 1;
 const LOSS: f64 = 0.001;
 const DEATHS: usize = 3;
-/// The time before the first death, and the limit for each one to spread.
+/// The time before the first death.
 const QUIET_MS: u64 = 1_000;
+/// The time within which every node must know of a death.
 const LIMIT_MS: u64 = 30_000;
 
 /// What the gossip driver passes to its core.
@@ -40,7 +41,7 @@ struct World {
 }
 
 pub fn run(nodes: usize) -> Result<(), String> {
-    let mut world = World {
+    let mut simulation = World {
         ids: (1..=nodes as u64).collect(),
         cores: (0..nodes).map(|_| None).collect(),
         suspects: vec![BTreeSet::new(); nodes],
@@ -60,50 +61,50 @@ pub fn run(nodes: usize) -> Result<(), String> {
             (Event::Exchange, GOSSIP_EXCHANGE),
         ] {
             let offset = if matches!(event, Event::Start) { 0 } else { period };
-            let after = offset + world.random.random_range(0..within.as_millis() as u64);
-            world.at(after, node, event);
+            let after = offset + simulation.random.random_range(0..within.as_millis() as u64);
+            simulation.at(after, node, event);
         }
     }
 
     for _ in 0..period {
-        world.tick();
+        simulation.tick();
     }
 
-    let began = cpu_time();
-    let since = world.now;
+    let cpu_before = cpu_time();
+    let measured_from = simulation.now;
 
     for _ in 0..QUIET_MS {
-        world.tick();
+        simulation.tick();
     }
 
     let mut times = Vec::new();
     for dead in 0..DEATHS {
-        world.cores[dead] = None;
-        let id = NodeId(world.ids[dead]);
-        let start = world.now;
+        simulation.cores[dead] = None;
+        let id = NodeId(simulation.ids[dead]);
+        let start = simulation.now;
 
-        while !world.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
-            if world.now - start > LIMIT_MS {
+        while !simulation.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
+            if simulation.now - start > LIMIT_MS {
                 return Err(format!("a death was not known everywhere after {LIMIT_MS} ms"));
             }
-            world.tick();
+            simulation.tick();
         }
 
-        times.push(world.now - start);
+        times.push(simulation.now - start);
     }
 
-    let node_seconds = (nodes as u64 * (world.now - since)) as f64 / 1e3;
+    let node_seconds = (nodes as u64 * (simulation.now - measured_from)) as f64 / 1e3;
     println!("gossip among {nodes} nodes, with {DELAY_MS} ms of delay and {}% loss", LOSS * 100.0);
     println!(
         "  from a death until every node knows: {times:?} ms; live nodes ever suspected: {}",
-        world.suspected.len() - DEATHS
+        simulation.suspected.len() - DEATHS
     );
 
     println!(
         "  per node and second: {:.0} packets and {:.1} kB sent, {:.2} ms of CPU",
-        world.packets as f64 / node_seconds,
-        world.bytes as f64 / node_seconds / 1e3,
-        (cpu_time() - began).as_secs_f64() * 1e3 / node_seconds
+        simulation.packets as f64 / node_seconds,
+        simulation.bytes as f64 / node_seconds / 1e3,
+        (cpu_time() - cpu_before).as_secs_f64() * 1e3 / node_seconds
     );
 
     Ok(())
@@ -158,8 +159,8 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Send { to, bytes } => {
-                    self.packets = self.packets + 1;
-                    self.bytes = self.bytes + bytes.len();
+                    self.packets += 1;
+                    self.bytes += bytes.len();
                     if !self.random.random_bool(LOSS) {
                         self.at(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
                     }

@@ -49,6 +49,7 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     let deployments = pods / REPLICAS;
     let pods = deployments * REPLICAS;
     println!("one leader, {nodes} nodes, {deployments} Deployments and Services, {pods} pods");
+
     leader.propose(Command::OpenSession { session: SESSION })?;
     let namespaces = (0..deployments.div_ceil(DEPLOYMENTS_PER_NAMESPACE))
         .map(|number| object(Namespace::KIND, "", &format!("team-{number}"), json!({})));
@@ -64,12 +65,14 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.write(objects(&view, Pod::KIND).enumerate().map(running))?;
     drop(view);
     leader.report("every pod becomes ready");
+
     let endpoints: usize = objects(&leader.replica.view(), EndpointSlice::KIND)
         .map(|slice| slice.list("/endpoints").len())
         .sum();
     if endpoints != pods {
         return Err(format!("{endpoints} endpoints for {pods} pods"));
     }
+
     at_peak();
 
     leader.write([changed_node(&leader, 1, |node| node.set_annotation("example.com/note", "changed"))?])?;
@@ -86,17 +89,16 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.report("a node dies, until its pods are scheduled elsewhere");
     leader.check_placement(pods + 1, nodes, Some(&name))?;
 
-    leader.control = Control::new(
-        &Leader::new().map_err(|error| error.to_string())?.replica.view(),
-        1,
-        "",
-        Default::default(),
-    );
+    // Frees the old controllers first, so that this is not measured.
+    let empty = Leader::new().map_err(|error| error.to_string())?;
+    leader.control = Control::new(&empty.replica.view(), 1, "", Default::default());
+    drop(empty);
+
     let view = leader.replica.view();
-    let began = cpu_time();
+    let started_at = cpu_time();
     leader.control = Control::new(&view, 2, "", Default::default());
-    leader.planning = cpu_time() - began;
-    leader.longest = cpu_time() - began;
+    leader.planning = cpu_time() - started_at;
+    leader.longest = cpu_time() - started_at;
     leader.settle()?;
     leader.report("a new leader loads and checks everything");
     Ok(())
@@ -125,12 +127,12 @@ impl Leader {
     }
 
     fn propose(&mut self, command: Command) -> Result<Outcome, String> {
-        let began = cpu_time();
+        let started_at = cpu_time();
         self.sequence += 1;
         self.replica.handle(Millis(1), Input::Propose { id: ProposalId(self.sequence), command });
 
         let effects = self.replica.advance(Millis(1)).map_err(|error| error.to_string())?;
-        self.storing += cpu_time() - began;
+        self.storing += cpu_time() - started_at;
 
         let mut outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
@@ -174,7 +176,7 @@ impl Leader {
     /// Plans once and applies the result. Returns whether anything was written.
     fn round(&mut self) -> Result<bool, String> {
         let view = self.replica.view();
-        let began = cpu_time();
+        let started_at = cpu_time();
 
         let changes = view.changes(std::mem::replace(&mut self.seen, view.revision()));
         for change in changes.map_err(|_| "the history was compacted")? {
@@ -184,9 +186,9 @@ impl Leader {
         let start: Timestamp = START.parse().unwrap_or_default();
         let now = Now { millis: self.millis, wall: start + Duration::from_millis(self.millis) };
         let batches = self.control.plan(&view, now, false);
-        let took = cpu_time() - began;
+        let took = cpu_time() - started_at;
         let has_writes = !batches.is_empty();
-        self.planning = self.planning + took;
+        self.planning += took;
         self.longest = self.longest.max(took);
 
         for batch in batches {
@@ -225,10 +227,10 @@ impl Leader {
 
         let misplaced = dead.into_iter().chain([""]).filter_map(|node| counts.get(node)).sum::<usize>();
         let active = counts.values().sum::<usize>();
-        let most = counts.values().copied().max().unwrap_or(0);
-        if (active, misplaced) != (pods, 0) || most > 2 * pods / nodes {
+        let fullest = counts.values().copied().max().unwrap_or(0);
+        if (active, misplaced) != (pods, 0) || fullest > 2 * pods / nodes {
             return Err(format!(
-                "{active} of {pods} pods are active, {misplaced} have no live node, and one node has {most}"
+                "{active} of {pods} pods are active, {misplaced} have no live node, and one node has {fullest}"
             ));
         }
 

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use crate::clock;
 
-/// The size of each write, in bytes.
 const RECORD: usize = 512;
-/// The size of the file, in bytes.
 const FILE: u64 = 1 << 20;
 /// The duration of a measurement.
 const FOR: Duration = Duration::from_millis(500);
@@ -28,9 +26,9 @@ impl Syncs {
         let file = OpenOptions::new().write(true).open(&path)?;
         file.sync_all()?;
 
-        let begun = clock::now();
+        let started_at = clock::now();
         let mut times = Vec::new();
-        while begun.elapsed() < FOR {
+        while started_at.elapsed() < FOR {
             let offset = (times.len() * RECORD) as u64 % FILE;
             let before = clock::now();
             file.write_all_at(&[1; RECORD], offset)?;
@@ -44,21 +42,21 @@ impl Syncs {
     }
 
     /// Merges several measurements.
-    pub(super) fn joined(all: Vec<Syncs>) -> Syncs {
-        let mut times: Vec<f64> = all.into_iter().flat_map(|syncs| syncs.0).collect();
+    pub(super) fn joined(measurements: Vec<Syncs>) -> Syncs {
+        let mut times: Vec<f64> = measurements.into_iter().flat_map(|syncs| syncs.0).collect();
         times.sort_by(f64::total_cmp);
         Syncs(times)
     }
 
-    fn at(&self, part: f64) -> f64 {
-        let index = (self.0.len() as f64 * part) as usize;
+    fn at(&self, fraction: f64) -> f64 {
+        let index = (self.0.len() as f64 * fraction) as usize;
         self.0.get(index.min(self.0.len().saturating_sub(1))).copied().unwrap_or_default()
     }
 }
 
 impl std::fmt::Display for Syncs {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let [p50, p90, p99] = [0.5, 0.9, 0.99].map(|part| self.at(part));
+        let [p50, p90, p99] = [0.5, 0.9, 0.99].map(|fraction| self.at(fraction));
         write!(out, "one sync alone: p50 {p50:.2} ms, p90 {p90:.2} ms, p99 {p99:.2} ms")
     }
 }

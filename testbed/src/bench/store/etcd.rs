@@ -68,12 +68,15 @@ impl Etcd {
             written: AtomicU64::new(0),
         };
 
-        (0..3).try_for_each(|index| etcd.start_member(index))?;
-        let limit = std::time::Duration::from_secs(30);
-        let pause = std::time::Duration::from_millis(100);
-        clock::poll(limit, pause, || etcd.leader().ok()).ok_or_else(|| BenchError::Late {
+        for index in 0..3 {
+            etcd.start_member(index)?;
+        }
+
+        let timeout = std::time::Duration::from_secs(30);
+        let interval = std::time::Duration::from_millis(100);
+        clock::poll(timeout, interval, || etcd.leader().ok()).ok_or_else(|| BenchError::Late {
             what: "etcd has a leader".into(),
-            limit,
+            limit: timeout,
             logs: etcd.bed.directory().to_owned(),
         })?;
 
@@ -110,7 +113,7 @@ pub fn client_url(host: &Host) -> String {
     format!("https://{}:{CLIENT_PORT}", host.address())
 }
 
-fn arguments(program: &str, host: &Host, cluster: &str, more: &[&str]) -> Vec<String> {
+fn arguments(program: &str, host: &Host, cluster: &str, extra_flags: &[&str]) -> Vec<String> {
     let client = client_url(host);
     let flags = [
         ("name", host.name().to_owned()),
@@ -132,7 +135,7 @@ fn arguments(program: &str, host: &Host, cluster: &str, more: &[&str]) -> Vec<St
 
     let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}"));
     let program = ["/usr/bin/nice", "-n", PRIORITY, program].map(String::from);
-    program.into_iter().chain(flags).chain(more.iter().copied().map(String::from)).collect()
+    program.into_iter().chain(flags).chain(extra_flags.iter().copied().map(String::from)).collect()
 }
 
 impl System for Etcd {
@@ -155,8 +158,8 @@ impl System for Etcd {
 
     async fn connect(&self, host: usize) -> Result<Client, BenchError> {
         let address = SocketAddr::new(self.host(host).address().into(), self.access.port);
-        let made = grpc::Client::connect(&self.access, address).await;
-        Ok(Client::Etcd(Box::new(made.map_err(std::io::Error::other)?)))
+        let client = grpc::Client::connect(&self.access, address).await;
+        Ok(Client::Etcd(Box::new(client.map_err(std::io::Error::other)?)))
     }
 
     fn leader(&self) -> Result<usize, BenchError> {

@@ -30,20 +30,23 @@ pub struct Client {
 impl Client {
     pub async fn connect(access: &Access, address: SocketAddr) -> Result<Client, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
-        let tcp = TcpStream::connect(address).await.map_err(|e| text(&e))?;
-        tcp.set_nodelay(true).map_err(|e| text(&e))?;
+        let tcp = TcpStream::connect(address).await.map_err(|error| text(&error))?;
+        tcp.set_nodelay(true).map_err(|error| text(&error))?;
 
         let name = ServerName::IpAddress(address.ip().into());
-        let tls = TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(|e| text(&e))?;
+        let tls =
+            TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(|error| text(&error))?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
 
-        let (send, connection) = builder.handshake(tls).await.map_err(|e| text(&e))?;
+        let (send, connection) = builder.handshake(tls).await.map_err(|error| text(&error))?;
         clock::spawn(async move {
             let _ = connection.await;
         });
 
-        let uri = |path: &str| format!("https://{address}/etcdserverpb.{path}").parse().map_err(|e| text(&e));
+        let uri = |path: &str| {
+            format!("https://{address}/etcdserverpb.{path}").parse().map_err(|error| text(&error))
+        };
         Ok(Client {
             send,
             put: uri("KV/Put")?,
@@ -92,11 +95,11 @@ impl Client {
 
     /// Whether this member is the leader.
     pub async fn leads(&self) -> Result<bool, String> {
-        let answer = self.call(&self.status, head()).await?;
-        let status = answer.get(5..).unwrap_or_default();
+        let response = self.call(&self.status, head()).await?;
+        let status = response.get(5..).unwrap_or_default();
         let header = field(status, 1).and_then(|found| found.err()).unwrap_or_default();
-        let own = field(header, 2).and_then(Result::ok);
-        Ok(own.is_some() && own == field(status, 4).and_then(Result::ok))
+        let member_id = field(header, 2).and_then(Result::ok);
+        Ok(member_id.is_some() && member_id == field(status, 4).and_then(Result::ok))
     }
 
     async fn call(&self, uri: &Uri, mut message: BytesMut) -> Result<Bytes, String> {
@@ -115,15 +118,15 @@ impl Client {
         check(response.headers(), false)?;
 
         let mut body = response.into_body();
-        let mut answer = Bytes::new();
+        let mut payload = Bytes::new();
         while let Some(chunk) = body.data().await {
             let chunk = chunk.map_err(text)?;
             let _ = body.flow_control().release_capacity(chunk.len());
-            answer = if answer.is_empty() { chunk } else { [answer, chunk].concat().into() };
+            payload = if payload.is_empty() { chunk } else { [payload, chunk].concat().into() };
         }
 
         check(&body.trailers().await.map_err(text)?.unwrap_or_default(), true)?;
-        Ok(answer)
+        Ok(payload)
     }
 }
 
@@ -134,10 +137,10 @@ fn head() -> BytesMut {
     bytes
 }
 
-fn check(headers: &HeaderMap, last: bool) -> Result<(), String> {
+fn check(headers: &HeaderMap, is_trailers: bool) -> Result<(), String> {
     match headers.get("grpc-status") {
         Some(status) if status == "0" => Ok(()),
-        None if !last => Ok(()),
+        None if !is_trailers => Ok(()),
         _ => Err(format!("gRPC: {:?}", headers.get("grpc-message"))),
     }
 }

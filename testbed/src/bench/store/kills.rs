@@ -38,27 +38,27 @@ pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
 }
 
 async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Duration, BenchError> {
-    let mut others = Vec::new();
+    let mut survivors = Vec::new();
     for index in (0..3).filter(|index| *index != leader) {
-        others.push(system.connect(index).await?);
+        survivors.push(system.connect(index).await?);
     }
 
-    let begun = clock::now();
+    let started_at = clock::now();
     system.kill(leader)?;
 
     let mut writes = JoinSet::new();
     let took = loop {
-        for client in &others {
+        for client in &survivors {
             let client = client.clone();
-            let key = format!("stream/kill/{number}/{}", begun.elapsed().as_micros());
+            let key = format!("stream/kill/{number}/{}", started_at.elapsed().as_micros());
             let put = async move { client.put(key.as_bytes(), b"after").await.map(|()| clock::now()) };
             clock::spawn_in(&mut writes, put);
         }
 
         if let Some(at) = first(&mut writes).await {
-            break at - begun;
+            break at - started_at;
         }
-        if begun.elapsed() > LIMIT {
+        if started_at.elapsed() > LIMIT {
             return Err(late("a write", system));
         }
     };
@@ -84,8 +84,8 @@ async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant>
 
 /// Waits until the killed member accepts writes again.
 async fn back<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
-    let begun = clock::now();
-    while begun.elapsed() < LIMIT {
+    let started_at = clock::now();
+    while started_at.elapsed() < LIMIT {
         if let Ok(client) = system.connect(killed).await
             && client.put(b"stream/back", b"").await.is_ok()
         {

@@ -63,6 +63,13 @@ impl Client {
     }
 }
 
+/// How many rounds are measured, and how long each lasts.
+#[derive(Debug, Clone, Copy)]
+pub struct Rounds {
+    pub count: usize,
+    pub length: Duration,
+}
+
 /// The results of one round. Latencies are in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Figures {
@@ -75,9 +82,14 @@ pub struct Figures {
 impl Figures {
     /// Computes the results from sorted latencies in microseconds.
     pub fn of(times: &[u32], failed: usize, length: Duration) -> Figures {
-        let at =
+        let percentile =
             |share: usize| times.get(times.len() * share / 100).map_or(0.0, |us| f64::from(*us) / 1000.0);
-        Figures { rate: times.len() as f64 / length.as_secs_f64(), p50: at(50), p99: at(99), failed }
+        Figures {
+            rate: times.len() as f64 / length.as_secs_f64(),
+            p50: percentile(50),
+            p99: percentile(99),
+            failed,
+        }
     }
 }
 
@@ -100,11 +112,11 @@ pub fn median(mut rounds: Vec<Figures>) -> Figures {
 /// Runs an async block on a thread in the external network's namespace.
 pub fn outside<S: System, T: Send>(
     system: &S,
-    act: impl AsyncFnOnce() -> Result<T, BenchError> + Send,
+    action: impl AsyncFnOnce() -> Result<T, BenchError> + Send,
 ) -> Result<T, BenchError> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(act())
+        runtime.block_on(action())
     };
     system.bed().outside().within(run)?
 }
@@ -112,7 +124,7 @@ pub fn outside<S: System, T: Send>(
 /// Runs one round. Clients are assigned to hosts round-robin, starting with the leader.
 pub fn round<S: System + Sync>(
     system: &S,
-    work: Work,
+    workload: Work,
     clients: usize,
     length: Duration,
 ) -> Result<Figures, BenchError> {
@@ -123,29 +135,35 @@ pub fn round<S: System + Sync>(
             connections.push(system.connect((leader + step) % 3).await?);
         }
 
-        if matches!(work, Work::Read | Work::Local) {
+        if matches!(workload, Work::Read | Work::Local) {
             fill(&connections[0]).await?;
         }
 
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
-        let begun = clock::now();
-        let warm = length / 5;
+        let started_at = clock::now();
+        let warm_up = length / 5;
         let mut tasks = JoinSet::new();
         for number in 0..clients {
             let client = connections[number % connections.len()].clone();
-            let asking = ask(client, work, (round, number as u64), begun + warm, begun + warm + length);
-            clock::spawn_in(&mut tasks, asking);
+            let requests = ask(
+                client,
+                workload,
+                (round, number as u64),
+                started_at + warm_up,
+                started_at + warm_up + length,
+            );
+            clock::spawn_in(&mut tasks, requests);
         }
 
         let mut times = Vec::new();
         let mut failed = 0;
-        while let Some(done) = tasks.join_next().await {
-            let asked = done.map_err(std::io::Error::other)?;
-            times.extend(asked.times);
-            failed += asked.failed;
+        while let Some(outcome) = tasks.join_next().await {
+            let result = outcome.map_err(std::io::Error::other)?;
+            times.extend(result.times);
+            failed += result.failed;
 
-            if work == Work::Put {
-                system.written().fetch_add(asked.succeeded, Ordering::Relaxed);
+            if workload == Work::Put {
+                system.written().fetch_add(result.succeeded, Ordering::Relaxed);
             }
         }
 
@@ -163,22 +181,22 @@ pub fn reads_beside_writes<S: System + Sync>(
 ) -> Result<Figures, BenchError> {
     let leader = system.leader()?;
     outside(system, async move || {
-        let writing = system.connect(leader).await?;
-        let reading = system.connect(host).await?;
-        fill(&writing).await?;
+        let writer = system.connect(leader).await?;
+        let reader = system.connect(host).await?;
+        fill(&writer).await?;
 
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
-        let begun = clock::now();
-        let warm = length / 5;
-        let from = begun + warm;
-        let until = begun + warm + length;
+        let started_at = clock::now();
+        let warm_up = length / 5;
+        let from = started_at + warm_up;
+        let until = started_at + warm_up + length;
 
         let mut tasks = JoinSet::new();
         for number in 0..writers {
-            clock::spawn_in(&mut tasks, ask(writing.clone(), Work::Put, (round, number as u64), from, until));
+            clock::spawn_in(&mut tasks, ask(writer.clone(), Work::Put, (round, number as u64), from, until));
         }
 
-        let Asked { mut times, failed, .. } = ask(reading, Work::Read, (round, 0), from, until).await;
+        let Asked { mut times, failed, .. } = ask(reader, Work::Read, (round, 0), from, until).await;
         while tasks.join_next().await.is_some() {}
         times.sort_unstable();
 
@@ -210,16 +228,16 @@ struct Asked {
 /// One client's loop until `until`, measured from `from`.
 async fn ask(
     client: Client,
-    work: Work,
+    workload: Work,
     (round, number): (u64, u64),
     from: Instant,
     until: Instant,
 ) -> Asked {
-    let mut asked = Asked::default();
+    let mut result = Asked::default();
     let value: Arc<[u8]> = (0..VALUE_BYTES).map(|at| (at as u64 ^ number) as u8).collect();
     for counter in 0.. {
-        let begun = clock::now();
-        let done = match work {
+        let started_at = clock::now();
+        let outcome = match workload {
             Work::Put => {
                 let key = format!("stream/{round:04}/{number:03}/{counter:08}");
                 client.put(key.as_bytes(), &value).await
@@ -229,26 +247,26 @@ async fn ask(
                 client.put(key.as_bytes(), &value).await
             }
             Work::Read | Work::Local => {
-                client.get(&read_key(counter * 37 + number * 101), work == Work::Local).await
+                client.get(&read_key(counter * 37 + number * 101), workload == Work::Local).await
             }
         };
 
         let ended = clock::now();
-        asked.succeeded += u64::from(done.is_ok());
+        result.succeeded += u64::from(outcome.is_ok());
 
         if ended >= until {
             break;
         }
 
-        match done {
-            Ok(()) if ended >= from => asked.times.push((ended - begun).as_micros() as u32),
+        match outcome {
+            Ok(()) if ended >= from => result.times.push((ended - started_at).as_micros() as u32),
             Ok(()) => {}
-            Err(why) => {
-                tracing::debug!(%why, "a request failed");
-                asked.failed += 1;
+            Err(error) => {
+                tracing::debug!(why = %error, "a request failed");
+                result.failed += 1;
             }
         }
     }
 
-    asked
+    result
 }

@@ -21,7 +21,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::super::{BenchError, Cluster, idle};
-use super::load::{self, Figures, Work};
+use super::load::{self, Figures, Rounds, Work};
 use super::{ROUND, System, ours};
 use crate::{Host, clock};
 
@@ -33,10 +33,10 @@ const CLIENTS: [usize; 3] = [1, 16, 64];
 /// The number of observers that keep running while reads are measured.
 const READERS: usize = 3;
 /// The default number of rounds of each kind, and their duration.
-const ROUNDS: (usize, Duration) = (5, ROUND);
+const ROUNDS: Rounds = Rounds { count: 5, length: ROUND };
 /// The same for explicit client counts. Rounds are short, because the machine's speed varies by a third within half a
 /// minute.
-const ROUNDS_NAMED: (usize, Duration) = (40, Duration::from_secs(2));
+const ROUNDS_NAMED: Rounds = Rounds { count: 40, length: Duration::from_secs(2) };
 
 /// The measurements of one round.
 #[derive(Clone, Copy)]
@@ -44,10 +44,17 @@ struct Measured {
     figures: Figures,
     /// The number of writes, including the warm-up.
     writes: f64,
-    /// CPU seconds used by the leader, another voter and an observer.
-    used: [f64; 3],
+    cpu: CpuSeconds,
     /// The utilization of the cores that do not run the voters.
     busy: f64,
+}
+
+/// The CPU time of the leader, and the mean of the other voters and of the observers.
+#[derive(Clone, Copy)]
+struct CpuSeconds {
+    leader: f64,
+    voter: f64,
+    observer: f64,
 }
 
 struct Clusters {
@@ -56,9 +63,9 @@ struct Clusters {
     neighbour: ours::Ours,
 }
 
-/// Runs the benchmark for each of `CLIENTS`. If `named` has client counts, it uses those instead, measures each for
+/// Runs the benchmark for each of `CLIENTS`. If `client_counts` is not empty, it uses those instead, measures each for
 /// longer, and runs only the write comparison with pinned cores.
-pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
+pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> {
     let on_disk = |_: &Host| Ok(());
     let plain = Cluster::form_with("bench-plain", &directory.join("plain"), VOTERS, on_disk)?;
     let observed = Cluster::form_with("bench-observed", &directory.join("observed"), ALL, on_disk)?;
@@ -79,7 +86,7 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     );
 
     let cores = Cores::of_this_machine()?;
-    if named.is_empty() {
+    if client_counts.is_empty() {
         println!("all processes on all cores");
         for clients in CLIENTS {
             clusters.compare(&cores, clients, ROUNDS, &[Kind::Plain, Kind::Observed])?;
@@ -89,22 +96,23 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     clusters.divide(&cores)?;
     println!("voters and load generator on core {}, everything else on the other cores", cores.disk);
 
-    let (clients, rounds) = if named.is_empty() { (&CLIENTS[..], ROUNDS) } else { (named, ROUNDS_NAMED) };
+    let (clients, rounds) =
+        if client_counts.is_empty() { (&CLIENTS[..], ROUNDS) } else { (client_counts, ROUNDS_NAMED) };
     for clients in clients {
         clusters.compare(&cores, *clients, rounds, &[Kind::Plain, Kind::Beside, Kind::Observed])?;
     }
 
     println!("at the end {}", sources(&clusters.observed)?);
-    if !named.is_empty() {
+    if !client_counts.is_empty() {
         return Ok(());
     }
 
     let voter = (clusters.observed.leader()? + 1) % VOTERS;
     leave_few(&clusters.observed)?;
 
-    for (who, host) in [("a voter", voter), ("an observer", VOTERS)] {
+    for (role, host) in [("a voter", voter), ("an observer", VOTERS)] {
         let reads = load::reads_beside_writes(&clusters.observed, host, 16, ROUND)?;
-        println!("linearizable reads at {who}, {READERS} observers, with 16 concurrent writers: {reads}");
+        println!("linearizable reads at {role}, {READERS} observers, with 16 concurrent writers: {reads}");
     }
 
     Ok(())
@@ -133,8 +141,8 @@ impl Kind {
 
 /// Mounts a tmpfs as a host's data directory.
 fn in_memory(host: &Host) -> Result<(), BenchError> {
-    let own_disk = ["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", "/var/lib/skein"];
-    if host.run(own_disk)?.success() {
+    let mount = ["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", "/var/lib/skein"];
+    if host.run(mount)?.success() {
         Ok(())
     } else {
         Err(io::Error::other("a host's tmpfs cannot be mounted").into())
@@ -164,14 +172,15 @@ fn leave_few(system: &ours::Ours) -> Result<(), BenchError> {
     until_all_have_all(system, VOTERS + READERS)
 }
 
-/// Waits until the observers among the first `machines` hosts have caught up with the leader.
-fn until_all_have_all(system: &ours::Ours, machines: usize) -> Result<(), BenchError> {
+/// Waits until the observers among the first `hosts` hosts have caught up with the leader.
+fn until_all_have_all(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     let written = system.cluster.status(system.leader()?)?["revision"].as_u64();
-    let is_fed = |index: usize| {
+    let has_caught_up = |index: usize| {
         let status = system.cluster.status(index)?;
         Ok(status["feed"]["from"].is_string() && status["revision"].as_u64() >= written)
     };
-    (VOTERS..machines).try_for_each(|index| system.cluster.wait("an observer to catch up", || is_fed(index)))
+    (VOTERS..hosts)
+        .try_for_each(|index| system.cluster.wait("an observer to catch up", || has_caught_up(index)))
 }
 
 impl Clusters {
@@ -180,15 +189,15 @@ impl Clusters {
         &self,
         cores: &Cores,
         clients: usize,
-        (turns, length): (usize, Duration),
+        Rounds { count: turns, length }: Rounds,
         kinds: &[Kind],
     ) -> Result<(), BenchError> {
         let mut rounds = vec![Vec::new(); kinds.len()];
         for round in 0..turns {
             for step in 0..kinds.len() {
-                let at = (round + step) % kinds.len();
+                let index = (round + step) % kinds.len();
                 until_all_have_all(&self.observed, ALL)?;
-                rounds[at].push(match kinds[at] {
+                rounds[index].push(match kinds[index] {
                     Kind::Plain => measure(&self.plain, clients, length, cores)?,
                     Kind::Beside => self.measure_beside(clients, length, cores)?,
                     Kind::Observed => measure(&self.observed, clients, length, cores)?,
@@ -234,10 +243,10 @@ impl Clusters {
             });
             let measured = measure(&self.plain, clients, length, cores);
 
-            let beside = neighbour
+            let neighbour_result = neighbour
                 .join()
                 .map_err(|_| io::Error::other("the load on the neighbour cluster failed"))??;
-            if beside.rate == 0.0 {
+            if neighbour_result.rate == 0.0 {
                 return Err(io::Error::other("the neighbour cluster accepted no writes").into());
             }
 
@@ -280,11 +289,11 @@ impl Cores {
             }
 
             let spent: Vec<f64> = words.take(8).map(|word| word.parse().unwrap_or(0.0)).collect();
-            let all = spent.iter().sum::<f64>();
+            let total = spent.iter().sum::<f64>();
 
             // Subtract idle and iowait time.
-            ticks.busy += all - spent.iter().skip(3).take(2).sum::<f64>();
-            ticks.all += all;
+            ticks.busy += total - spent.iter().skip(3).take(2).sum::<f64>();
+            ticks.all += total;
         }
 
         Ok(ticks)
@@ -302,35 +311,35 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     let names: Vec<serde_json::Value> = (0..VOTERS)
         .map(|index| Ok(system.cluster.status(index)?["node"].clone()))
         .collect::<Result<_, BenchError>>()?;
-    let mut by_leader = 0;
-    let mut by_voters = 0;
-    let mut by_others = 0;
+    let mut from_leader = 0;
+    let mut from_voters = 0;
+    let mut from_observers = 0;
 
     for index in VOTERS..ALL {
         let from = &system.cluster.status(index)?["feed"]["from"];
         match names.iter().position(|name| name == from) {
-            Some(voter) if voter == leader => by_leader += 1,
-            Some(_) => by_voters += 1,
-            None => by_others += 1,
+            Some(voter) if voter == leader => from_leader += 1,
+            Some(_) => from_voters += 1,
+            None => from_observers += 1,
         }
     }
 
     Ok(format!(
-        "replicating from the leader: {by_leader}, from other voters: {by_voters}, from observers: {by_others}"
+        "replicating from the leader: {from_leader}, from other voters: {from_voters}, from observers: {from_observers}"
     ))
 }
 
 /// Measures the agents' idle CPU use, which is a significant part of their use under write load.
 fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     let pids = (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
-    let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
+    let cpu_times = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
     std::thread::sleep(ROUND);
 
-    let before = used();
+    let before = cpu_times();
     std::thread::sleep(ROUND);
 
     let share = |(now, before)| (now - before) / ROUND.as_secs_f64() * 100.0;
-    let shares: Vec<f64> = used().into_iter().zip(before).map(share).collect();
+    let shares: Vec<f64> = cpu_times().into_iter().zip(before).map(share).collect();
     let leader = shares[system.leader()?];
     let mean = shares.iter().sum::<f64>() / hosts as f64;
     println!("idle, {hosts} agents: {mean:.1} % of a core each, the leader {leader:.1} %");
@@ -340,13 +349,13 @@ fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
 
 /// Prints the results of each kind. Each is compared with the earlier kinds by the median of the per-turn rate ratios.
 fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
-    for (at, (kind, rounds)) in kinds.iter().zip(measured).enumerate() {
+    for (index, (kind, rounds)) in kinds.iter().zip(measured).enumerate() {
         let figures = load::median(rounds.iter().map(|round| round.figures).collect());
-        let sum = |of: &dyn Fn(&Measured) -> f64| rounds.iter().map(of).sum::<f64>();
-        let each = |who: usize| sum(&|round| round.used[who]) * 1e6 / sum(&|round| round.writes);
+        let sum = |value: &dyn Fn(&Measured) -> f64| rounds.iter().map(value).sum::<f64>();
+        let micros_per_write = |cpu: &dyn Fn(&Measured) -> f64| sum(cpu) * 1e6 / sum(&|round| round.writes);
         let rates: Vec<u64> = rounds.iter().map(|round| round.figures.rate as u64).collect();
 
-        let left = measured[..at].iter().map(|other| {
+        let comparisons = measured[..index].iter().map(|other| {
             let mut ratios: Vec<f64> =
                 rounds.iter().zip(other).map(|(one, other)| one.figures.rate / other.figures.rate).collect();
             ratios.sort_by(f64::total_cmp);
@@ -356,11 +365,11 @@ fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
         println!(
             "{clients:>3} clients | {:<24} | {figures:>38} | {:>4.0}/{:>4.0}/{:>3.0} µs | other cores {:>3.0} % | {:<12} | {rates:?}",
             kind.name(),
-            each(0),
-            each(1),
-            each(2),
+            micros_per_write(&|round| round.cpu.leader),
+            micros_per_write(&|round| round.cpu.voter),
+            micros_per_write(&|round| round.cpu.observer),
             sum(&|round| round.busy) / rounds.len() as f64 * 100.0,
-            left.collect::<Vec<_>>().join(", "),
+            comparisons.collect::<Vec<_>>().join(", "),
         );
     }
 }
@@ -378,19 +387,21 @@ fn measure(
     let hosts = system.cluster.bed.hosts().len();
     let pids =
         (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, BenchError>>()?;
-    let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
-    let before = used();
-    let busy = cores.ticks()?;
+    let cpu_times = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
+    let before = cpu_times();
+    let ticks_before = cores.ticks()?;
 
     let figures = load::round(system, Work::PutAgain, clients, length)?;
-    let took: Vec<f64> = used().iter().zip(before).map(|(now, before)| now - before).collect();
-    let busy = cores.ticks()?.share_since(&busy);
-    let leader = system.leader()?;
-    let mean = |of: Vec<f64>| of.iter().sum::<f64>() / of.len().max(1) as f64;
-    let voters = (0..VOTERS).filter(|index| *index != leader).map(|index| took[index]).collect();
-    let used = [took[leader], mean(voters), mean(took[VOTERS..].to_vec())];
+    let used: Vec<f64> = cpu_times().iter().zip(before).map(|(now, before)| now - before).collect();
+    let busy = cores.ticks()?.share_since(&ticks_before);
 
-    Ok(Measured { figures, writes: figures.rate * length.as_secs_f64() * 1.2, used, busy })
+    let leader = system.leader()?;
+    let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len().max(1) as f64;
+    let voters: Vec<f64> = (0..VOTERS).filter(|index| *index != leader).map(|index| used[index]).collect();
+    let cpu = CpuSeconds { leader: used[leader], voter: mean(&voters), observer: mean(&used[VOTERS..]) };
+
+    // The warm-up adds a fifth to the round.
+    Ok(Measured { figures, writes: figures.rate * length.as_secs_f64() * 1.2, cpu, busy })
 }
 
 /// The busy and total time of the other cores since boot, in clock ticks.

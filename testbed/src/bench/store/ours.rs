@@ -102,8 +102,8 @@ impl System for Ours {
 
     async fn connect(&self, host: usize) -> Result<Client, BenchError> {
         let address = SocketAddr::new(self.host(host).address().into(), self.access.port);
-        let made = stream::Client::connect(&self.access, address).await;
-        Ok(Client::Ours(made.map_err(std::io::Error::other)?))
+        let client = stream::Client::connect(&self.access, address).await;
+        Ok(Client::Ours(client.map_err(std::io::Error::other)?))
     }
 
     fn leader(&self) -> Result<usize, BenchError> {

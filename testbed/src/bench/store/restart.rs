@@ -1,5 +1,5 @@
 //! Restarts a node with a million objects of 1 KB, in skein and etcd in turn, and measures the time until it
-//! serves all of them. The same cluster is then used by `returning`.
+//! serves all of them. The same cluster is then used by `catch_up`.
 //!
 //! The files are in the page cache, and memory is touched beforehand where possible. On a hypervisor that
 //! reclaims free memory, the first access to a 4 KiB page takes 8 µs instead of 2 (docs/decisions/0118).
@@ -25,16 +25,20 @@ const ROUNDS: usize = 3;
 const REST: Duration = Duration::from_secs(3);
 const LIMIT: Duration = Duration::from_secs(120);
 
-pub fn run(directory: &Path, beside_etcd: bool) -> Result<(), BenchError> {
+pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
     let ours = ours::Ours::start(&directory.join("ours"))?;
     fill(&ours)?;
 
-    let etcd = beside_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOTS])).transpose()?;
-    etcd.iter().try_for_each(fill)?;
+    let etcd = with_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOTS])).transpose()?;
+    if let Some(etcd) = &etcd {
+        fill(etcd)?;
+    }
 
     for _ in 0..ROUNDS {
         restart(&ours)?;
-        etcd.iter().try_for_each(restart)?;
+        if let Some(etcd) = &etcd {
+            restart(etcd)?;
+        }
     }
 
     // The rest measures only skein, so stop etcd to avoid interference.
@@ -44,10 +48,10 @@ pub fn run(directory: &Path, beside_etcd: bool) -> Result<(), BenchError> {
 
 fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let leader = system.leader()?;
-    let begun = clock::now();
+    let started_at = clock::now();
     load::outside(system, async || put_objects(system, leader).await)?;
 
-    let took = begun.elapsed().as_secs_f64();
+    let took = started_at.elapsed().as_secs_f64();
     let resident = system.memory("VmRSS:");
     println!(
         "{}: {OBJECTS} objects of 1 KB written in {took:.1} s, resident MB {resident:.0?}",
@@ -62,27 +66,27 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     std::thread::sleep(REST);
     let victim = (system.leader()? + 1) % 3;
     let host = system.host(victim);
-    let first_touches = [(); 2].map(|()| touch_memory());
+    let first_touches = [touch_memory(), touch_memory()];
     host.stop_agent(Signal::SIGTERM)?;
 
-    let begun = clock::now();
+    let started_at = clock::now();
     system.start_member(victim)?;
 
-    let answered = clock::poll(LIMIT, Duration::from_millis(10), || {
+    let served = clock::poll(LIMIT, Duration::from_millis(10), || {
         load::outside(system, async || {
             let client = system.connect(victim).await?;
-            client.get(&key(OBJECTS - 1), true).await.map_err(|why| std::io::Error::other(why).into())
+            client.get(&key(OBJECTS - 1), true).await.map_err(|error| std::io::Error::other(error).into())
         })
         .ok()
     });
 
-    answered.ok_or_else(|| BenchError::Late {
+    served.ok_or_else(|| BenchError::Late {
         what: "the restarted node to respond".into(),
         limit: LIMIT,
         logs: system.bed().directory().to_owned(),
     })?;
 
-    let took = begun.elapsed().as_millis();
+    let took = started_at.elapsed().as_millis();
     let used =
         host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, processor_ms);
     println!(
@@ -99,14 +103,14 @@ fn touch_memory() -> f64 {
     const PAGE: usize = 4 << 10;
     const PAGES: usize = (2 << 30) / PAGE;
 
-    let begun = clock::now();
+    let started_at = clock::now();
     let mut memory = vec![0u8; PAGES * PAGE];
     for page in memory.chunks_mut(PAGE) {
         page[0] = 1;
     }
 
     std::hint::black_box(&memory);
-    begun.elapsed().as_secs_f64() * 1e6 / PAGES as f64
+    started_at.elapsed().as_secs_f64() * 1e6 / PAGES as f64
 }
 
 /// A process's user and system CPU time in milliseconds, with a resolution of 10 ms. It excludes other processes.

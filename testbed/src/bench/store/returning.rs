@@ -23,36 +23,44 @@ const PAUSE: Duration = Duration::from_millis(50);
 const AWAY: Duration = Duration::from_secs(15);
 const LIMIT: Duration = Duration::from_secs(180);
 
+/// The state that the writers share with the measurement.
+#[derive(Default)]
+struct WriteLoad {
+    stop: AtomicBool,
+    slowest_ms: AtomicU64,
+    completed: AtomicU64,
+}
+
 pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
     let leader = system.leader()?;
-    let away = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     measure(system, "a voter that was down catches up in", || {
-        let host = system.host(away);
+        let host = system.host(follower);
         host.stop_agent(Signal::SIGTERM)?;
         std::thread::sleep(AWAY);
 
         let revision = system.cluster.status(leader)?["revision"].as_u64();
         host.start_agent()?;
 
-        let begun = clock::now();
-        let is_back = || {
-            let status = system.cluster.status(away).ok()?;
+        let started_at = clock::now();
+        let has_caught_up = || {
+            let status = system.cluster.status(follower).ok()?;
             (status["revision"].as_u64() >= revision).then_some(())
         };
-        let came = clock::poll(LIMIT, Duration::from_millis(20), is_back);
-        came.ok_or_else(|| BenchError::Late {
+        let caught_up = clock::poll(LIMIT, Duration::from_millis(20), has_caught_up);
+        caught_up.ok_or_else(|| BenchError::Late {
             what: "the voter to catch up".into(),
             limit: LIMIT,
             logs: directory.to_owned(),
         })?;
 
-        Ok(begun.elapsed())
+        Ok(started_at.elapsed())
     })?;
 
     measure(system, "a backup takes", || {
-        let begun = clock::now();
+        let started_at = clock::now();
         system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).limit(LIMIT).ok()?;
-        let took = begun.elapsed();
+        let took = started_at.elapsed();
         std::fs::remove_file(system.host(leader).srv_path().join("all"))?;
         Ok(took)
     })
@@ -69,28 +77,26 @@ fn measure(
     let before = term()?;
 
     // Reset each member's peak memory counter (proc_pid_clear_refs(5)).
-    system.pids().into_iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
+    for pid in system.pids() {
+        std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    }
 
-    let ended = AtomicBool::new(false);
-    let longest_ms = AtomicU64::new(0);
-
-    let writes = AtomicU64::new(0);
+    let write_load = WriteLoad::default();
     let took = clock::threads(|scope| {
-        let writing = scope.spawn(|| {
-            load::outside(system, async || write(system, leader, (&ended, &longest_ms, &writes)).await)
-        });
+        let writing =
+            scope.spawn(|| load::outside(system, async || write(system, leader, &write_load).await));
         let took = work();
-        ended.store(true, Ordering::Relaxed);
+        write_load.stop.store(true, Ordering::Relaxed);
 
         let written = writing.join().map_err(|_| std::io::Error::other("the writers failed"))?;
         written.and(took)
     })?;
 
-    let longest_ms = longest_ms.into_inner();
-    let writes = writes.into_inner();
-    let most = system.memory("VmHWM:");
+    let longest_ms = write_load.slowest_ms.into_inner();
+    let writes = write_load.completed.into_inner();
+    let peak = system.memory("VmHWM:");
     println!(
-        "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {before} to {}; peak MB {most:.0?}",
+        "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {before} to {}; peak MB {peak:.0?}",
         took.as_secs_f64(),
         (writes * VALUE_BYTES as u64) >> 20,
         term()?
@@ -102,30 +108,30 @@ fn measure(
 async fn write(
     system: &ours::Ours,
     leader: usize,
-    (ended, longest_ms, writes): (&AtomicBool, &AtomicU64, &AtomicU64),
+    WriteLoad { stop, slowest_ms, completed }: &WriteLoad,
 ) -> Result<(), BenchError> {
     let client = system.connect(leader).await?;
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let mut next = 0;
-    while !ended.load(Ordering::Relaxed) || !under_way.is_empty() {
-        while under_way.len() < WRITERS && !ended.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) || !in_flight.is_empty() {
+        while in_flight.len() < WRITERS && !stop.load(Ordering::Relaxed) {
             let client = client.clone();
             let key = format!("stream/beside/{:03}", next % KEYS);
             next += 1;
 
-            clock::spawn_in(&mut under_way, async move {
-                let begun = clock::now();
+            clock::spawn_in(&mut in_flight, async move {
+                let started_at = clock::now();
                 let done = client.put(key.as_bytes(), &[next as u8; VALUE_BYTES]).await;
-                let took = begun.elapsed();
+                let took = started_at.elapsed();
                 tokio::time::sleep(PAUSE).await;
                 done.map(|()| took)
             });
         }
 
-        if let Some(done) = under_way.join_next().await {
+        if let Some(done) = in_flight.join_next().await {
             let took = done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
-            longest_ms.fetch_max(took.as_millis() as u64, Ordering::Relaxed);
-            writes.fetch_add(1, Ordering::Relaxed);
+            slowest_ms.fetch_max(took.as_millis() as u64, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
         }
     }
 

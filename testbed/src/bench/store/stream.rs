@@ -28,16 +28,17 @@ impl Client {
         let tcp = TcpStream::connect(address).await.map_err(text)?;
         tcp.set_nodelay(true).map_err(text)?;
 
-        let name = ServerName::try_from(access.server_name.unwrap_or_default()).map_err(|e| e.to_string())?;
+        let name = ServerName::try_from(access.server_name.unwrap_or_default())
+            .map_err(|error| error.to_string())?;
         let tls = TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(text)?;
-        let (asks, asked) = mpsc::unbounded_channel();
+        let (requests, receiver) = mpsc::unbounded_channel();
         clock::spawn(async move {
-            if let Err(error) = drive(tls, asked).await {
+            if let Err(error) = drive(tls, receiver).await {
                 tracing::debug!(%error, "a store stream ended");
             }
         });
 
-        Ok(Client { asks })
+        Ok(Client { asks: requests })
     }
 
     pub async fn ask(&self, ask: Ask) -> Result<Answer, String> {
@@ -76,7 +77,7 @@ impl Client {
 
 async fn drive(
     mut stream: TlsStream<TcpStream>,
-    mut asked: mpsc::UnboundedReceiver<Asked>,
+    mut requests: mpsc::UnboundedReceiver<Asked>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut waiting: HashMap<u64, oneshot::Sender<Answer>> = HashMap::new();
     let mut input = Vec::new();
@@ -85,7 +86,7 @@ async fn drive(
     let mut next = 0u64;
     loop {
         tokio::select! {
-            count = asked.recv_many(&mut batch, 1024) => {
+            count = requests.recv_many(&mut batch, 1024) => {
                 if count == 0 {
                     return Ok(());
                 }

@@ -24,36 +24,38 @@ pub fn header(peer: &str) {
 
 impl Row<'_> {
     /// Measures and prints the row. The systems take turns going first.
-    pub fn compare(&self, ours: Round, title: &str, peer: Option<Round>) -> Result<(), BenchError> {
+    pub fn compare(&self, skein: Round, title: &str, peer: Option<Round>) -> Result<(), BenchError> {
         let Row { name, clients, rounds, disk } = *self;
-        let mut own = Vec::new();
-        let mut other = Vec::new();
+        let mut skein_rounds = Vec::new();
+        let mut peer_rounds = Vec::new();
         let mut syncs = Vec::new();
         for round in 0..rounds {
             syncs.extend(disk.map(Syncs::measure).transpose()?);
             for step in 0..2 {
                 if (round + step) % 2 == 0 {
-                    own.push(ours()?);
+                    skein_rounds.push(skein()?);
                 } else if let Some(peer) = peer {
-                    other.push(peer()?);
+                    peer_rounds.push(peer()?);
                 }
             }
         }
 
         let rates = |rounds: &[Figures]| rounds.iter().map(|round| round.rate as u64).collect::<Vec<_>>();
-        let mut all = format!("rounds: ours {:?}/s", rates(&own));
-        let own = load::median(own);
+        let mut details = format!("rounds: ours {:?}/s", rates(&skein_rounds));
+        let skein_rounds = load::median(skein_rounds);
         if peer.is_some() {
-            all += &format!(", {title} {:?}/s", rates(&other));
-            let other = load::median(other);
-            let ops = own.rate / other.rate;
-            let tail = own.p99 / other.p99;
-            println!("{name:<8} {clients:>7} | {own:>34} | {other:>34} | {ops:>5.2}x {tail:>5.2}x");
+            details += &format!(", {title} {:?}/s", rates(&peer_rounds));
+            let peer_rounds = load::median(peer_rounds);
+            let ops = skein_rounds.rate / peer_rounds.rate;
+            let tail = skein_rounds.p99 / peer_rounds.p99;
+            println!(
+                "{name:<8} {clients:>7} | {skein_rounds:>34} | {peer_rounds:>34} | {ops:>5.2}x {tail:>5.2}x"
+            );
         } else {
-            println!("{name:<8} {clients:>7} | {own:>34} |");
+            println!("{name:<8} {clients:>7} | {skein_rounds:>34} |");
         }
 
-        println!("{:<8} {:>7} | {all}", "", "");
+        println!("{:<8} {:>7} | {details}", "", "");
         if !syncs.is_empty() {
             println!("{:<8} {:>7} | {}", "", "", Syncs::joined(syncs));
         }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::chaos::history::{Event, Watch};
 
-fn call(ask: Ask, told: Told, called: u64, returned: u64) -> Call {
-    Call { host: 0, key: 1, ask, told, called, returned }
+fn call(request: Ask, outcome: Told, called: u64, returned: u64) -> Call {
+    Call { host: 0, key: 1, ask: request, told: outcome, called, returned }
 }
 
 fn done(value: u64, revision: u64) -> Told {
@@ -23,7 +23,7 @@ fn list(stale: bool, at: u64, item: (u64, u64), called: u64) -> List {
 
 /// Created at 11, written at 12, swapped at 14, an unknown write at 15, deleted at 17. Two watches observe it.
 fn right() -> History {
-    let told = vec![
+    let events = vec![
         event(11, Some(100), 5),
         event(12, Some(101), 15),
         event(14, Some(102), 25),
@@ -53,8 +53,8 @@ fn right() -> History {
             List { host: 0, at_least: 14, ..list(true, 14, (102, 14), 44) },
         ],
         watches: vec![
-            Watch { host: 0, from: 10, told: told.clone(), bookmark: Some(20), error: None },
-            Watch { host: 1, from: 12, told: told[2..4].to_vec(), bookmark: Some(16), error: None },
+            Watch { host: 0, from: 10, told: events.clone(), bookmark: Some(20), error: None },
+            Watch { host: 1, from: 12, told: events[2..4].to_vec(), bookmark: Some(16), error: None },
         ],
         ..History::default()
     }
@@ -66,8 +66,8 @@ fn wrong(history: &History) -> String {
 
 #[test]
 fn a_history_that_one_store_could_have_made_passes() {
-    let (counts, wrong) = judge(&right());
-    assert_eq!(wrong, Vec::<String>::new());
+    let (counts, found) = judge(&right());
+    assert_eq!(found, Vec::<String>::new());
     assert_eq!((counts.operations, counts.unknown, counts.unknown_done, counts.changes), (10, 2, 1, 5));
 }
 
@@ -130,7 +130,7 @@ fn lists_that_do_not_add_up_or_go_back_are_found() {
     assert_eq!(wrong(&history), "A6: host2 listed 12 after 14 was shown");
 
     history.lists.last_mut().unwrap().unsure = true;
-    assert_eq!(wrong(&history), "", "the agent said so");
+    assert_eq!(wrong(&history), "", "the agent sent a warning");
 
     history.lists.pop();
     history.lists.push(list(true, 14, (102, 14), 2_000_000));
@@ -138,7 +138,7 @@ fn lists_that_do_not_add_up_or_go_back_are_found() {
     assert_eq!(
         wrong(&history),
         "A6: host2 listed 12 after 14 was shown",
-        "it was shown for longer than a moment"
+        "the newer state was listed for longer than the crash window"
     );
 }
 
@@ -171,7 +171,7 @@ fn a_watch_that_is_ended_though_the_history_reaches_back_is_found() {
 fn what_no_watch_told_of_and_a_run_of_nothing_are_findings() {
     let mut history = right();
     history.calls.push(call(Ask::Write(104), done(104, 30), 80, 90));
-    assert_eq!(wrong(&history), "", "the last words of a run may be missing");
+    assert_eq!(wrong(&history), "", "the last writes of a run may be undelivered");
 
     history.calls.push(call(Ask::Read, done(104, 30), 5_000_000, 5_000_001));
     assert!(wrong(&history).contains("1 later acknowledged writes were not checked"), "{}", wrong(&history));

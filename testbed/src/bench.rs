@@ -25,6 +25,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 pub use self::api::RequestError;
+use crate::formation::{DEFAULT_INIT, Formation};
 use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
@@ -178,33 +179,23 @@ impl Cluster {
         let directory = settings.directory.clone();
         let bed = Bed::create(settings)?;
         let cluster = Cluster { bed, image: String::new(), directory };
-        for host in cluster.bed.hosts().iter().take(3) {
+
+        let voters = &cluster.bed.hosts()[..3];
+        for host in voters {
             prepare(host)?;
-            host.start_agent()?;
         }
 
-        let first = cluster.host(0);
-        cluster.wait("the first agent's socket", || {
-            Ok(first.run(["test", "-S", "/run/skein/agent.sock"])?.success())
-        })?;
-        cluster.wait("init", || Ok(first.run(["skein", "init"])?.success()))?;
-
-        for host in cluster.bed.hosts().iter().take(3).skip(1) {
-            cluster.join(host, &[])?;
-        }
-
-        cluster
-            .wait("three voters", || Ok(cluster.status(0)?["voters"].as_array().map_or(0, Vec::len) == 3))?;
+        cluster.start_agents(voters)?;
+        cluster.init_and_join(voters, DEFAULT_INIT)?;
+        cluster.wait_for_voter_count(cluster.host(0), voters.len())?;
         Ok(cluster)
     }
 
-    /// Joins a host to the cluster with a new token.
-    fn join(&self, host: &Host, options: &[&str]) -> Result<(), BenchError> {
-        let words = ["skein", "token", "create"].iter().chain(options).copied();
-        let text = self.host(0).ok(words)?;
-        let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap_or_default();
-        host.ok(line.split_whitespace())?;
-        Ok(())
+    /// Starts the agent of a further host, and joins it to the cluster.
+    fn add_node(&self, host: &Host, token_flags: &[&str]) -> Result<(), BenchError> {
+        host.start_agent()?;
+        self.wait_for_agent(host)?;
+        self.join_through(self.host(0), host, token_flags)
     }
 
     /// Loads the archive on the first host and runs a pod everywhere once, so that the image is present on each.
@@ -229,8 +220,7 @@ impl Cluster {
     }
 
     pub fn api(&self, index: usize) -> Api {
-        let pid = self.host(index).init_pid().unwrap_or(0);
-        Api::at(&PathBuf::from(format!("/proc/{pid}/root")))
+        Api::for_init(self.host(index).init_pid().unwrap_or(0))
     }
 
     pub fn status(&self, index: usize) -> Result<Value, BenchError> {
@@ -279,6 +269,22 @@ impl Cluster {
             limit: timeout,
             logs: self.directory.clone(),
         })
+    }
+}
+
+impl Formation for Cluster {
+    type Error = BenchError;
+
+    fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), BenchError> {
+        self.wait(what, || Ok(attempt().is_ok()))
+    }
+
+    fn status_on(&self, host: &Host) -> Option<Value> {
+        Api::for_init(host.init_pid().ok()?).get("/skein/v1/cluster").ok()
+    }
+
+    fn unexpected_output(message: String) -> BenchError {
+        std::io::Error::other(message).into()
     }
 }
 

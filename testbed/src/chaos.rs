@@ -33,6 +33,8 @@ pub enum ChaosError {
     File { path: PathBuf, cause: std::io::Error },
     #[error("{what}: timed out after {limit:?}")]
     Late { what: String, limit: Duration },
+    #[error("{0}")]
+    Unexpected(String),
     #[error("seed {seed}: {what}; the history is in {path}", path = path.display())]
     Wrong { seed: u64, what: String, path: PathBuf },
 }

@@ -34,7 +34,6 @@ pub use distance::Distance;
 pub use driver::DriverKind;
 pub use error::ClusterError;
 pub use namespaces::shell_in;
-pub use nodes::init_command;
 pub use scenario::cluster::{Applied, NodeState, NodeStatus};
 pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
 pub use system::{MachineSize, Machines, System};

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::formation::AGENT_SOCKET;
+
 /// A request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
@@ -36,9 +38,9 @@ pub struct Api {
 }
 
 impl Api {
-    /// `root` is the host's root directory as this process sees it (`/proc/PID/root`).
-    pub fn at(root: &std::path::Path) -> Api {
-        Api { socket: root.join("run/skein/agent.sock"), patience: Duration::from_secs(60) }
+    /// A client for the agent of the host whose init has this PID.
+    pub fn for_init(pid: i32) -> Api {
+        Api { socket: format!("/proc/{pid}/root{AGENT_SOCKET}").into(), patience: Duration::from_secs(60) }
     }
 
     /// Sets the read timeout for responses.

@@ -10,6 +10,7 @@ pub mod chaos;
 pub mod clock;
 pub mod cluster;
 pub mod demo;
+pub mod formation;
 pub mod host;
 pub mod http;
 pub mod images;

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::idle::{cpu, machine_pid};
 use super::{BenchConfig, BenchError, Cluster, kilobytes};
+use crate::formation::{DEFAULT_INIT, Formation};
 use crate::{Bed, BedConfig, Host, Kind, clock};
 
 /// Long enough for the connections of the joins to be released.
@@ -64,13 +65,11 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.bed.hosts();
     for host in hosts {
         host.start_agent()?;
-        cluster
-            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
+        cluster.wait_for_agent(host)?;
     }
 
     let started_at = clock::now();
-    cluster.wait("init", || Ok(hosts[0].run(["skein", "init"])?.success()))?;
-    hosts[1..].iter().try_for_each(|host| cluster.join(host, &[]))?;
+    cluster.init_and_join(hosts, DEFAULT_INIT)?;
 
     for index in 0..hosts.len() {
         cluster.wait("every node to see all others alive", || {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{BenchError, Cluster, kilobytes, start};
+use crate::formation::Formation;
 
 /// Clock ticks per second of /proc/PID/stat on Linux.
 const TICKS: f64 = 100.0;
@@ -110,14 +111,10 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
 pub fn crowd(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD, |_| Ok(()))?;
     for host in cluster.bed.hosts().iter().skip(3) {
-        host.start_agent()?;
-        cluster
-            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
-        cluster.join(host, &[])?;
+        cluster.add_node(host, &[])?;
     }
 
-    let voters = || Ok(cluster.status(0)?["voters"].as_array().map_or(0, Vec::len) == 5);
-    cluster.wait("five voters", voters)?;
+    cluster.wait_for_voter_count(cluster.host(0), 5)?;
     busy(&cluster)
 }
 

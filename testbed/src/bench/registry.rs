@@ -103,10 +103,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
 
     let hosts = cluster.bed.hosts();
     for host in &hosts[3..] {
-        host.start_agent()?;
-        cluster
-            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
-        cluster.join(host, &["--no-voter"])?;
+        cluster.add_node(host, &["--no-voter"])?;
     }
 
     for host in hosts {

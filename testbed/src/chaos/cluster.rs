@@ -1,11 +1,12 @@
 //! Creates, queries and waits for the cluster under test.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::ChaosError;
+use crate::formation::{DEFAULT_INIT, Formation};
 use crate::http::Api;
 use crate::{Bed, BedConfig, Host, clock};
 
@@ -23,23 +24,11 @@ impl Cluster {
     pub fn start(hosts: usize, pinned: Option<usize>, directory: &Path) -> Result<Cluster, ChaosError> {
         let bed = Bed::create(BedConfig::new("chaos", hosts, directory))?;
         let cluster = Cluster { bed, voters: raft_store::autopilot::wanted_voters(hosts, pinned) };
-        for host in cluster.bed.hosts() {
-            host.start_agent()?;
-        }
-
-        let first = cluster.host(0);
-        cluster
-            .wait("skein init works", || first.run(["skein", "init"]).is_ok_and(|output| output.success()))?;
-
-        for host in cluster.bed.hosts().iter().skip(1) {
-            let text = first.ok(["skein", "token", "create"])?;
-            let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap_or_default();
-            let words: Vec<&str> = line.split_whitespace().collect();
-            host.ok(words)?;
-        }
+        cluster.start_agents(cluster.bed.hosts())?;
+        cluster.init_and_join(cluster.bed.hosts(), DEFAULT_INIT)?;
 
         if let Some(count) = pinned {
-            first.ok(["skein", "cluster", "voters", &count.to_string()])?;
+            cluster.host(0).ok(["skein", "cluster", "voters", &count.to_string()])?;
         }
 
         cluster.wait("all voters are promoted", || cluster.all_vote())?;
@@ -82,12 +71,11 @@ impl Cluster {
 
     /// A client for an agent's socket; `None` if the host is down.
     pub fn api(&self, index: usize) -> Option<Api> {
-        let pid = self.host(index).init_pid().ok()?;
-        Some(Api::at(&PathBuf::from(format!("/proc/{pid}/root"))))
+        self.host(index).init_pid().ok().map(Api::for_init)
     }
 
     pub fn status(&self, index: usize) -> Option<Value> {
-        self.api(index)?.patient(Duration::from_secs(2)).get("/skein/v1/cluster").ok()
+        self.status_on(self.host(index))
     }
 
     /// The index of the leader's host, according to the first host that reports one.
@@ -102,5 +90,23 @@ impl Cluster {
     pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
         let found = clock::poll(LIMIT, Duration::from_millis(50), || condition().then_some(()));
         found.ok_or_else(|| ChaosError::Late { what: what.to_owned(), limit: LIMIT })
+    }
+}
+
+impl Formation for Cluster {
+    type Error = ChaosError;
+
+    fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), ChaosError> {
+        self.wait(what, || attempt().is_ok())
+    }
+
+    /// The timeout is short, because the agent may be paused.
+    fn status_on(&self, host: &Host) -> Option<Value> {
+        let api = Api::for_init(host.init_pid().ok()?);
+        api.patient(Duration::from_secs(2)).get("/skein/v1/cluster").ok()
+    }
+
+    fn unexpected_output(message: String) -> ChaosError {
+        ChaosError::Unexpected(message)
     }
 }

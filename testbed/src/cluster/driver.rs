@@ -10,7 +10,6 @@ use super::error::ClusterError;
 use crate::host::Host;
 use crate::process::{self, Output};
 
-pub const AGENT_SOCKET: &str = "/run/skein/agent.sock";
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]

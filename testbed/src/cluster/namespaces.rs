@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::driver::{self, AGENT_SOCKET, Driver};
+use super::driver::{self, Driver};
 use super::error::{ClusterError, at};
 use crate::bed::Bed;
+use crate::formation::AGENT_SOCKET;
 use crate::host::Host;
 use crate::process::Output;
 use crate::wire::Bind;

@@ -8,11 +8,12 @@ use scenario::cluster::{NodeState, NodeStatus};
 use scenario::fault::Span;
 use serde_json::Value;
 
-use super::driver::{AGENT_SOCKET, Driver, TIMEOUT};
+use super::driver::{Driver, TIMEOUT};
 use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
 use crate::bed::Bed;
+use crate::formation::{Formation, init_command};
 use crate::host::Host;
 use crate::{clock, slowdown};
 
@@ -60,11 +61,28 @@ pub fn in_parallel<T: Send>(
     })
 }
 
-/// The command that creates a cluster. A very slow machine also needs longer timeouts between the nodes.
-pub fn init_command() -> Vec<&'static str> {
-    match slowdown::factor() {
-        Ok(5..) => vec!["skein", "init", "--timeout-factor", "3"],
-        _ => vec!["skein", "init"],
+impl Formation for Nodes {
+    type Error = ClusterError;
+
+    fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), ClusterError> {
+        self.wait(what, || attempt().map_err(ClusterError::Seen))
+    }
+
+    /// A status without a leader does not count, because a fault may target the leader right after the start.
+    fn status_on(&self, host: &Host) -> Option<Value> {
+        self.json(host, &["cluster", "status"]).ok().filter(|status| status["leader"].is_string())
+    }
+
+    fn unexpected_output(message: String) -> ClusterError {
+        ClusterError::Seen(message)
+    }
+
+    fn run_on(&self, host: &Host, argv: &[&str]) -> Result<String, ClusterError> {
+        self.driver.ok(host, argv, &[], self.scaled(TIMEOUT))
+    }
+
+    fn report_joined(&self, host: &Host) {
+        self.driver.report(host, "joined");
     }
 }
 
@@ -72,15 +90,12 @@ impl Nodes {
     pub fn form(&self, count: usize) -> Result<(), ClusterError> {
         let hosts = &self.bed.hosts()[..count];
         in_parallel(hosts, |host| self.power_on(host))?;
-        self.driver.ok(&hosts[0], &init_command(), &[], self.scaled(TIMEOUT))?;
-        hosts[1..].iter().try_for_each(|host| self.join(host))?;
-        hosts.iter().try_for_each(|host| self.wait_ready(host))?;
+        self.init_and_join(hosts, &init_command())?;
+        for host in hosts {
+            self.wait_ready(host)?;
+        }
 
-        let wanted = (count.min(5) - 1) / 2 * 2 + 1;
-        self.wait(&format!("{wanted} voters"), || {
-            let voters = self.roles().map_or(0, |(_, voters)| voters.len());
-            if voters == wanted { Ok(()) } else { Err(ClusterError::Seen(format!("{voters} voters"))) }
-        })
+        self.wait_for_voter_count(&hosts[0], raft_store::autopilot::wanted_voters(count, None))
     }
 
     /// Boots a node and waits until its agent listens.
@@ -105,10 +120,7 @@ impl Nodes {
     pub fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
         self.driver.start_agent(host)?;
         self.change(host, |node| node.agent_stopped = false);
-        let what = format!("the agent on {} (see {})", host.name(), host.log_path().display());
-        self.wait(&what, || {
-            self.driver.ok(host, &["test", "-S", AGENT_SOCKET], &[], self.scaled(TIMEOUT)).map(drop)
-        })?;
+        self.wait_for_agent(host)?;
 
         self.driver.report(host, "agent started");
         Ok(())
@@ -116,15 +128,7 @@ impl Nodes {
 
     pub fn join(&self, host: &Host) -> Result<(), ClusterError> {
         let member = self.serving().into_iter().find(|other| other.name() != host.name());
-        let member = member.ok_or(ClusterError::NoAgent)?;
-        let text = self.driver.ok(member, &["skein", "token", "create"], &[], self.scaled(TIMEOUT))?;
-        let line = text.lines().map(str::trim).find(|line| line.starts_with("skein join "));
-        let line = line.ok_or_else(|| ClusterError::Seen(format!("no join command in {text:?}")))?;
-        let argv: Vec<&str> = line.split_whitespace().collect();
-        self.driver.ok(host, &argv, &[], self.scaled(TIMEOUT))?;
-
-        self.driver.report(host, "joined");
-        Ok(())
+        self.join_through(member.ok_or(ClusterError::NoAgent)?, host, &[])
     }
 
     pub fn wait_ready(&self, host: &Host) -> Result<(), ClusterError> {

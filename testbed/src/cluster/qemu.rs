@@ -17,10 +17,11 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::driver::{self, AGENT_SOCKET, Driver, TIMEOUT};
+use super::driver::{self, Driver, TIMEOUT};
 use super::error::{ClusterError, at, doing};
 use super::{Machines, System, forward};
 use crate::bed::{Bed, OUTSIDE};
+use crate::formation::AGENT_SOCKET;
 use crate::host::Host;
 use crate::process::{self, Output};
 use crate::{clock, namespace, slowdown, sys};

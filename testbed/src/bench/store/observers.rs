@@ -153,11 +153,7 @@ fn in_memory(host: &Host) -> Result<(), BenchError> {
 fn observe(system: &ours::Ours) -> Result<(), BenchError> {
     for host in system.cluster.bed.hosts().iter().skip(VOTERS) {
         in_memory(host)?;
-        host.start_agent()?;
-        system
-            .cluster
-            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
-        system.cluster.join(host, &["--no-voter"])?;
+        system.cluster.add_node(host, &["--no-voter"])?;
     }
 
     until_all_have_all(system, system.cluster.bed.hosts().len())

@@ -286,7 +286,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     let has_voters = |index: usize, count: usize| {
         world.status(index).is_some_and(|status| status["voters"].as_array().map(Vec::len) == Some(count))
     };
-    world.run(0, &testbed::cluster::init_command());
+    world.run(0, &testbed::formation::init_command());
     let token = world.run(0, &["skein", "token", "create", "--no-voter"]);
     expect_success(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
     world.until("host2 has the state", || has_voters(1, 1));

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use testbed::formation::{Formation, init_command};
 use testbed::http::Api;
-use testbed::{Bed, BedConfig, Host};
+use testbed::{Bed, BedConfig, Host, HostError};
 
 /// The timeout of [`World::until`].
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,23 +36,13 @@ impl World {
     /// Hosts whose agents belong to no cluster yet.
     pub fn unjoined(hosts: usize, name: &str) -> World {
         let world = World::without_agents(hosts, name);
-        for host in world.bed.hosts() {
-            host.start_agent().unwrap();
-        }
-
-        for index in 0..hosts {
-            world.wait_for_unjoined_agent(index);
-        }
-
+        world.start_agents(world.bed.hosts()).unwrap();
         world
     }
 
     /// Waits for an agent that belongs to no cluster.
     pub fn wait_for_unjoined_agent(&self, index: usize) {
-        self.until("the agent answers", || {
-            let answer = self.api(index).get("/skein/v1/cluster");
-            answer.is_err_and(|error| error.to_string().contains("not a member of a cluster"))
-        });
+        self.wait_for_agent(self.host(index)).unwrap();
     }
 
     /// Starts a host's agent through a subcommand of `testbed` that simulates a fault. It is not restarted when it exits.
@@ -66,9 +57,7 @@ impl World {
 
     /// Joins host `index` to the cluster of host `member`.
     pub fn join(&self, member: usize, index: usize) {
-        let command = self.join_command(member);
-        let args: Vec<&str> = command.iter().map(String::as_str).collect();
-        self.run(index, &args);
+        self.join_through(self.host(member), self.host(index), &[]).unwrap();
     }
 
     /// A cluster, with the small image loaded.
@@ -80,29 +69,17 @@ impl World {
 
     /// Forms one cluster of all unjoined agents, and loads the small image.
     pub fn form_cluster(&self) {
-        let hosts = self.bed.hosts().len();
-        self.run(0, &testbed::cluster::init_command());
-        for index in 1..hosts {
-            self.join(0, index);
-        }
-
-        self.wait_for_voters(raft_store::autopilot::wanted_voters(hosts, None));
-
-        for index in 0..hosts {
-            self.until("every host knows all members", || {
-                self.status(index)
-                    .is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == hosts)
-            });
-        }
+        let hosts = self.bed.hosts();
+        self.init_and_join(hosts, &init_command()).unwrap();
+        self.wait_for_voters(raft_store::autopilot::wanted_voters(hosts.len(), None));
+        self.wait_for_members(hosts).unwrap();
 
         self.load_image(0);
     }
 
     /// Waits until the first host reports exactly this many voters.
     pub fn wait_for_voters(&self, count: usize) {
-        self.until(&format!("there are {count} voters"), || {
-            self.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == count)
-        });
+        self.wait_for_voter_count(self.host(0), count).unwrap();
     }
 
     pub fn host(&self, index: usize) -> &Host {
@@ -110,15 +87,12 @@ impl World {
     }
 
     pub fn api(&self, index: usize) -> Api {
-        Api::at(&PathBuf::from(format!("/proc/{}/root", self.host(index).init_pid().unwrap())))
+        api_of(self.host(index))
     }
 
     /// Standard output of a command that must succeed.
     pub fn run(&self, index: usize, args: &[&str]) -> String {
-        match self.host(index).run(args.iter().copied()).unwrap().ok() {
-            Ok(text) => text,
-            Err(error) => panic!("{error}\n{}", self.log_tail(index)),
-        }
+        self.run_on(self.host(index), args).unwrap()
     }
 
     /// Both outputs of a command that must fail.
@@ -133,19 +107,15 @@ impl World {
         self.bed.logs(self.host(index).name()).unwrap()
     }
 
-    /// The end of an agent's log.
-    fn log_tail(&self, index: usize) -> String {
-        let text = std::fs::read_to_string(self.host(index).log_path()).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(30)..].join("\n")
-    }
-
     /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
     pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let found = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
         if found.is_none() {
-            let logs: Vec<String> = (0..self.bed.hosts().len())
-                .map(|index| format!("--- {}\n{}", self.host(index).name(), self.log_tail(index)))
+            let logs: Vec<String> = self
+                .bed
+                .hosts()
+                .iter()
+                .map(|host| format!("--- {}\n{}", host.name(), log_tail(host)))
                 .collect();
             panic!("{what}: not within {TIMEOUT:?}\n{}", logs.join("\n"));
         }
@@ -153,14 +123,12 @@ impl World {
 
     /// `skein join ADDRESS --token TOKEN`, from a fresh token.
     pub fn join_command(&self, index: usize) -> Vec<String> {
-        let text = self.run(index, &["skein", "token", "create"]);
-        let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
-        line.split_whitespace().map(String::from).collect()
+        self.create_join_command(self.host(index), &[]).unwrap()
     }
 
     /// The cluster's status as a host reports it, if its agent responds.
     pub fn status(&self, index: usize) -> Option<Value> {
-        self.api(index).get("/skein/v1/cluster").ok()
+        self.status_on(self.host(index))
     }
 
     /// Creates a namespace, and returns the API path of its ConfigMaps.
@@ -268,6 +236,51 @@ impl World {
         stream.read_to_string(&mut text).map_err(|error| format!("read: {error}"))?;
         Ok(text)
     }
+}
+
+/// Failures panic, with the end of the agents' logs.
+impl Formation for World {
+    type Error = HostError;
+
+    fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), HostError> {
+        self.until(what, || attempt().is_ok());
+        Ok(())
+    }
+
+    fn status_on(&self, host: &Host) -> Option<Value> {
+        api_of(host).get("/skein/v1/cluster").ok()
+    }
+
+    fn unexpected_output(message: String) -> HostError {
+        panic!("{message}")
+    }
+
+    fn run_on(&self, host: &Host, argv: &[&str]) -> Result<String, HostError> {
+        match host.run(argv)?.ok() {
+            Ok(text) => Ok(text),
+            Err(error) => panic!("{error}\n{}", log_tail(host)),
+        }
+    }
+
+    /// Waits for a response, because tests restart and reset agents, whose old socket may still exist.
+    fn wait_for_agent(&self, host: &Host) -> Result<(), HostError> {
+        self.until("the agent answers", || {
+            let response = api_of(host).get("/skein/v1/cluster");
+            response.is_err_and(|error| error.to_string().contains("not a member of a cluster"))
+        });
+        Ok(())
+    }
+}
+
+fn api_of(host: &Host) -> Api {
+    Api::for_init(host.init_pid().unwrap())
+}
+
+/// The end of an agent's log.
+fn log_tail(host: &Host) -> String {
+    let text = std::fs::read_to_string(host.log_path()).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(30)..].join("\n")
 }
 
 /// A pod with one container that runs a shell line.

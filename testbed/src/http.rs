@@ -1,5 +1,7 @@
 //! A minimal blocking HTTP/1.1 client for an agent's Unix socket, so that tests and benchmarks need no
 //! process per API request. It is meant only for skein agents.
+//!
+//! It needs no runtime, so it can be called from any thread, and adds almost nothing to a measured request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -68,22 +70,8 @@ impl Api {
         )?;
 
         let mut reader = BufReader::new(stream);
-        let mut line = String::new();
-        reader.read_line(&mut line)?;
-
-        let code = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
-        let code = code.ok_or_else(|| HttpError::Nonsense(line.clone()))?;
-        let mut head = Head { code, chunked: false, warned: false };
-        loop {
-            line.clear();
-            reader.read_line(&mut line)?;
-
-            match line.trim().to_ascii_lowercase().as_str() {
-                "" => return Ok((head, reader)),
-                "transfer-encoding: chunked" => head.chunked = true,
-                header => head.warned |= header.starts_with("warning:"),
-            }
-        }
+        let head = read_head(&mut reader)?;
+        Ok((head, reader))
     }
 
     /// Sends a request and returns its JSON response. A status of 400 or above is an error.
@@ -152,17 +140,47 @@ impl Api {
     }
 }
 
+/// Reads up to the empty line that ends a response's head.
+fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
+    let mut bytes = Vec::new();
+    while !bytes.ends_with(b"\r\n\r\n") {
+        if reader.read_until(b'\n', &mut bytes)? == 0 {
+            return Err(invalid_response(&bytes));
+        }
+    }
+
+    let lines = bytes.split(|byte| *byte == b'\n').count();
+    let mut headers = vec![httparse::EMPTY_HEADER; lines];
+    let mut response = httparse::Response::new(&mut headers);
+    response.parse(&bytes).map_err(|_| invalid_response(&bytes))?;
+
+    let header = |name: &str| response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+    Ok(Head {
+        code: response.code.ok_or_else(|| invalid_response(&bytes))?,
+        chunked: header("transfer-encoding")
+            .is_some_and(|header| header.value.eq_ignore_ascii_case(b"chunked")),
+        warned: header("warning").is_some(),
+    })
+}
+
+fn invalid_response(bytes: &[u8]) -> HttpError {
+    HttpError::Nonsense(String::from_utf8_lossy(bytes).into_owned())
+}
+
 /// Appends one chunk of a chunked body; `false` at its end.
 fn read_chunk(reader: &mut impl BufRead, bytes: &mut Vec<u8>) -> Result<bool, HttpError> {
-    let mut line = String::new();
-    reader.read_line(&mut line)?;
+    let mut line = Vec::new();
+    reader.read_until(b'\n', &mut line)?;
+    let Ok(httparse::Status::Complete((_, length))) = httparse::parse_chunk_size(&line) else {
+        return Err(invalid_response(&line));
+    };
 
-    let length = usize::from_str_radix(line.trim(), 16).map_err(|_| HttpError::Nonsense(line.clone()))?;
     let start = bytes.len();
-    bytes.resize(start + length, 0);
+    bytes.resize(start + length as usize, 0);
     reader.read_exact(&mut bytes[start..])?;
-    line.clear();
-    reader.read_line(&mut line)?;
+
+    // A line break follows the data.
+    reader.skip_until(b'\n')?;
 
     Ok(length > 0)
 }
@@ -186,6 +204,37 @@ impl Iterator for Events {
             if !read_chunk(&mut self.reader, &mut self.waiting).ok()? {
                 return None;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunked_response_is_read() {
+        let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nwarning: 299 - x\r\n\r\n";
+        let response = format!("{head}2\r\nab\r\nA\r\n0123456789\r\n0\r\n\r\n");
+        let mut reader = response.as_bytes();
+
+        let head = read_head(&mut reader).unwrap();
+        assert_eq!(head.code, 200);
+        assert!(head.chunked);
+        assert!(head.warned);
+
+        let mut body = Vec::new();
+        while read_chunk(&mut reader, &mut body).unwrap() {}
+        assert_eq!(body, b"ab0123456789");
+    }
+
+    #[test]
+    fn truncated_response_is_an_error() {
+        for head in ["", "HTTP/1.1 200 OK\r\n"] {
+            assert!(read_head(&mut head.as_bytes()).is_err(), "{head:?}");
+        }
+        for chunk in ["", "5\r\nab"] {
+            assert!(read_chunk(&mut chunk.as_bytes(), &mut Vec::new()).is_err(), "{chunk:?}");
         }
     }
 }

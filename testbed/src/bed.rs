@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub use config::{BedConfig, find_skein};
+pub use config::{TestbedConfig, find_skein};
 pub use record::{RUN_SUBDIRECTORY, clean_up, init_of, is_testbed, owner_of, process_start};
 
 use crate::host::{Host, HostError};
@@ -23,23 +23,23 @@ use crate::namespace::ToolError;
 use crate::outside::Outside;
 use crate::slowdown::{self, InvalidSlowdown};
 use cgroups::CgroupError;
-use record::Record;
+use record::StateFile;
 use switch::Switch;
 
 /// The address of the external network, which is every host's default gateway and name server.
-pub const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-const FIRST_HOST: u8 = 11;
-pub(crate) const MOST_HOSTS: u8 = 80;
+pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+const FIRST_HOST_OCTET: u8 = 11;
+pub(crate) const MAX_HOSTS: u8 = 80;
 
-static BEDS: AtomicU32 = AtomicU32::new(0);
+static NEXT_RUN_NUMBER: AtomicU32 = AtomicU32::new(0);
 
 /// An error in creating or changing a testbed.
 #[derive(Debug, thiserror::Error)]
-pub enum BedError {
+pub enum TestbedError {
     #[error("test hosts require root: run this with sudo")]
     NotRoot,
-    #[error("cannot create {wanted} hosts: a testbed has 1 to {MOST_HOSTS}")]
-    HostCount { wanted: usize },
+    #[error("cannot create {requested} hosts: a testbed has 1 to {MAX_HOSTS}")]
+    HostCount { requested: usize },
     #[error("{0} is in use by a running testbed (pid {1}): stop it, or use another directory")]
     InUse(PathBuf, i32),
     #[error(
@@ -47,7 +47,7 @@ pub enum BedError {
     )]
     NotOnDisk { path: PathBuf, kind: &'static str },
     #[error("{0} is not empty and is not a testbed directory: use a directory that can be wiped")]
-    Foreign(PathBuf),
+    ForeignDirectory(PathBuf),
     #[error("the testbed directory must not contain ',', ':' or '\\': {0}")]
     BadPath(PathBuf),
     #[error("no testbed binary next to {0}: build it (cargo build -p testbed) or set TESTBED_BIN")]
@@ -70,57 +70,61 @@ pub enum BedError {
     Host(#[from] Box<HostError>),
 }
 
-impl From<HostError> for BedError {
-    fn from(error: HostError) -> BedError {
-        BedError::Host(Box::new(error))
+impl From<HostError> for TestbedError {
+    fn from(error: HostError) -> TestbedError {
+        TestbedError::Host(Box::new(error))
     }
 }
 
 /// The state that all hosts of a testbed share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub run: String,
-    pub config: BedConfig,
+    pub run_id: String,
+    pub config: TestbedConfig,
     pub program: PathBuf,
     pub skein: Option<PathBuf>,
     pub switch: Switch,
-    pub record: Record,
-    pub names: Vec<(String, String)>,
+    pub state_file: StateFile,
+    pub host_addresses: Vec<(String, String)>,
 }
 
 /// A set of hosts on a private switch. It shuts down when its process exits, even if that is killed.
 #[derive(Debug)]
-pub struct Bed {
+pub struct Testbed {
     hosts: Vec<Host>,
     outside: Outside,
     shared: Arc<Shared>,
 }
 
-impl Bed {
+impl Testbed {
     /// Creates the switch and the external network, and boots every host. No agent runs yet.
-    pub fn create(config: BedConfig) -> Result<Bed, BedError> {
-        let bed = Bed::powered_off(config)?;
-        for host in &bed.hosts {
+    pub fn create(config: TestbedConfig) -> Result<Testbed, TestbedError> {
+        let testbed = Testbed::powered_off(config)?;
+        for host in &testbed.hosts {
             host.boot()?;
         }
 
-        Ok(bed)
+        Ok(testbed)
     }
 
     /// Creates the switch and the external network without booting any host.
-    pub(crate) fn powered_off(config: BedConfig) -> Result<Bed, BedError> {
+    pub(crate) fn powered_off(config: TestbedConfig) -> Result<Testbed, TestbedError> {
         if !nix::unistd::geteuid().is_root() {
-            return Err(BedError::NotRoot);
+            return Err(TestbedError::NotRoot);
         }
         slowdown::factor()?;
 
-        let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MOST_HOSTS).contains(n));
-        let count = count.ok_or(BedError::HostCount { wanted: config.hosts })?;
+        let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MAX_HOSTS).contains(n));
+        let count = count.ok_or(TestbedError::HostCount { wanted: config.hosts })?;
 
-        let config = config.prepared()?;
-        cgroups::remove_abandoned(record::owner_lives);
-        let run = format!("{}-{}", record::owner_suffix(&config.name)?, BEDS.fetch_add(1, Ordering::Relaxed));
-        let record = Record::claim(&config.directory, &run)?;
+        let config = config.prepare_directory()?;
+        cgroups::remove_abandoned(record::is_owner_alive);
+        let run = format!(
+            "{}-{}",
+            record::run_id_prefix(&config.name)?,
+            NEXT_RUN_NUMBER.fetch_add(1, Ordering::Relaxed)
+        );
+        let record = StateFile::claim(&config.directory, &run)?;
 
         let addresses: Vec<Ipv4Addr> = (0..count).map(host_address).collect();
         let names = addresses
@@ -131,15 +135,23 @@ impl Bed {
         let program = config.program()?;
         let skein = config.skein();
 
-        let switch = Switch::create(OUTSIDE)?;
+        let switch = Switch::create(OUTSIDE_ADDRESS)?;
         let outside = Outside::new(switch.outside());
 
-        let shared = Arc::new(Shared { run, config, program, skein, switch, record, names });
+        let shared = Arc::new(Shared {
+            run_id: run,
+            config,
+            program,
+            skein,
+            switch,
+            state_file: record,
+            host_addresses: names,
+        });
         let hosts = addresses
             .iter()
             .zip(1..)
             .map(|(address, number)| Host::new(number, *address, Arc::clone(&shared)));
-        Ok(Bed { hosts: hosts.collect(), outside, shared })
+        Ok(Testbed { hosts: hosts.collect(), outside, shared })
     }
 
     pub(crate) fn switch(&self) -> &Switch {
@@ -155,8 +167,11 @@ impl Bed {
         &self.hosts
     }
 
-    pub fn host(&self, name: &str) -> Result<&Host, BedError> {
-        self.hosts.iter().find(|host| host.name() == name).ok_or_else(|| BedError::NoHost(name.to_owned()))
+    pub fn host(&self, name: &str) -> Result<&Host, TestbedError> {
+        self.hosts
+            .iter()
+            .find(|host| host.name() == name)
+            .ok_or_else(|| TestbedError::NoHost(name.to_owned()))
     }
 
     pub fn outside(&self) -> &Outside {
@@ -165,7 +180,7 @@ impl Bed {
 
     /// An ID that is unique among all testbeds on this machine.
     pub fn run_id(&self) -> &str {
-        &self.shared.run
+        &self.shared.run_id
     }
 
     pub fn directory(&self) -> &Path {
@@ -173,18 +188,18 @@ impl Bed {
     }
 
     /// The output of a host's agent, across all its restarts.
-    pub fn logs(&self, host: &str) -> Result<String, BedError> {
+    pub fn logs(&self, host: &str) -> Result<String, TestbedError> {
         let path = self.host(host)?.log_path();
         match std::fs::read(&path) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            Err(source) => Err(BedError::File { path, source }),
+            Err(source) => Err(TestbedError::File { path, source }),
         }
     }
 
     /// Drops all traffic between hosts of different groups. A host that is in no group (also "outside") can still reach
     /// all others. Replaces earlier cuts.
-    pub fn partition(&self, groups: &[&[&str]]) -> Result<(), BedError> {
+    pub fn partition(&self, groups: &[&[&str]]) -> Result<(), TestbedError> {
         let mut pairs = BTreeSet::new();
         for (i, group) in groups.iter().enumerate() {
             for (_, other) in groups.iter().enumerate().filter(|(j, _)| *j != i) {
@@ -200,31 +215,31 @@ impl Bed {
     }
 
     /// Drops traffic from `from` to `to`, in that direction only. Adds to earlier cuts.
-    pub fn cut(&self, from: &str, to: &str) -> Result<(), BedError> {
+    pub fn cut(&self, from: &str, to: &str) -> Result<(), TestbedError> {
         let pair = (self.port(from)?, self.port(to)?);
         Ok(self.shared.switch.add_cut(pair)?)
     }
 
     /// Removes all partitions and cuts.
-    pub fn heal(&self) -> Result<(), BedError> {
+    pub fn heal(&self) -> Result<(), TestbedError> {
         Ok(self.shared.switch.set_cuts(BTreeSet::new())?)
     }
 
-    fn port(&self, name: &str) -> Result<String, BedError> {
+    fn port(&self, name: &str) -> Result<String, TestbedError> {
         if name == "outside" { Ok(switch::OUTSIDE_PORT.to_owned()) } else { Ok(self.host(name)?.port()) }
     }
 }
 
-impl Drop for Bed {
+impl Drop for Testbed {
     /// Kills the hosts and deletes their data, unless `keep` is set. Logs are always kept.
     fn drop(&mut self) {
         for host in &self.hosts {
-            if let Err(error) = host.end() {
+            if let Err(error) = host.shut_down() {
                 tracing::warn!(host = host.name(), %error, "the host did not shut down cleanly");
             }
         }
 
-        if let Err(error) = cgroups::remove_run(&self.shared.run) {
+        if let Err(error) = cgroups::remove_run(&self.shared.run_id) {
             tracing::warn!(%error, "cannot remove the testbed's cgroups");
         }
 
@@ -235,12 +250,12 @@ impl Drop for Bed {
             }
         }
 
-        self.shared.record.release();
+        self.shared.state_file.release();
     }
 }
 
 fn host_address(index: u8) -> Ipv4Addr {
-    let last = FIRST_HOST + index;
+    let last = FIRST_HOST_OCTET + index;
     // Skips .100, the address of the external network.
     Ipv4Addr::new(10, 77, 0, if last >= 100 { last + 1 } else { last })
 }

@@ -27,24 +27,24 @@ use serde_json::Value;
 pub use self::api::RequestError;
 use crate::formation::{DEFAULT_INIT, Formation};
 use crate::http::{Api, HttpError};
-use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
+use crate::{Host, HostError, Testbed, TestbedConfig, TestbedError, small_image};
 
 /// Measured in this order.
-const KNOWN: [&str; 11] = [
+const DEFAULT_BENCHMARKS: [&str; 11] = [
     "build", "run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "ingress", "network",
 ];
 
 type Benchmark = fn(&BenchConfig) -> Result<(), BenchError>;
 /// These form their own clusters, and run only when named.
-const SEPARATE: &[(&str, Benchmark)] = &[
-    ("crowd", |config| idle::crowd(&config.directory)),
-    ("compose", compose::beside_docker),
+const STANDALONE_BENCHMARKS: &[(&str, Benchmark)] = &[
+    ("crowd", |config| idle::measure_busy_crowd(&config.directory)),
+    ("compose", compose::compare_with_docker),
     ("distant", distant::run),
     ("changes", changes::run),
 ];
 
 /// The list of benchmarks, as shown to the user.
-pub const PARTS: &str = "Benchmarks:
+pub const HELP: &str = "Benchmarks:
   start      time from applying a one-replica Deployment to Running
   scale      scaling from 1 to 30 replicas on three hosts
   run        'run --rm' of true, and fifty containers on one host, compared with podman
@@ -86,7 +86,7 @@ Arguments after 'store':
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error(transparent)]
-    Bed(#[from] BedError),
+    Testbed(#[from] TestbedError),
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
@@ -95,9 +95,9 @@ pub enum BenchError {
     Request { server: &'static str, source: RequestError },
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    #[error("timed out after {limit:?} waiting for: {what}; the logs are in {}", logs.display())]
-    Late { what: String, limit: Duration, logs: PathBuf },
-    #[error("no such benchmark: {0}\n{PARTS}")]
+    #[error("timed out after {timeout:?} waiting for: {what}; the logs are in {}", logs.display())]
+    Timeout { what: String, timeout: Duration, logs: PathBuf },
+    #[error("no such benchmark: {0}\n{HELP}")]
     Unknown(String),
 }
 
@@ -109,24 +109,24 @@ pub struct BenchConfig {
     pub archive: PathBuf,
     pub image: String,
     /// The benchmarks to run. Empty means all.
-    pub only: Vec<String>,
+    pub selected: Vec<String>,
 }
 
 impl BenchConfig {
     /// A configuration for all benchmarks. Writes the small test image to `directory`.
-    pub fn small(directory: &std::path::Path) -> std::io::Result<BenchConfig> {
+    pub fn with_small_image(directory: &std::path::Path) -> std::io::Result<BenchConfig> {
         std::fs::create_dir_all(directory)?;
         let archive = directory.join("small.tar");
         small_image::write(&archive)?;
         let directory = directory.to_owned();
         let image = small_image::NAME.to_owned();
-        Ok(BenchConfig { directory, archive, image, only: Vec::new() })
+        Ok(BenchConfig { directory, archive, image, selected: Vec::new() })
     }
 }
 
 /// A testbed with a three-node cluster and the image on every node.
 pub struct Cluster {
-    pub bed: Bed,
+    pub testbed: Testbed,
     pub image: String,
     pub directory: PathBuf,
 }
@@ -136,7 +136,7 @@ impl Cluster {
     pub fn start(config: &BenchConfig) -> Result<Cluster, BenchError> {
         let mut cluster = Cluster::form("bench", &config.directory.join("bed"))?;
         cluster.image.clone_from(&config.image);
-        cluster.load(&config.archive)?;
+        cluster.load_image(&config.archive)?;
         Ok(cluster)
     }
 
@@ -153,17 +153,21 @@ impl Cluster {
         hosts: usize,
         prepare: impl Fn(&Host) -> Result<(), BenchError>,
     ) -> Result<Cluster, BenchError> {
-        Cluster::form_by(BedConfig::new(name, hosts, directory), prepare)
+        Cluster::form_traced(TestbedConfig::new(name, hosts, directory), prepare)
     }
 
     /// Forms a three-node cluster with another build of `skein`.
-    pub fn form_of(name: &str, directory: &std::path::Path, skein: PathBuf) -> Result<Cluster, BenchError> {
-        let settings = BedConfig { skein: Some(skein), ..BedConfig::new(name, 3, directory) };
-        Cluster::form_by(settings, |_| Ok(()))
+    pub fn form_with_binary(
+        name: &str,
+        directory: &std::path::Path,
+        skein: PathBuf,
+    ) -> Result<Cluster, BenchError> {
+        let settings = TestbedConfig { skein: Some(skein), ..TestbedConfig::new(name, 3, directory) };
+        Cluster::form_traced(settings, |_| Ok(()))
     }
 
-    fn form_by(
-        mut settings: BedConfig,
+    fn form_traced(
+        mut settings: TestbedConfig,
         prepare: impl Fn(&Host) -> Result<(), BenchError>,
     ) -> Result<Cluster, BenchError> {
         // Traces need a log line for each planning round and each step of a pod.
@@ -173,14 +177,14 @@ impl Cluster {
 
     /// Forms the cluster with the agents' default log level.
     fn form_untraced(
-        settings: BedConfig,
+        settings: TestbedConfig,
         prepare: impl Fn(&Host) -> Result<(), BenchError>,
     ) -> Result<Cluster, BenchError> {
         let directory = settings.directory.clone();
-        let bed = Bed::create(settings)?;
-        let cluster = Cluster { bed, image: String::new(), directory };
+        let testbed = Testbed::create(settings)?;
+        let cluster = Cluster { testbed, image: String::new(), directory };
 
-        let voters = &cluster.bed.hosts()[..3];
+        let voters = &cluster.testbed.hosts()[..3];
         for host in voters {
             prepare(host)?;
         }
@@ -199,24 +203,24 @@ impl Cluster {
     }
 
     /// Loads the archive on the first host and runs a pod everywhere once, so that the image is present on each.
-    fn load(&self, archive: &std::path::Path) -> Result<(), BenchError> {
+    fn load_image(&self, archive: &std::path::Path) -> Result<(), BenchError> {
         let copy = self.host(0).srv_path().join("image.tar");
         std::fs::copy(archive, &copy)?;
         self.host(0)
             .command(["skein", "image", "load", "/srv/image.tar"])
-            .limit(Duration::from_secs(120))
+            .timeout(Duration::from_secs(120))
             .ok()?;
         std::fs::remove_file(&copy)?;
 
         let warm = start::deployment(&self.image, "warm", 6);
         self.api(0).post(start::DEPLOYMENTS, &warm)?;
-        self.wait("six warm pods", || Ok(self.running("warm")? == 6))?;
+        self.wait("six warm pods", || Ok(self.running_pods("warm")? == 6))?;
 
-        self.remove("warm")
+        self.delete_deployment("warm")
     }
 
     pub fn host(&self, index: usize) -> &Host {
-        &self.bed.hosts()[index]
+        &self.testbed.hosts()[index]
     }
 
     pub fn api(&self, index: usize) -> Api {
@@ -231,11 +235,11 @@ impl Cluster {
     pub fn leader(&self) -> Result<usize, BenchError> {
         let status = self.status(0)?;
         let name = status["leader"].as_str().unwrap_or("");
-        Ok(self.bed.hosts().iter().position(|host| host.name() == name).unwrap_or(0))
+        Ok(self.testbed.hosts().iter().position(|host| host.name() == name).unwrap_or(0))
     }
 
     /// The number of an application's running pods.
-    pub fn running(&self, app: &str) -> Result<usize, BenchError> {
+    pub fn running_pods(&self, app: &str) -> Result<usize, BenchError> {
         let list = self.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"))?;
         let items = list["items"].as_array().into_iter().flatten();
         Ok(items
@@ -246,7 +250,7 @@ impl Cluster {
     }
 
     /// Deletes a deployment and waits until its pods are gone.
-    pub fn remove(&self, app: &str) -> Result<(), BenchError> {
+    pub fn delete_deployment(&self, app: &str) -> Result<(), BenchError> {
         self.api(0).delete(&format!("{}/{app}", start::DEPLOYMENTS))?;
         self.wait("the pods to be deleted", || {
             let list =
@@ -264,7 +268,7 @@ impl Cluster {
         let timeout = Duration::from_secs(60);
         let check = || matches!(condition(), Ok(true)).then_some(());
 
-        crate::clock::poll(timeout, Duration::from_millis(10), check).ok_or_else(|| BenchError::Late {
+        crate::clock::poll(timeout, Duration::from_millis(10), check).ok_or_else(|| BenchError::Timeout {
             what: what.into(),
             limit: timeout,
             logs: self.directory.clone(),
@@ -289,7 +293,7 @@ impl Formation for Cluster {
 }
 
 /// Minimum, median and maximum of some times, in milliseconds.
-pub fn spread(mut times: Vec<f64>) -> String {
+pub fn summarize(mut times: Vec<f64>) -> String {
     times.sort_by(f64::total_cmp);
     match (times.first(), times.get(times.len() / 2), times.last()) {
         (Some(min), Some(median), Some(max)) => {
@@ -300,7 +304,7 @@ pub fn spread(mut times: Vec<f64>) -> String {
 }
 
 /// Reads a value in kilobytes from a /proc file.
-fn kilobytes(path: &str, name: &str) -> f64 {
+fn proc_kilobytes(path: &str, name: &str) -> f64 {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse().ok()).unwrap_or(0.0)
@@ -308,7 +312,7 @@ fn kilobytes(path: &str, name: &str) -> f64 {
 
 /// Runs the benchmarks and prints a line for each result.
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
-    if let Some((first, arguments)) = config.only.split_first() {
+    if let Some((first, arguments)) = config.selected.split_first() {
         match first.as_str() {
             "api" => return api::run(&config.directory, arguments),
             "simulation" => return simulation::run(arguments),
@@ -319,42 +323,44 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     }
 
     // The words after `changes` are its arguments.
-    let names: Vec<&String> = config.only.iter().take_while(|name| *name != "changes").collect();
-    let is_known = |name: &str| KNOWN.contains(&name) || SEPARATE.iter().any(|(known, _)| *known == name);
+    let names: Vec<&String> = config.selected.iter().take_while(|name| *name != "changes").collect();
+    let is_known = |name: &str| {
+        DEFAULT_BENCHMARKS.contains(&name) || STANDALONE_BENCHMARKS.iter().any(|(known, _)| *known == name)
+    };
     if let Some(unknown) = names.into_iter().find(|name| !is_known(name)) {
         return Err(BenchError::Unknown(unknown.clone()));
     }
 
-    let is_named = |name: &str| config.only.iter().any(|selected| selected == name);
-    for (name, benchmark) in SEPARATE {
+    let is_named = |name: &str| config.selected.iter().any(|selected| selected == name);
+    for (name, benchmark) in STANDALONE_BENCHMARKS {
         if is_named(name) {
             benchmark(config)?;
         }
     }
 
-    let is_selected = |name: &&str| config.only.is_empty() || is_named(name);
-    if !KNOWN.iter().any(is_selected) {
+    let is_selected = |name: &&str| config.selected.is_empty() || is_named(name);
+    if !DEFAULT_BENCHMARKS.iter().any(is_selected) {
         return Ok(());
     }
 
     let mut cluster = Cluster::start(config)?;
-    for name in KNOWN.into_iter().filter(is_selected) {
+    for name in DEFAULT_BENCHMARKS.into_iter().filter(is_selected) {
         match name {
-            "start" => start::one(&cluster)?,
-            "scale" => start::scale(&cluster)?,
-            "build" => builds::beside_buildah(&cluster, &config.archive)?,
-            "ingress" => ingress::beside_nginx(&cluster)?,
+            "start" => start::measure_startup(&cluster)?,
+            "scale" => start::measure_scaling(&cluster)?,
+            "build" => builds::compare_with_buildah(&cluster, &config.archive)?,
+            "ingress" => ingress::compare_with_nginx(&cluster)?,
             "run" => {
-                containers::beside_podman(&cluster, &config.archive)?;
+                containers::compare_with_podman(&cluster, &config.archive)?;
                 // Start a new cluster, so that Podman's rules and mounts do not affect later results.
                 drop(cluster);
                 cluster = Cluster::start(config)?;
             }
-            "registry" => registry::beside_docker_registry(&cluster)?,
-            "idle" => idle::quiet(&cluster)?,
-            "busy" => idle::busy(&cluster)?,
+            "registry" => registry::compare_with_docker_registry(&cluster)?,
+            "idle" => idle::measure_idle(&cluster)?,
+            "busy" => idle::measure_busy(&cluster)?,
             "follower" => failure::follower(&cluster)?,
-            "network" => network::figures(&cluster)?,
+            "network" => network::run(&cluster)?,
             _ => failure::leader(&cluster)?,
         }
     }
@@ -367,11 +373,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn help_and_refusals_name_every_part() {
+    fn help_lists_every_benchmark() {
         let message = BenchError::Unknown("x".into()).to_string();
-        let separate = SEPARATE.iter().map(|(name, _)| name);
-        for part in
-            KNOWN.iter().chain(separate).chain(&store::KNOWN).chain(&api::OPERATIONS.map(|(name, _)| name))
+        let separate = STANDALONE_BENCHMARKS.iter().map(|(name, _)| name);
+        for part in DEFAULT_BENCHMARKS
+            .iter()
+            .chain(separate)
+            .chain(&store::DEFAULT_BENCHMARKS)
+            .chain(&api::OPERATIONS.map(|(name, _)| name))
         {
             assert!(message.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {message}");
         }

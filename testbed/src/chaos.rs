@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::{BedError, HostError, clock};
+use crate::{HostError, TestbedError, clock};
 use clients::Clients;
 use cluster::Cluster;
-use harm::Harm;
-pub use harm::Obeyed;
+pub use harm::AppliedVoterChanges;
+use harm::FaultInjector;
 use history::History;
 
 const CLIENTS: u64 = 8;
@@ -26,17 +26,17 @@ const CLIENTS: u64 = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum ChaosError {
     #[error(transparent)]
-    Bed(#[from] BedError),
+    Testbed(#[from] TestbedError),
     #[error(transparent)]
     Host(#[from] HostError),
     #[error("{path}: {cause}", path = path.display())]
     File { path: PathBuf, cause: std::io::Error },
-    #[error("{what}: timed out after {limit:?}")]
-    Late { what: String, limit: Duration },
+    #[error("{what}: timed out after {timeout:?}")]
+    Timeout { what: String, timeout: Duration },
     #[error("{0}")]
     Unexpected(String),
     #[error("seed {seed}: {what}; the history is in {path}", path = path.display())]
-    Wrong { seed: u64, what: String, path: PathBuf },
+    Violation { seed: u64, what: String, path: PathBuf },
 }
 
 /// The settings of a chaos run.
@@ -56,31 +56,31 @@ pub struct Report {
     pub text: String,
     /// The number of distinct voter sets that were observed.
     pub voter_sets: usize,
-    pub obeyed: Obeyed,
+    pub voter_changes: AppliedVoterChanges,
 }
 
 /// Runs the test and checks its history.
 pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     let cluster = Cluster::start(config.hosts, config.voters, &config.directory.join("bed"))?;
-    let start_revision = revision(&cluster)?;
+    let start_revision = current_revision(&cluster)?;
     let clients = Clients::new(
         &cluster,
-        History { seed: config.seed, hosts: config.hosts, began: start_revision, ..History::default() },
+        History { seed: config.seed, hosts: config.hosts, start_revision, ..History::default() },
     );
 
     let injected = clock::threads(|scope| {
         for number in 0..CLIENTS {
             let clients = &clients;
-            scope.spawn(move || clients.ask_on(number));
+            scope.spawn(move || clients.send_requests(number));
         }
 
         for number in 0..2 {
             let clients = &clients;
-            scope.spawn(move || clients.follow(number));
-            scope.spawn(move || clients.resume(number));
+            scope.spawn(move || clients.watch_continuously(number));
+            scope.spawn(move || clients.watch_near_latest(number));
         }
 
-        let injected = harm(config, &cluster, &clients);
+        let injected = inject_faults(config, &cluster, &clients);
         clients.stop.store(true, Ordering::Relaxed);
         injected
     });
@@ -89,12 +89,12 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     history.calls.sort_by_key(|call| call.called);
 
     let faults = history.faults.len();
-    let (counts, mut violations) = judge::judge(&history);
+    let (counts, mut violations) = judge::check(&history);
     let (voter_sets, obeyed) = match &injected {
         Ok(result) => *result,
         Err(error) => {
             violations.push(error.to_string());
-            (0, Obeyed::default())
+            (0, AppliedVoterChanges::default())
         }
     };
 
@@ -102,60 +102,61 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
         let path = config.directory.join(format!("history-{}.json", config.seed));
         save(&history, &path)?;
         let what = format!("{} violations, the first: {first}", violations.len());
-        return Err(ChaosError::Wrong { seed: config.seed, what, path });
+        return Err(ChaosError::Violation { seed: config.seed, what, path });
     }
 
-    let Obeyed { drained, pinned } = obeyed;
+    let AppliedVoterChanges { drained, pinned } = obeyed;
     let text = format!(
         "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; \
          Obeyed {{ drained: {drained}, pinned: {pinned} }}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
 
-    Ok(Report { text, voter_sets, obeyed })
+    Ok(Report { text, voter_sets, voter_changes: obeyed })
 }
 
 /// Checks a saved history.
-pub fn judge_again(path: &Path) -> Result<String, ChaosError> {
+pub fn check_saved_history(path: &Path) -> Result<String, ChaosError> {
     let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
     let text = std::fs::read(path).map_err(failed)?;
     let history: History = serde_json::from_slice(&text).map_err(|error| failed(error.into()))?;
-    let (counts, violations) = judge::judge(&history);
+    let (counts, violations) = judge::check(&history);
     Ok(format!("{counts:?}\n{}", violations.join("\n")))
 }
 
 /// Injects faults until the time is up, then waits for the cluster to recover. Returns the number of distinct voter
 /// sets, and which voter changes took effect.
-fn harm(
+fn inject_faults(
     config: &ChaosConfig,
     cluster: &Cluster,
     clients: &Clients<'_>,
-) -> Result<(usize, Obeyed), ChaosError> {
+) -> Result<(usize, AppliedVoterChanges), ChaosError> {
     let end = clock::now() + Duration::from_secs(config.seconds);
-    let mut injector = Harm::new(cluster, clients, config.seed);
+    let mut injector = FaultInjector::new(cluster, clients, config.seed);
     while clock::now() < end {
-        injector.once()?;
+        injector.inject_one()?;
     }
 
-    cluster.bed.heal()?;
-    injector.undo()?;
-    clients.quiet.store(true, Ordering::Relaxed);
+    cluster.testbed.heal()?;
+    injector.restore_voters()?;
+    clients.stop_requests.store(true, Ordering::Relaxed);
     cluster.wait("with everything healed, writes succeed everywhere and all agents list the same", || {
-        clients.is_whole()
+        clients.has_recovered()
     })?;
-    cluster
-        .wait("with everything healed, the original number of voters is restored", || cluster.all_vote())?;
+    cluster.wait("with everything healed, the original number of voters is restored", || {
+        cluster.has_all_voters()
+    })?;
 
-    Ok((injector.voting.len(), injector.obeyed))
+    Ok((injector.voter_sets.len(), injector.voter_changes))
 }
 
 /// The latest revision before the clients start.
-fn revision(cluster: &Cluster) -> Result<u64, ChaosError> {
+fn current_revision(cluster: &Cluster) -> Result<u64, ChaosError> {
     let read = || {
         let list = cluster.api(0)?.get("/api/v1/namespaces/default/configmaps").ok()?;
         list["metadata"]["resourceVersion"].as_str()?.parse().ok()
     };
-    let timeout = ChaosError::Late { what: "a first list".into(), limit: Duration::from_secs(10) };
+    let timeout = ChaosError::Timeout { what: "a first list".into(), limit: Duration::from_secs(10) };
     clock::poll(Duration::from_secs(10), Duration::from_millis(50), read).ok_or(timeout)
 }
 

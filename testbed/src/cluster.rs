@@ -33,12 +33,12 @@ use serde_json::Value;
 pub use distance::Distance;
 pub use driver::DriverKind;
 pub use error::ClusterError;
-pub use namespaces::shell_in;
+pub use namespaces::shell_command;
 pub use scenario::cluster::{Applied, NodeState, NodeStatus};
 pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
 pub use system::{MachineSize, Machines, System};
 
-use crate::bed::{Bed, BedConfig, BedError, MOST_HOSTS, OUTSIDE};
+use crate::bed::{MAX_HOSTS, OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError};
 use crate::outside::Outside;
 use crate::process::Output;
 use crate::{clock, images, slowdown, small_image};
@@ -82,36 +82,37 @@ impl Cluster {
         let path = cluster.directory().join(KUBECONFIG);
         let kubeconfig = cluster.kubeconfig()?;
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(kubeconfig.as_bytes())).map_err(error::at(&path))?;
+        file.and_then(|mut file| file.write_all(kubeconfig.as_bytes())).map_err(error::file_error(&path))?;
 
         Ok(cluster)
     }
 
     /// Virtual machines without skein, powered off, for tests of the installation.
-    pub fn bare(config: &ClusterConfig) -> Result<Cluster, ClusterError> {
+    pub fn create_bare(config: &ClusterConfig) -> Result<Cluster, ClusterError> {
         Cluster::create(&ClusterConfig { driver: DriverKind::Qemu, ..config.clone() }, true)
     }
 
     fn create(config: &ClusterConfig, is_bare: bool) -> Result<Cluster, ClusterError> {
-        if !(1..=usize::from(MOST_HOSTS)).contains(&config.nodes) {
-            return Err(BedError::HostCount { wanted: config.nodes }.into());
+        if !(1..=usize::from(MAX_HOSTS)).contains(&config.nodes) {
+            return Err(TestbedError::HostCount { wanted: config.nodes }.into());
         }
 
-        let directory = std::path::absolute(&config.directory).map_err(error::at(&config.directory))?;
+        let directory =
+            std::path::absolute(&config.directory).map_err(error::file_error(&config.directory))?;
         // Every possible node has its name and address from the start, and costs nothing until it boots.
-        let mut bed = BedConfig::new("cluster", MOST_HOSTS.into(), &directory);
-        bed.binds.push(namespaces::settings(&directory));
+        let mut testbed = TestbedConfig::new("cluster", MAX_HOSTS.into(), &directory);
+        testbed.binds.push(namespaces::settings(&directory));
 
-        let bed = Arc::new(Bed::powered_off(bed)?);
-        if bed.skein().is_none() && !is_bare {
+        let testbed = Arc::new(Testbed::powered_off(testbed)?);
+        if testbed.skein().is_none() && !is_bare {
             return Err(ClusterError::NoSkein);
         }
 
         let env = if config.allow_pulls { proxy::environment() } else { Vec::new() };
         let driver: Box<dyn Driver> = match config.driver {
-            DriverKind::Namespaces => Box::new(namespaces::Namespaces::new(Arc::clone(&bed), env)?),
+            DriverKind::Namespaces => Box::new(namespaces::Namespaces::new(Arc::clone(&testbed), env)?),
             DriverKind::Qemu => Box::new(qemu::Qemu::new(
-                Arc::clone(&bed),
+                Arc::clone(&testbed),
                 &images::cache().join("vm"),
                 config.machines.clone(),
                 env,
@@ -119,12 +120,12 @@ impl Cluster {
             )?),
         };
 
-        let network = Network::new(Arc::clone(&bed));
+        let network = Network::new(Arc::clone(&testbed));
         let nodes = vec![Node::default(); config.nodes];
         let inner = Nodes {
             network,
             driver,
-            bed,
+            testbed,
             records: nodes.into(),
             injecting: Mutex::new(()),
             has_ballast: Mutex::new(false),
@@ -134,12 +135,12 @@ impl Cluster {
         let mut cluster = Cluster { listeners: Vec::new(), inner: Arc::new(inner) };
         let listen = |address: Ipv4Addr, port: u16| {
             let bound = cluster.outside().within(|| TcpListener::bind((address, port)));
-            bound.and_then(|listener| listener).map_err(error::doing("listen in the outside namespace"))
+            bound.and_then(|listener| listener).map_err(error::io_error("listen in the outside namespace"))
         };
         let mut listeners = vec![cluster.forward(listen(Ipv4Addr::LOCALHOST, API_PORT)?, None, API_PORT)?];
 
         if config.allow_pulls {
-            listeners.push(proxy::serve(listen(OUTSIDE, proxy::PORT)?)?);
+            listeners.push(proxy::serve(listen(OUTSIDE_ADDRESS, proxy::PORT)?)?);
         }
 
         listeners.push(cluster.forward_agent(&cluster.socket())?);
@@ -165,17 +166,17 @@ impl Cluster {
         stdin: &[u8],
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
-        self.inner.driver.run(self.inner.awake(node)?, argv, stdin, self.inner.scaled(timeout))
+        self.inner.driver.run(self.inner.find_awake(node)?, argv, stdin, self.inner.scaled(timeout))
     }
 
     /// The command line that runs a command, or a shell, on a node with the caller's terminal.
     pub fn shell(&self, node: &str, command: &[String]) -> Result<Vec<String>, ClusterError> {
-        self.inner.driver.shell(self.inner.awake(node)?, command)
+        self.inner.driver.shell(self.inner.find_awake(node)?, command)
     }
 
     /// The network namespace of clients.
     pub fn outside(&self) -> &Outside {
-        self.inner.bed.outside()
+        self.inner.testbed.outside()
     }
 
     /// A socket on this machine that connects to any running agent.
@@ -201,7 +202,7 @@ impl Cluster {
 
     /// An administrator's kubeconfig for a forward of the API on this loopback port.
     pub fn kubeconfig_for(&self, port: u16) -> Result<String, ClusterError> {
-        let text = self.inner.ask(&["skein", "kubeconfig", "--name", "skein-testbed"])?;
+        let text = self.inner.run_on_any(&["skein", "kubeconfig", "--name", "skein-testbed"])?;
         let line = |line: &str| match line.split_once("server: ") {
             Some((indent, _)) => format!("{indent}server: https://localhost:{port}\n"),
             None => format!("{line}\n"),
@@ -211,7 +212,7 @@ impl Cluster {
 
     /// Loads an image archive of this machine into the cluster.
     pub fn load_image(&self, archive: &Path) -> Result<(), ClusterError> {
-        self.load(&fs::read(archive).map_err(error::at(archive))?)
+        self.load_archive(&fs::read(archive).map_err(error::file_error(archive))?)
     }
 
     /// Loads this machine's static BusyBox as the image [`BUSYBOX`].
@@ -219,18 +220,18 @@ impl Cluster {
         let name = format!("docker.io/library/{BUSYBOX}");
         let archive = small_image::layer().and_then(|layer| small_image::archive_of(&layer, &name));
         let missing =
-            |source| ClusterError::Missing { program: "busybox", package: "busybox-static", source };
-        self.load(&archive.map_err(missing)?)
+            |source| ClusterError::MissingProgram { program: "busybox", package: "busybox-static", source };
+        self.load_archive(&archive.map_err(missing)?)
     }
 
-    fn load(&self, archive: &[u8]) -> Result<(), ClusterError> {
-        let host = *self.inner.serving().first().ok_or(ClusterError::NoAgent)?;
+    fn load_archive(&self, archive: &[u8]) -> Result<(), ClusterError> {
+        let host = *self.inner.serving_hosts().first().ok_or(ClusterError::NoAgent)?;
         self.inner.driver.ok(host, &["skein", "image", "load"], archive, LOAD_TIMEOUT).map(drop)
     }
 
     /// The leader, according to the best-connected nodes.
     pub fn leader(&self) -> Option<String> {
-        self.inner.roles().map(|(leader, _)| leader)
+        self.inner.leader_and_voters().map(|(leader, _)| leader)
     }
 
     /// The output of `skein ARGS -o json` on the first node that answers.
@@ -241,16 +242,16 @@ impl Cluster {
     /// Everything that a node's agent has logged, over all its starts.
     pub fn log(&self, node: &str) -> Result<String, ClusterError> {
         self.inner.find(node)?;
-        Ok(self.inner.bed.logs(node)?)
+        Ok(self.inner.testbed.logs(node)?)
     }
 
     pub fn directory(&self) -> &Path {
-        self.inner.bed.directory()
+        self.inner.testbed.directory()
     }
 
     /// The skein binary that the nodes run.
     pub fn skein(&self) -> Option<&Path> {
-        self.inner.bed.skein()
+        self.inner.testbed.skein()
     }
 
     /// Applies a fault. `rng` resolves the targets `random` and `follower`.
@@ -261,7 +262,7 @@ impl Cluster {
     /// The active network, disk and clock faults, as the commands that inject them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.inner.network.describe();
-        for (node, host) in self.inner.records.lock().iter().zip(self.inner.bed.hosts()) {
+        for (node, host) in self.inner.records.lock().iter().zip(self.inner.testbed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
             if node.full_disk {
                 faults.push(format!("fill-disk {}", host.name()));
@@ -286,7 +287,7 @@ impl Cluster {
                 Some(address) => vec![address],
                 None => {
                     let Some(inner) = inner.upgrade() else { return };
-                    inner.reachable().iter().map(|host| host.address()).collect()
+                    inner.reachable_hosts().iter().map(|host| host.address()).collect()
                 }
             };
 
@@ -295,7 +296,7 @@ impl Cluster {
                 forward::relay(client.into(), server.into());
             }
         })
-        .map_err(error::doing("start a forward"))
+        .map_err(error::io_error("start a forward"))
     }
 
     /// Relays the connections of a new Unix socket to the socket of any running agent.
@@ -304,7 +305,7 @@ impl Cluster {
         let connect = move || -> Option<UnixStream> {
             let inner = inner.upgrade()?;
             inner
-                .serving()
+                .serving_hosts()
                 .into_iter()
                 .find_map(|host| forward::connect_unix(&inner.driver.socket(host)?).ok())
         };
@@ -314,7 +315,7 @@ impl Cluster {
                 forward::relay(client.into(), server.into());
             }
         })
-        .map_err(error::at(path))
+        .map_err(error::file_error(path))
     }
 }
 

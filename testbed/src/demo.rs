@@ -43,7 +43,7 @@ pub fn directory() -> PathBuf {
 pub fn run(config: &DemoConfig) -> ExitCode {
     let started_at = crate::clock::now();
     let transcript = Transcript::on_stdout(started_at);
-    match story(config, &transcript, started_at) {
+    match run_demo(config, &transcript, started_at) {
         Ok(()) => ExitCode::SUCCESS,
         Err(DemoError::Interrupted) => {
             transcript.note("interrupted; the cluster has been shut down");
@@ -53,17 +53,17 @@ pub fn run(config: &DemoConfig) -> ExitCode {
     }
 }
 
-fn story(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -> Result<(), DemoError> {
+fn run_demo(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -> Result<(), DemoError> {
     let prepared = prepare(config, transcript);
     let (session, images) = prepared.inspect_err(|error| transcript.failed(&error.to_string()))?;
     let cluster = Cluster { session, transcript, flavor: images.flavor };
 
-    let result = steps(&cluster, &images);
+    let result = run_steps(&cluster, &images);
     if let Err(error) = &result
         && !matches!(error, DemoError::Interrupted)
     {
         transcript.failed(&error.to_string());
-        tell_logs(&cluster, &config.directory);
+        print_logs(&cluster, &config.directory);
         if config.hold {
             leave_running(&cluster, config);
         }
@@ -87,18 +87,18 @@ fn story(config: &DemoConfig, transcript: &Transcript, started_at: Instant) -> R
     Ok(())
 }
 
-fn steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
+fn run_steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
     cluster.prepare(images)?;
     cluster.transcript.title("Applications");
 
     let applications = application::start(cluster)?;
     cluster.transcript.title("An agent is killed");
-    failure::agent(cluster, &applications)?;
+    failure::crash_agent(cluster, &applications)?;
     cluster.transcript.title("The leader node is killed");
 
-    let killed = failure::leader(cluster, &applications)?;
+    let killed = failure::kill_leader(cluster, &applications)?;
     cluster.transcript.title("The node comes back");
-    failure::comes_back(cluster, &applications, &killed)
+    failure::restart_node(cluster, &applications, &killed)
 }
 
 fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Images), DemoError> {
@@ -130,7 +130,7 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
 fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
     let (images, fallback_reason) = transcript.step("images of a web server and a store", || {
         let (images, reason) = images::ensure_or_busybox(&images::cache()).map_err(std::io::Error::other)?;
-        let outcome = match (&reason, images.built) {
+        let outcome = match (&reason, images.build_time) {
             (Some(_), _) => "BusyBox instead of Debian's nginx and Redis".to_owned(),
             (None, Some(took)) => format!("Debian's nginx and Redis, built in {:.0} s", took.as_secs_f64()),
             (None, None) => "Debian's nginx and Redis, cached".to_owned(),
@@ -145,7 +145,7 @@ fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
     Ok(images)
 }
 
-fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
+fn print_logs(cluster: &Cluster<'_>, directory: &Path) {
     for argv in [
         ["skein", "get", "pods", "-o", "wide"].as_slice(),
         &["skein", "cluster", "status"],
@@ -166,7 +166,7 @@ fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
     }
 
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    cluster.transcript.note(&match cluster.keep_evidence(&directory) {
+    cluster.transcript.note(&match cluster.save_diagnostics(&directory) {
         Ok(()) => format!(
             "the full agent logs and kernel network state are in {}/host*.log and host*.txt",
             directory.display()

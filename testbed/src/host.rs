@@ -23,15 +23,15 @@ pub use command::{Command, Process};
 pub use link::AgentState;
 
 use crate::bed::cgroups::{self, CgroupError};
-use crate::bed::{BedError, OUTSIDE, Shared};
+use crate::bed::{OUTSIDE_ADDRESS, Shared, TestbedError};
 use crate::namespace::{self, ToolError};
 use crate::process::{CommandFailed, Output};
-use crate::wire::{Bind, Setup};
+use crate::wire::{Bind, HostSetup};
 use crate::{clock, slowdown, sys};
-use link::Link;
+use link::InitConnection;
 
-const BOOT_LIMIT: Duration = Duration::from_secs(10);
-const DEATH_LIMIT: Duration = Duration::from_secs(10);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The path of the agent's data inside a host.
 const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// The path of the skein binary inside a host.
@@ -54,8 +54,8 @@ pub enum HostError {
     Agent { host: String, reason: String },
     #[error("{host}: no skein binary: build it (cargo build -p cli) or set SKEIN_BIN")]
     NoSkein { host: String },
-    #[error("{host}: did not {what} within {limit:?}")]
-    Late { host: String, what: &'static str, limit: Duration },
+    #[error("{host}: did not {what} within {timeout:?}")]
+    Timeout { host: String, what: &'static str, timeout: Duration },
     #[error(transparent)]
     Tool(#[from] ToolError),
     #[error(transparent)]
@@ -87,7 +87,7 @@ pub struct Host {
 struct Running {
     init: Child,
     network: Arc<OwnedFd>,
-    link: Arc<Link>,
+    link: Arc<InitConnection>,
 }
 
 /// The `kubectl` on this process's `PATH`, if it is outside the directories that a node searches.
@@ -136,7 +136,7 @@ impl Host {
     }
 
     pub fn cgroup_parent(&self) -> String {
-        cgroups::parent_of(&self.shared.run, &self.name)
+        cgroups::parent_of(&self.shared.run_id, &self.name)
     }
 
     pub fn is_up(&self) -> bool {
@@ -149,25 +149,26 @@ impl Host {
     }
 
     /// Boots the host with its existing disk contents, an empty /run and no agent.
-    pub fn boot(&self) -> Result<(), BedError> {
+    pub fn boot(&self) -> Result<(), TestbedError> {
         let mut running = self.lock();
         if running.is_some() {
             return Err(HostError::Up(self.name.clone()).into());
         }
 
         for directory in ["data", "srv", "stage"].map(|name| self.directory().join(name)) {
-            fs::create_dir_all(&directory).map_err(|source| BedError::File { path: directory, source })?;
+            fs::create_dir_all(&directory)
+                .map_err(|source| TestbedError::File { path: directory, source })?;
         }
 
-        cgroups::create(&self.shared.run, &self.name)?;
+        cgroups::create(&self.shared.run_id, &self.name)?;
         let started = self.start_init()?;
-        self.shared.record.add_init(&self.name, started.init.id().cast_signed())?;
+        self.shared.state_file.add_init(&self.name, started.init.id().cast_signed())?;
 
         let running = running.insert(started);
         self.plug(&running.network)?;
         running
             .link
-            .ready(BOOT_LIMIT)
+            .wait_until_ready(BOOT_TIMEOUT)
             .map_err(|reason| HostError::Boot { host: self.name.clone(), reason })?;
 
         Ok(())
@@ -183,13 +184,13 @@ impl Host {
             self.shared.switch.silence(&self.port)?;
         }
 
-        guard.take().map_or(Ok(()), |running| self.bury(running))
+        guard.take().map_or(Ok(()), |running| self.kill_and_clean_up(running))
     }
 
     /// Kills the host when the testbed shuts down. It is not an error if the host is already down.
-    pub(crate) fn end(&self) -> Result<(), HostError> {
+    pub(crate) fn shut_down(&self) -> Result<(), HostError> {
         let running = self.lock().take();
-        running.map_or(Ok(()), |running| self.bury(running))
+        running.map_or(Ok(()), |running| self.kill_and_clean_up(running))
     }
 
     /// Builds a command for the host, which can be configured further before it runs.
@@ -215,7 +216,8 @@ impl Host {
     /// Runs a closure in the host's network namespace. Sockets that it creates outlive the host's processes.
     pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> Result<T, HostError> {
         let network = self.with_running(|running| Arc::clone(&running.network))?;
-        namespace::within(network.as_fd(), action).map_err(|source| self.io("entering its network", source))
+        namespace::within(network.as_fd(), action)
+            .map_err(|source| self.io_error("entering its network", source))
     }
 
     /// A TCP connection from the host.
@@ -228,21 +230,21 @@ impl Host {
         let init = self.init_pid()?;
         let pid_namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
         let namespace = pid_namespace(init);
-        let pids = fs::read_dir("/proc").map_err(|source| self.io("reading /proc", source))?;
+        let pids = fs::read_dir("/proc").map_err(|source| self.io_error("reading /proc", source))?;
         let mut pids = pids.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
         Ok(pids.find(|outer| pid_namespace(*outer) == namespace && inner_pid(*outer) == Some(pid)))
     }
 
     /// Starts the init in new namespaces, from a dedicated thread.
-    fn start_init(&self) -> Result<Running, BedError> {
-        let io = |source| self.io("starting its init", source);
+    fn start_init(&self) -> Result<Running, TestbedError> {
+        let io = |source| self.io_error("starting its init", source);
         let flags = SockFlag::SOCK_CLOEXEC;
         let pair = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags);
         let (testbed_end, init_end) = pair.map_err(|error| io(error.into()))?;
 
         let setup = serde_json::to_string(&self.setup()).map_err(|error| io(error.into()))?;
         let program = self.shared.program.clone();
-        let spawned = namespace::on_own_thread(move || -> io::Result<(Child, OwnedFd)> {
+        let spawned = namespace::on_new_thread(move || -> io::Result<(Child, OwnedFd)> {
             let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
             unshare(namespaces | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
 
@@ -254,12 +256,12 @@ impl Host {
             Ok((command.spawn()?, network))
         });
 
-        let (init, network) = spawned.and_then(|result| result).map_err(BedError::Namespace)?;
-        let link = Link::over(testbed_end).map_err(io)?;
+        let (init, network) = spawned.and_then(|result| result).map_err(TestbedError::Namespace)?;
+        let link = InitConnection::new(testbed_end).map_err(io)?;
         Ok(Running { init, network: Arc::new(network), link })
     }
 
-    fn setup(&self) -> Setup {
+    fn setup(&self) -> HostSetup {
         let bind = |source: PathBuf, target: &str, writable| Bind { source, target: target.into(), writable };
         let skein = self.shared.skein.clone();
         let mut binds = vec![
@@ -272,11 +274,11 @@ impl Host {
         binds.extend(unlisted_kubectl().map(|binary| bind(binary, "/usr/local/bin/kubectl", false)));
         binds.extend(self.shared.config.binds.iter().cloned());
 
-        Setup {
+        HostSetup {
             hostname: self.name.clone(),
             address: self.address.to_string(),
-            outside: OUTSIDE.to_string(),
-            names: self.shared.names.clone(),
+            outside: OUTSIDE_ADDRESS.to_string(),
+            names: self.shared.host_addresses.clone(),
             stage: self.directory().join("stage"),
             binds,
             disk: Some(self.disk_path()).filter(|image| image.exists()),
@@ -286,7 +288,7 @@ impl Host {
     fn plug(&self, network: &OwnedFd) -> Result<(), ToolError> {
         self.shared.switch.plug(&self.port, network)?;
         let address = self.address;
-        let outside = OUTSIDE;
+        let outside = OUTSIDE_ADDRESS;
         let lines = format!(
             "link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {outside}\n"
         );
@@ -295,15 +297,24 @@ impl Host {
     }
 
     /// Kills the init, and with it every process in its PID namespace, then cleans up after the host.
-    fn bury(&self, mut running: Running) -> Result<(), HostError> {
-        running.init.kill().map_err(|source| self.io("killing its init", source))?;
-        let run = &self.shared.run;
+    fn kill_and_clean_up(&self, mut running: Running) -> Result<(), HostError> {
+        running.init.kill().map_err(|source| self.io_error("killing its init", source))?;
+        let run = &self.shared.run_id;
         let name = &self.name;
 
-        let deadline = clock::now() + slowdown::stretch(DEATH_LIMIT);
-        while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
+        let deadline = clock::now() + slowdown::stretch(EXIT_TIMEOUT);
+        while running
+            .init
+            .try_wait()
+            .map_err(|source| self.io_error("waiting for its init", source))?
+            .is_none()
+        {
             if clock::now() > deadline {
-                return Err(HostError::Late { host: name.clone(), what: "shut down", limit: DEATH_LIMIT });
+                return Err(HostError::Timeout {
+                    host: name.clone(),
+                    what: "shut down",
+                    limit: EXIT_TIMEOUT,
+                });
             }
 
             cgroups::thaw(run, name);
@@ -315,7 +326,7 @@ impl Host {
         cgroups::remove_host(run, name)?;
 
         // A failure is harmless: a later testbed also compares start times.
-        let _ = self.shared.record.remove_init(name);
+        let _ = self.shared.state_file.remove_init(name);
         Ok(())
     }
 
@@ -327,11 +338,11 @@ impl Host {
         &self.shared.config.env
     }
 
-    pub(crate) fn io(&self, what: &'static str, source: io::Error) -> HostError {
+    pub(crate) fn io_error(&self, what: &'static str, source: io::Error) -> HostError {
         HostError::Io { host: self.name.clone(), what, source }
     }
 
-    fn link(&self) -> Result<Arc<Link>, HostError> {
+    fn link(&self) -> Result<Arc<InitConnection>, HostError> {
         self.with_running(|running| Arc::clone(&running.link))
     }
 

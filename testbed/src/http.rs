@@ -20,7 +20,7 @@ pub enum HttpError {
     #[error("the connection broke: {0}")]
     Io(#[from] io::Error),
     #[error("invalid HTTP response: {0:?}")]
-    Nonsense(String),
+    InvalidResponse(String),
     #[error("{code}: {message}")]
     Refused { code: u16, message: String },
 }
@@ -28,26 +28,26 @@ pub enum HttpError {
 /// The status and relevant headers of a response.
 struct Head {
     code: u16,
-    chunked: bool,
-    warned: bool,
+    is_chunked: bool,
+    has_warning: bool,
 }
 
 /// A client for one agent's socket.
 #[derive(Debug, Clone)]
 pub struct Api {
     socket: PathBuf,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Api {
     /// A client for the agent of the host whose init has this PID.
     pub fn for_init(pid: i32) -> Api {
-        Api { socket: format!("/proc/{pid}/root{AGENT_SOCKET}").into(), patience: Duration::from_secs(60) }
+        Api { socket: format!("/proc/{pid}/root{AGENT_SOCKET}").into(), timeout: Duration::from_secs(60) }
     }
 
     /// Sets the read timeout for responses.
-    pub fn patient(self, patience: Duration) -> Api {
-        Api { patience, ..self }
+    pub fn with_timeout(self, patience: Duration) -> Api {
+        Api { timeout: patience, ..self }
     }
 
     fn send(
@@ -59,7 +59,7 @@ impl Api {
     ) -> Result<(Head, BufReader<UnixStream>), HttpError> {
         let failed = |cause| HttpError::Connect { path: self.socket.clone(), cause };
         let mut stream = UnixStream::connect(&self.socket).map_err(failed)?;
-        let timeout = crate::slowdown::stretch(self.patience);
+        let timeout = crate::slowdown::stretch(self.timeout);
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
 
@@ -75,16 +75,22 @@ impl Api {
     }
 
     /// Sends a request and returns its JSON response. A status of 400 or above is an error.
-    pub fn ask(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<Value, HttpError> {
-        self.answer(method, path, content_type, body).map(|(value, _)| value)
+    pub fn request(
+        &self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &str,
+    ) -> Result<Value, HttpError> {
+        self.exchange(method, path, content_type, body).map(|(value, _)| value)
     }
 
     /// Sends a GET, and also returns whether the response had a `Warning` header.
-    pub fn get_warned(&self, path: &str) -> Result<(Value, bool), HttpError> {
-        self.answer("GET", path, "application/json", "")
+    pub fn get_with_warning(&self, path: &str) -> Result<(Value, bool), HttpError> {
+        self.exchange("GET", path, "application/json", "")
     }
 
-    fn answer(
+    fn exchange(
         &self,
         method: &str,
         path: &str,
@@ -95,7 +101,7 @@ impl Api {
         let code = head.code;
 
         let mut bytes = Vec::new();
-        if head.chunked {
+        if head.is_chunked {
             while read_chunk(&mut reader, &mut bytes)? {}
         } else {
             reader.read_to_end(&mut bytes)?;
@@ -103,7 +109,7 @@ impl Api {
 
         let value: Value = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
         if code < 400 {
-            return Ok((value, head.warned));
+            return Ok((value, head.has_warning));
         }
 
         let message = value["message"]
@@ -114,26 +120,26 @@ impl Api {
     }
 
     pub fn get(&self, path: &str) -> Result<Value, HttpError> {
-        self.ask("GET", path, "application/json", "")
+        self.request("GET", path, "application/json", "")
     }
 
     pub fn post(&self, path: &str, body: &Value) -> Result<Value, HttpError> {
-        self.ask("POST", path, "application/json", &body.to_string())
+        self.request("POST", path, "application/json", &body.to_string())
     }
 
     pub fn merge(&self, path: &str, body: &Value) -> Result<Value, HttpError> {
-        self.ask("PATCH", path, "application/merge-patch+json", &body.to_string())
+        self.request("PATCH", path, "application/merge-patch+json", &body.to_string())
     }
 
     pub fn delete(&self, path: &str) -> Result<Value, HttpError> {
-        self.ask("DELETE", path, "application/json", "")
+        self.request("DELETE", path, "application/json", "")
     }
 
     /// Starts a watch, and returns an iterator over its events.
     pub fn watch(&self, path: &str) -> Result<Events, HttpError> {
         let (Head { code, .. }, reader) = self.send("GET", path, "application/json", "")?;
         if code == 200 {
-            Ok(Events { reader, waiting: Vec::new() })
+            Ok(Events { reader, buffer: Vec::new() })
         } else {
             Err(HttpError::Refused { code, message: path.into() })
         }
@@ -157,14 +163,14 @@ fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
     let header = |name: &str| response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
     Ok(Head {
         code: response.code.ok_or_else(|| invalid_response(&bytes))?,
-        chunked: header("transfer-encoding")
+        is_chunked: header("transfer-encoding")
             .is_some_and(|header| header.value.eq_ignore_ascii_case(b"chunked")),
-        warned: header("warning").is_some(),
+        has_warning: header("warning").is_some(),
     })
 }
 
 fn invalid_response(bytes: &[u8]) -> HttpError {
-    HttpError::Nonsense(String::from_utf8_lossy(bytes).into_owned())
+    HttpError::InvalidResponse(String::from_utf8_lossy(bytes).into_owned())
 }
 
 /// Appends one chunk of a chunked body; `false` at its end.
@@ -188,7 +194,7 @@ fn read_chunk(reader: &mut impl BufRead, bytes: &mut Vec<u8>) -> Result<bool, Ht
 /// The events of a watch.
 pub struct Events {
     reader: BufReader<UnixStream>,
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Iterator for Events {
@@ -196,12 +202,12 @@ impl Iterator for Events {
 
     fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(at) = self.waiting.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.waiting.drain(..=at).collect();
+            if let Some(at) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=at).collect();
                 return serde_json::from_slice(&line).ok();
             }
 
-            if !read_chunk(&mut self.reader, &mut self.waiting).ok()? {
+            if !read_chunk(&mut self.reader, &mut self.buffer).ok()? {
                 return None;
             }
         }
@@ -220,8 +226,8 @@ mod tests {
 
         let head = read_head(&mut reader).unwrap();
         assert_eq!(head.code, 200);
-        assert!(head.chunked);
-        assert!(head.warned);
+        assert!(head.is_chunked);
+        assert!(head.has_warning);
 
         let mut body = Vec::new();
         while read_chunk(&mut reader, &mut body).unwrap() {}

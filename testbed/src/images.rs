@@ -72,7 +72,7 @@ pub struct Images {
     pub web: PathBuf,
     pub store: PathBuf,
     /// How long the build took; `None` if the images were cached.
-    pub built: Option<Duration>,
+    pub build_time: Option<Duration>,
 }
 
 /// `SKEIN_CACHE`, or `.cache` of the checkout that this binary was built in, or /var/lib/skein-testbed.
@@ -93,9 +93,9 @@ pub fn cache() -> PathBuf {
 
 /// Returns the archives, building them if they are not cached. Several processes may call this concurrently.
 pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
-    let directory = cache.join("images").join(key());
+    let directory = cache.join("images").join(recipe_hash());
     let _lock = lock(&directory)?;
-    let directory = directory.canonicalize().map_err(|error| at(&directory, error))?;
+    let directory = directory.canonicalize().map_err(|error| file_error(&directory, error))?;
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
     let started_at = clock::now();
 
@@ -109,7 +109,7 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
         directory,
         web,
         store: redis,
-        built: missing.then(|| started_at.elapsed()),
+        build_time: missing.then(|| started_at.elapsed()),
     })
 }
 
@@ -126,13 +126,13 @@ pub fn ensure_or_busybox(cache: &Path) -> Result<(Images, Option<ImageError>), I
 
 /// Creates the directory of an image, and waits until no other process builds there.
 fn lock(directory: &Path) -> Result<Flock<File>, ImageError> {
-    fs::create_dir_all(directory).map_err(|error| at(directory, error))?;
+    fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     let path = directory.join("lock");
-    let file = File::create(&path).map_err(|error| at(&path, error))?;
-    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| at(&path, error.into()))
+    let file = File::create(&path).map_err(|error| file_error(&path, error))?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| file_error(&path, error.into()))
 }
 
-fn key() -> String {
+fn recipe_hash() -> String {
     let recipe = format!("{RECIPE} {SUITE} {PACKAGES} {NGINX_CONF}");
     hex::encode(Sha256::digest(recipe)).chars().take(12).collect()
 }
@@ -142,17 +142,17 @@ fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
     let base_file = directory.join("base.layer");
 
     let base = root::with_debian(&directory.join("root"), SUITE, PACKAGES, &mirror, |root| {
-        let entries = layer::entries(root).map_err(|error| at(root, error))?;
-        Layer::write(&base_file, &entries).map_err(|error| at(&base_file, error))
+        let entries = layer::entries(root).map_err(|error| file_error(root, error))?;
+        Layer::write(&base_file, &entries).map_err(|error| file_error(&base_file, error))
     })?;
     for (archive, image) in [(web, web_image()), (redis, redis_image())] {
         let file = archive.with_extension("layer");
-        let top = Layer::write(&file, &image.files).map_err(|error| at(&file, error))?;
-        archive::write(archive, &image, &[&base, &top]).map_err(|error| at(archive, error))?;
-        fs::remove_file(&file).map_err(|error| at(&file, error))?;
+        let top = Layer::write(&file, &image.files).map_err(|error| file_error(&file, error))?;
+        archive::write(archive, &image, &[&base, &top]).map_err(|error| file_error(archive, error))?;
+        fs::remove_file(&file).map_err(|error| file_error(&file, error))?;
     }
 
-    fs::remove_file(&base_file).map_err(|error| at(&base_file, error))
+    fs::remove_file(&base_file).map_err(|error| file_error(&base_file, error))
 }
 
 fn web_image() -> Image {
@@ -193,6 +193,6 @@ fn config(command: &[&str], port: &str, stop: &str) -> Value {
     })
 }
 
-fn at(path: &Path, source: io::Error) -> ImageError {
+fn file_error(path: &Path, source: io::Error) -> ImageError {
     ImageError::File { path: path.to_owned(), source }
 }

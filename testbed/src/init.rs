@@ -21,10 +21,10 @@ use nix::unistd::Pid;
 
 use crate::clock;
 use crate::sys;
-use crate::wire::{self, End, Order, Report, Setup};
+use crate::wire::{self, End, HostSetup, Report, Request};
 
 /// The delay before a dead agent is restarted. It matches `RestartSec` in skein's systemd unit.
-const RESTART_AFTER: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 /// CAP_SYS_MODULE, CAP_SYS_BOOT and CAP_SYS_TIME, whose effects would reach beyond the host.
 const DROPPED_CAPABILITIES: [u32; 3] = [16, 22, 25];
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -55,7 +55,7 @@ pub fn main(setup: &str) -> io::Result<()> {
 
     let children = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     let prepared =
-        serde_json::from_str::<Setup>(setup).map_err(|error| error.to_string()).and_then(|setup| {
+        serde_json::from_str::<HostSetup>(setup).map_err(|error| error.to_string()).and_then(|setup| {
             root::build(&setup).map_err(|error| error.to_string())?;
             DROPPED_CAPABILITIES
                 .into_iter()
@@ -106,7 +106,7 @@ fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
         }
 
         let Some((request, fds)) = wire::recv(control)? else { return Ok(()) };
-        if let Some(report) = init.obey(request, fds) {
+        if let Some(report) = init.handle(request, fds) {
             wire::send(control, &report, &[])?;
         }
     }
@@ -119,14 +119,14 @@ impl Init {
         u16::try_from(remaining).map_or(PollTimeout::MAX, PollTimeout::from)
     }
 
-    fn obey(&mut self, request: Order, fds: Vec<OwnedFd>) -> Option<Report> {
+    fn handle(&mut self, request: Request, fds: Vec<OwnedFd>) -> Option<Report> {
         match request {
-            Order::Run { id, argv, env } => Some(self.run(id, &argv, &env, fds)),
-            Order::Signal { id, signal } => {
+            Request::Run { id, argv, env } => Some(self.run(id, &argv, &env, fds)),
+            Request::Signal { id, signal } => {
                 signal_group(self.commands.get(&id).copied(), signal);
                 None
             }
-            Order::StartAgent { argv, env, restart } => {
+            Request::StartAgent { argv, env, restart } => {
                 let log = fds.into_iter().next()?;
                 if self.agent.as_ref().is_some_and(|a| a.pid.is_some()) {
                     return Some(Report::AgentNotStarted {
@@ -137,14 +137,14 @@ impl Init {
                 let agent = Agent { argv, env, log, restart, pid: None, restart_at: None };
                 Some(self.agent.insert(agent).start())
             }
-            Order::SignalAgent { signal, disable_restart } => {
+            Request::SignalAgent { signal, disable_restart } => {
                 let agent = self.agent.as_mut()?;
                 if disable_restart {
                     agent.restart = false;
                     agent.restart_at = None;
                 }
 
-                signal_one(agent.pid, signal);
+                signal_process(agent.pid, signal);
                 None
             }
         }
@@ -174,14 +174,14 @@ impl Init {
                 Ok(WaitStatus::StillAlive) | Err(_) => return reports,
                 Ok(_) => continue,
             };
-            reports.extend(self.ended(pid, end));
+            reports.extend(self.record_exit(pid, end));
         }
     }
 
-    fn ended(&mut self, pid: Pid, end: End) -> Option<Report> {
+    fn record_exit(&mut self, pid: Pid, end: End) -> Option<Report> {
         if let Some(agent) = self.agent.as_mut().filter(|a| a.pid == Some(pid)) {
             agent.pid = None;
-            agent.restart_at = agent.restart.then(|| clock::now() + RESTART_AFTER);
+            agent.restart_at = agent.restart.then(|| clock::now() + RESTART_DELAY);
             return Some(Report::AgentExited { pid: pid.as_raw(), end });
         }
 
@@ -223,7 +223,7 @@ fn spawn(
     let mut command = Command::new(program);
     command.args(args).env_clear().envs(ENVIRONMENT).envs(env.iter().cloned()).current_dir("/");
     command.stdin(input).stdout(output).stderr(error).process_group(0);
-    sys::no_blocked_signals(&mut command);
+    sys::unblock_signals(&mut command);
 
     let child = command.spawn()?;
     Ok(Pid::from_raw(child.id().cast_signed()))
@@ -235,7 +235,7 @@ fn signal_group(leader: Option<Pid>, signal: i32) {
     }
 }
 
-fn signal_one(pid: Option<Pid>, signal: i32) {
+fn signal_process(pid: Option<Pid>, signal: i32) {
     if let (Some(pid), Ok(signal)) = (pid, Signal::try_from(signal)) {
         let _ = nix::sys::signal::kill(pid, signal);
     }

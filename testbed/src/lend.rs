@@ -9,10 +9,10 @@ use crate::small_image;
 
 /// Runs a command with an administrator's kubeconfig in `KUBECONFIG`, and the small image on every host.
 pub fn run(directory: &Path, command: &[String]) -> Result<ExitStatus, BenchError> {
-    let cluster = Cluster::start(&BenchConfig::small(directory)?)?;
-    let kubeconfig = cluster.bed.directory().join("kubeconfig");
+    let cluster = Cluster::start(&BenchConfig::with_small_image(directory)?)?;
+    let kubeconfig = cluster.testbed.directory().join("kubeconfig");
     std::fs::write(&kubeconfig, cluster.host(0).ok(["skein", "kubeconfig"])?)?;
     let mut child = Command::new("env");
     child.args(command).env("KUBECONFIG", kubeconfig).env("IMAGE", small_image::NAME);
-    Ok(cluster.bed.outside().within(|| child.status())??)
+    Ok(cluster.testbed.outside().within(|| child.status())??)
 }

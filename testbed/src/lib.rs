@@ -1,6 +1,6 @@
 //! Test clusters made of namespaces on one machine, plus the demo and its images.
 //!
-//! A [`Bed`] is a virtual switch, some [`Host`]s and an external network. Everything lives in its own
+//! A [`Testbed`] is a virtual switch, some [`Host`]s and an external network. Everything lives in its own
 //! namespaces and cgroups and ends with the process. The machine's interfaces, firewall rules, mounts and
 //! clock are never touched.
 
@@ -27,7 +27,7 @@ mod sys;
 pub mod wire;
 
 pub use ::scenario::{process, report};
-pub use bed::{Bed, BedConfig, BedError};
+pub use bed::{Testbed, TestbedConfig, TestbedError};
 pub use host::{Host, HostError, Kind};
 pub use outside::Outside;
 pub use process::Output;

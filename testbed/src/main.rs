@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use testbed::cluster::Fault;
-use testbed::lacking::Syncs;
-use testbed::playground::Place;
+use testbed::lacking::SyncKind;
+use testbed::playground::ClusterDirectory;
 use testbed::{bench, chaos, demo, images, init, lacking, lend, playground};
 
 /// Run multi-host test clusters on one machine, and inject faults into them.
@@ -16,11 +16,11 @@ use testbed::{bench, chaos, demo, images, init, lacking, lend, playground};
 #[command(name = "testbed", version, disable_help_subcommand = true)]
 struct Cli {
     #[command(subcommand)]
-    command: Subject,
+    command: Commands,
 }
 
 #[derive(Debug, Subcommand)]
-enum Subject {
+enum Commands {
     #[command(flatten)]
     Playground(playground::Action),
     #[command(flatten)]
@@ -44,7 +44,7 @@ enum Subject {
     /// Build the demo's images if they are missing, and print their paths.
     Images,
     /// Run the named benchmarks, or all of them. `store` compares the store with etcd.
-    #[command(after_help = bench::PARTS)]
+    #[command(after_help = bench::HELP)]
     Bench { only: Vec<String> },
     /// Inject random faults while clients use the store, then check the history for consistency.
     ChaosStore {
@@ -102,7 +102,7 @@ enum Subject {
         #[arg(long)]
         once: Option<PathBuf>,
         #[arg(long, value_enum, default_value_t, requires = "once")]
-        of: Syncs,
+        of: SyncKind,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
@@ -133,7 +133,7 @@ fn main() -> ExitCode {
     let matches = Cli::command()
         .mut_subcommands(|command| {
             if Fault::has_subcommand(command.get_name()) {
-                command.args(Place::augment_args(clap::Command::new("")).get_arguments())
+                command.args(ClusterDirectory::augment_args(clap::Command::new("")).get_arguments())
             } else {
                 command
             }
@@ -150,54 +150,54 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
+fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
     match command {
-        Subject::Playground(action) => playground::run(action)?,
-        Subject::Fault(fault) => {
+        Commands::Playground(action) => playground::run(action)?,
+        Commands::Fault(fault) => {
             let directory = matches.subcommand().and_then(|(_, flags)| flags.get_one("directory").cloned());
-            playground::inject(fault, &Place { directory })?;
+            playground::inject(fault, &ClusterDirectory { directory })?;
         }
-        Subject::ServeCluster { launch } => playground::serve(&launch)?,
-        Subject::Demo { once, hold, directory } => {
+        Commands::ServeCluster { launch } => playground::serve(&launch)?,
+        Commands::Demo { once, hold, directory } => {
             let config =
                 demo::DemoConfig { directory: directory.unwrap_or_else(demo::directory), once, hold };
             return Ok(demo::run(&config));
         }
-        Subject::Run(args) => return Ok(testbed::scenario::run(&args)),
-        Subject::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
-        Subject::Images => {
+        Commands::Run(args) => return Ok(testbed::scenario::run(&args)),
+        Commands::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
+        Commands::Images => {
             let archives = images::ensure(&images::cache()).map_err(io::Error::other)?;
             println!("{}\n{}", archives.web.display(), archives.store.display());
         }
-        Subject::Bench { only } => bench(only)?,
-        Subject::ChaosStore { seconds, seed, hosts, voters, directory } => {
+        Commands::Bench { only } => bench(only)?,
+        Commands::ChaosStore { seconds, seed, hosts, voters, directory } => {
             let directory = directory.unwrap_or_else(|| images::cache().join("chaos"));
             let seed = seed.unwrap_or_else(|| u64::from(std::process::id()));
             let config = chaos::ChaosConfig { directory, hosts, voters, seconds, seed };
             println!("{}", chaos::run(&config).map_err(io::Error::other)?.text);
         }
-        Subject::CheckHistory { history } => {
-            println!("{}", chaos::judge_again(&history).map_err(io::Error::other)?)
+        Commands::CheckHistory { history } => {
+            println!("{}", chaos::check_saved_history(&history).map_err(io::Error::other)?)
         }
-        Subject::WithCluster { command, directory } => {
+        Commands::WithCluster { command, directory } => {
             let directory = directory.unwrap_or_else(|| images::cache().join("lend"));
             let status = lend::run(&directory, &command).map_err(io::Error::other)?;
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
-        Subject::HostInit { setup } => init::main(&setup)?,
-        Subject::Echo { address } => init::echo(&address)?,
-        Subject::WithoutNetfilter { command } => return Err(lacking::without_netfilter(&command)),
-        Subject::WithoutWireguard { command } => return Err(lacking::without_wireguard(&command)),
-        Subject::WithoutVxlan { command } => return Err(lacking::without_vxlan(&command)),
-        Subject::WithoutSync { once: None, command, .. } => return Err(lacking::without_sync(&command)),
-        Subject::WithoutSync { once: Some(trigger), of, command } => {
-            return Err(lacking::without_sync_once(of, trigger, &command));
+        Commands::HostInit { setup } => init::main(&setup)?,
+        Commands::Echo { address } => init::echo(&address)?,
+        Commands::WithoutNetfilter { command } => return Err(lacking::without_netfilter(&command)),
+        Commands::WithoutWireguard { command } => return Err(lacking::without_wireguard(&command)),
+        Commands::WithoutVxlan { command } => return Err(lacking::without_vxlan(&command)),
+        Commands::WithoutSync { once: None, command, .. } => return Err(lacking::without_sync(&command)),
+        Commands::WithoutSync { once: Some(trigger), of, command } => {
+            return Err(lacking::without_sync_while(of, trigger, &command));
         }
-        Subject::SlowSync { trigger, milliseconds, command } => {
+        Commands::SlowSync { trigger, milliseconds, command } => {
             return Err(lacking::slow_sync(trigger, Duration::from_millis(milliseconds), &command));
         }
-        Subject::DelaySyncs { file, command } => return Err(lacking::delay_syncs(file, &command)),
-        Subject::Hold { directory } => hold(directory)?,
+        Commands::DelaySyncs { file, command } => return Err(lacking::delay_syncs(file, &command)),
+        Commands::Hold { directory } => hold(directory)?,
     }
 
     Ok(ExitCode::SUCCESS)
@@ -210,17 +210,17 @@ fn bench(only: Vec<String>) -> io::Result<()> {
         return bench::store::run(&directory, &only[1..]).map_err(io::Error::other);
     }
 
-    let config = bench::BenchConfig { only, ..bench::BenchConfig::small(&directory)? };
+    let config = bench::BenchConfig { selected: only, ..bench::BenchConfig::with_small_image(&directory)? };
     bench::run(&config).map_err(io::Error::other)
 }
 
 /// For the test that kills a testbed's process: creates a testbed, prints its run ID and init PIDs, then sleeps.
 fn hold(directory: PathBuf) -> io::Result<()> {
-    let bed =
-        testbed::Bed::create(testbed::BedConfig::new("hold", 2, directory)).map_err(io::Error::other)?;
+    let testbed = testbed::Testbed::create(testbed::TestbedConfig::new("hold", 2, directory))
+        .map_err(io::Error::other)?;
     let pids: Vec<String> =
-        bed.hosts().iter().filter_map(|h| h.init_pid().ok()).map(|p| p.to_string()).collect();
-    println!("{} {}", bed.run_id(), pids.join(" "));
+        testbed.hosts().iter().filter_map(|h| h.init_pid().ok()).map(|p| p.to_string()).collect();
+    println!("{} {}", testbed.run_id(), pids.join(" "));
 
     loop {
         std::thread::sleep(std::time::Duration::from_secs(60));

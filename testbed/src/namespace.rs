@@ -15,13 +15,13 @@ use crate::sys;
 pub enum ToolError {
     #[error("{program} cannot be started: {source}; install the package that has it (iproute2, nftables)")]
     Missing { program: &'static str, source: io::Error },
-    #[error("{program} failed:\n{script}\n{complaint}")]
-    Refused { program: &'static str, script: String, complaint: String },
+    #[error("{program} failed:\n{script}\n{stderr}")]
+    Failed { program: &'static str, script: String, stderr: String },
 }
 
 /// Creates a network namespace, which exists as long as the descriptor is open.
 pub fn new_network() -> io::Result<OwnedFd> {
-    on_own_thread(|| {
+    on_new_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         current_network()
     })?
@@ -34,14 +34,14 @@ pub fn current_network() -> io::Result<OwnedFd> {
 
 /// Runs a closure in a network namespace. Sockets that it creates stay in that namespace.
 pub fn within<T: Send>(namespace: BorrowedFd<'_>, action: impl FnOnce() -> T + Send) -> io::Result<T> {
-    on_own_thread(|| {
+    on_new_thread(|| {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         Ok(action())
     })?
 }
 
 /// Runs a closure on a temporary thread, so that its changes to thread state do not affect the caller.
-pub fn on_own_thread<T: Send>(action: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub fn on_new_thread<T: Send>(action: impl FnOnce() -> T + Send) -> io::Result<T> {
     crate::clock::threads(|scope| {
         let thread =
             std::thread::Builder::new().name("testbed-namespace".to_owned()).spawn_scoped(scope, action)?;
@@ -50,7 +50,7 @@ pub fn on_own_thread<T: Send>(action: impl FnOnce() -> T + Send) -> io::Result<T
 }
 
 /// Feeds a script to a tool inside a network namespace.
-pub fn tool(
+pub fn run_tool(
     namespace: BorrowedFd<'_>,
     program: &'static str,
     args: &[&str],
@@ -73,10 +73,10 @@ pub fn tool(
     }
 
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ToolError::Refused { program, script: script.to_owned(), complaint: stderr })
+    Err(ToolError::Failed { program, script: script.to_owned(), complaint: stderr })
 }
 
 /// Runs several `ip` commands, one per line, in a single process.
 pub fn ip(namespace: &impl AsFd, lines: &str) -> Result<(), ToolError> {
-    tool(namespace.as_fd(), "ip", &["-batch", "-"], lines)
+    run_tool(namespace.as_fd(), "ip", &["-batch", "-"], lines)
 }

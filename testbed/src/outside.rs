@@ -12,7 +12,7 @@ use crate::namespace;
 use crate::process::{self, Output};
 use crate::{slowdown, sys};
 
-const COMMAND_LIMIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handle to the external network. Clones refer to the same namespace.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ impl Outside {
         let mut command = Command::new(program);
         command.args(args);
         self.enter(&mut command)?;
-        process::run(command, argv.join(" "), &[], slowdown::stretch(COMMAND_LIMIT))
+        process::run(command, argv.join(" "), &[], slowdown::stretch(COMMAND_TIMEOUT))
     }
 
     /// Makes a command start in the external network.

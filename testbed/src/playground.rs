@@ -39,17 +39,17 @@ pub enum Action {
         #[command(flatten)]
         machines: Machines,
         #[command(flatten)]
-        place: Place,
+        location: ClusterDirectory,
     },
     /// Show the nodes, the active faults and the forwarded ports.
     Status {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
         #[command(flatten)]
-        place: Place,
+        location: ClusterDirectory,
     },
     /// Print an administrator's kubeconfig for clients on this machine.
-    Kubeconfig(Place),
+    Kubeconfig(ClusterDirectory),
     /// Open a shell or run a command on a node, or in the clients' network.
     Shell {
         /// A node's name, or outside.
@@ -58,7 +58,7 @@ pub enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
         #[command(flatten)]
-        place: Place,
+        location: ClusterDirectory,
     },
     /// Forward a loopback port to a TCP port of the nodes. Services are forwarded without this.
     Forward {
@@ -71,10 +71,10 @@ pub enum Action {
         #[arg(long)]
         local: Option<u16>,
         #[command(flatten)]
-        place: Place,
+        location: ClusterDirectory,
     },
     /// Stop the cluster and delete its disks. Logs are kept.
-    Down(Place),
+    Down(ClusterDirectory),
 }
 
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
@@ -85,7 +85,7 @@ pub enum Format {
 }
 
 #[derive(Debug, Args)]
-pub struct Place {
+pub struct ClusterDirectory {
     /// The cluster's directory [default: /var/lib/skein-testbed/cluster, or .cache/cluster in a checkout].
     #[arg(long)]
     pub directory: Option<PathBuf>,
@@ -115,25 +115,25 @@ fn show_progress(mut messages: ChildStderr) -> io::Result<JoinHandle<()>> {
 
 pub fn run(action: Action) -> io::Result<()> {
     match action {
-        Action::Up { nodes, driver, allow_pulls, bare, machines, place: location } => {
+        Action::Up { nodes, driver, allow_pulls, bare, machines, location } => {
             machines.validate(driver, bare).map_err(io::Error::other)?;
             let config = ClusterConfig { nodes, directory: location.path()?, driver, allow_pulls, machines };
             location.up(&Launch { config, bare })?;
         }
-        Action::Status { output: Format::Text, place: location } => {
-            print(&location.ask::<Status>(&Request::Status)?.to_string())?;
+        Action::Status { output: Format::Text, location } => {
+            print(&location.request::<Status>(&Request::Status)?.to_string())?;
         }
-        Action::Status { output: Format::Json, place: location } => {
-            print(&(serde_json::to_string_pretty(&location.ask::<Status>(&Request::Status)?)? + "\n"))?;
+        Action::Status { output: Format::Json, location } => {
+            print(&(serde_json::to_string_pretty(&location.request::<Status>(&Request::Status)?)? + "\n"))?;
         }
-        Action::Kubeconfig(location) => print(&location.ask::<String>(&Request::Kubeconfig)?)?,
-        Action::Shell { host, command, place: location } => {
+        Action::Kubeconfig(location) => print(&location.request::<String>(&Request::Kubeconfig)?)?,
+        Action::Shell { host, command, location } => {
             let argv = location.shell(host, command)?;
             let (program, args) = argv.split_first().ok_or(io::ErrorKind::InvalidData)?;
             return Err(Command::new(program).args(args).exec());
         }
-        Action::Forward { port, address, local, place: location } => {
-            println!("{}", location.ask::<Endpoint>(&Request::Forward { port, address, local })?.local);
+        Action::Forward { port, address, local, location } => {
+            println!("{}", location.request::<Endpoint>(&Request::Forward { port, address, local })?.local);
         }
         Action::Down(location) => location.down()?,
     }
@@ -142,10 +142,10 @@ pub fn run(action: Action) -> io::Result<()> {
 }
 
 /// Applies a fault to the running cluster, and prints it with its targets resolved.
-pub fn inject(fault: Fault, location: &Place) -> io::Result<()> {
+pub fn inject(fault: Fault, location: &ClusterDirectory) -> io::Result<()> {
     fault.validate().map_err(io::Error::other)?;
     let is_for_all = matches!(fault, Fault::Start { target: None } | Fault::Resume { target: None });
-    let Applied { description, nodes } = location.ask(&Request::Inject(fault))?;
+    let Applied { description, nodes } = location.request(&Request::Inject(fault))?;
     match (is_for_all, nodes.is_empty()) {
         (true, true) => println!("nothing to {description}"),
         (true, false) => println!("{description} {}", nodes.join(" ")),
@@ -155,7 +155,7 @@ pub fn inject(fault: Fault, location: &Place) -> io::Result<()> {
     Ok(())
 }
 
-impl Place {
+impl ClusterDirectory {
     fn path(&self) -> io::Result<PathBuf> {
         if !nix::unistd::geteuid().is_root() {
             return Err(io::Error::other(format!("{} requires root: run it with sudo", program())));
@@ -177,7 +177,7 @@ impl Place {
         Ok(forward::connect_unix(&self.path()?.join(protocol::CONTROL_SOCKET)).is_ok())
     }
 
-    fn ask<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
+    fn request<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
         let directory = self.path()?;
         let stream = forward::connect_unix(&directory.join(protocol::CONTROL_SOCKET)).map_err(|error| {
             let path = directory.display();
@@ -236,7 +236,7 @@ let down = self.hint("down");
         // The owner closes its output once it no longer depends on this process.
         report.skip_until(b'\n')?;
 
-        let status: Status = self.ask(&Request::Status)?;
+        let status: Status = self.request(&Request::Status)?;
         print!("{status}");
 
         if !launch.bare {
@@ -267,7 +267,7 @@ let down = self.hint("down");
         if !self.is_running()? {
             let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("demo"));
             if let Some(init) = bed::init_of(&directory, &node) {
-                return Ok(cluster::shell_in(init, &node, &command));
+                return Ok(cluster::shell_command(init, &node, &command));
             }
 
             if bed::owner_of(&directory).is_some() {
@@ -278,13 +278,13 @@ let down = self.hint("down");
             }
         }
 
-        self.ask(&Request::Shell { node, command })
+        self.request(&Request::Shell { node, command })
     }
 
     fn down(&self) -> io::Result<()> {
         let directory = self.path()?;
         if self.is_running()? {
-            let pid: i32 = self.ask(&Request::Down)?;
+            let pid: i32 = self.request(&Request::Down)?;
             let has_exited = || bed::process_start(pid).is_none().then_some(());
             let timed_out =
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));

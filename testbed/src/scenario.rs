@@ -24,7 +24,7 @@ use scenario::play::{Outcome, RESULTS, report};
 use scenario::session::INVALID;
 use scenario::step::Action;
 
-use crate::bed::{self, BedError};
+use crate::bed::{self, TestbedError};
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind, Machines};
 use crate::report::terminal;
 use play::Chaos;
@@ -101,7 +101,7 @@ fn parse_minutes(text: &str) -> Result<Duration, String> {
         .ok_or("expected a number above 0, up to 10080".into())
 }
 
-fn invalid(error: impl std::fmt::Display) -> ExitCode {
+fn exit_invalid(error: impl std::fmt::Display) -> ExitCode {
     eprintln!("error: {error}");
     ExitCode::from(INVALID)
 }
@@ -110,7 +110,7 @@ fn invalid(error: impl std::fmt::Display) -> ExitCode {
 pub fn run(args: &RunArgs) -> ExitCode {
     let scenario = match Scenario::read(&args.file, &Site::testbed(bed::find_skein())) {
         Ok(scenario) => scenario,
-        Err(error) => return invalid(error),
+        Err(error) => return exit_invalid(error),
     };
 
     if args.check {
@@ -119,20 +119,22 @@ pub fn run(args: &RunArgs) -> ExitCode {
     }
 
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
-    conduct(&args.common, "run", &scenario, seed, |session| play::scenario(session, &scenario, seed))
+    run_on_new_cluster(&args.common, "run", &scenario, seed, |session| {
+        play::scenario(session, &scenario, seed)
+    })
 }
 
 /// Plays a random plan, with the exit codes of [`run`].
 pub fn chaos(args: &ChaosArgs) -> ExitCode {
     let site = Site::testbed(bed::find_skein());
     let scenario = match &args.file {
-        Some(path) => Scenario::read(path, &site).map_err(invalid),
-        None => {
-            Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/"), &site).map_err(invalid).map(|scenario| {
+        Some(path) => Scenario::read(path, &site).map_err(exit_invalid),
+        None => Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/"), &site).map_err(exit_invalid).map(
+            |scenario| {
                 let action = Action::Apply { name: "the built-in web application".into(), text: WEB.into() };
                 Scenario { setup: vec![Step { line: 1, at: Duration::ZERO, action }], ..scenario }
-            })
-        }
+            },
+        ),
     };
 
     let mut scenario = match scenario {
@@ -143,7 +145,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
     scenario.nodes = args.nodes.map_or(scenario.nodes, usize::from);
 
     if scenario.nodes < 3 {
-        return invalid("chaos needs at least three nodes: pass --nodes 3");
+        return exit_invalid("chaos needs at least three nodes: pass --nodes 3");
     }
 
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
@@ -175,11 +177,13 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         skew_ms,
     };
 
-    conduct(&args.common, "chaos-run", &scenario, seed, |session| play::chaos(session, &scenario, &chaos))
+    run_on_new_cluster(&args.common, "chaos-run", &scenario, seed, |session| {
+        play::chaos(session, &scenario, &chaos)
+    })
 }
 
 /// Starts a cluster, runs `play` on it, and writes the results.
-fn conduct(
+fn run_on_new_cluster(
     args: &CommonArgs,
     default_directory: &str,
     scenario: &Scenario,
@@ -187,7 +191,7 @@ fn conduct(
     play: impl FnOnce(&mut Session) -> Result<Outcome, RunError>,
 ) -> ExitCode {
     if let Err(error) = args.machines.validate(args.driver, false) {
-        return invalid(error);
+        return exit_invalid(error);
     }
 
     let directory = args.directory.clone().unwrap_or_else(|| crate::images::cache().join(default_directory));
@@ -195,7 +199,7 @@ fn conduct(
 
     let mut session = match start(args, &directory, scenario.nodes) {
         Ok(session) => session,
-        Err(error) => return invalid(error),
+        Err(error) => return exit_invalid(error),
     };
     if session.is_interrupted() {
         return ExitCode::from(INTERRUPTED);
@@ -216,19 +220,19 @@ fn conduct(
         }
     }
 
-    passed.map_or_else(invalid, |passed| if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    passed.map_or_else(exit_invalid, |passed| if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, RunError> {
     let interrupted = session::on_interrupt()?;
     let cluster = directory.join(bed::RUN_SUBDIRECTORY);
     if let Some(pid) = bed::owner_of(directory).or_else(|| bed::owner_of(&cluster)) {
-        return Err(ClusterError::from(BedError::InUse(directory.to_owned(), pid)).into());
+        return Err(ClusterError::from(TestbedError::InUse(directory.to_owned(), pid)).into());
     }
 
     let results = RESULTS.map(|name| directory.join(name));
     if !bed::is_testbed(&cluster) && results.iter().any(|path| path.exists()) {
-        return Err(ClusterError::from(BedError::Foreign(directory.to_owned())).into());
+        return Err(ClusterError::from(TestbedError::ForeignDirectory(directory.to_owned())).into());
     }
 
     // A run that cannot start must not leave an earlier run's verdict for CI to read.
@@ -250,5 +254,5 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
 fn keep_evidence(session: &Session, directory: &Path) -> io::Result<PathBuf> {
     let path = directory.join("evidence");
     fs::create_dir_all(&path)?;
-    session.keep_evidence(&path).map(|()| path)
+    session.save_diagnostics(&path).map(|()| path)
 }

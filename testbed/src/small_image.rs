@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 /// Name of the image.
 pub const NAME: &str = "docker.io/library/small:1";
-const WORDS: [&str; 19] = [
+const APPLETS: [&str; 19] = [
     "sh", "ls", "cat", "sleep", "echo", "httpd", "nslookup", "wget", "ip", "ps", "id", "hostname", "nc",
     "true", "false", "touch", "tar", "test", "readlink",
 ];
@@ -44,7 +44,7 @@ pub fn layer() -> io::Result<Vec<u8>> {
         busybox.as_slice(),
     )?;
 
-    for applet in WORDS {
+    for applet in APPLETS {
         tar.append_link(&mut header(0, 0o777, tar::EntryType::Symlink), format!("bin/{applet}"), "busybox")?;
     }
 

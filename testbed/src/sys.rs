@@ -16,7 +16,7 @@ pub fn join_network(command: &mut Command, namespace: OwnedFd) {
     // SAFETY: between fork and exec only async-signal-safe calls are allowed; `setns` is one plain system
     // call and the closure neither allocates nor takes a lock.
     unsafe { command.pre_exec(join) };
-    no_blocked_signals(command);
+    unblock_signals(command);
 }
 
 /// Makes the command be started by `fork` and `exec`, never by `posix_spawn`'s shared memory: the caller
@@ -25,11 +25,11 @@ pub fn fork_and_new_session(command: &mut Command) {
     let session = || nix::unistd::setsid().map(drop).map_err(io::Error::from);
     // SAFETY: `setsid` is one plain system call; the closure neither allocates nor takes a lock.
     unsafe { command.pre_exec(session) };
-    no_blocked_signals(command);
+    unblock_signals(command);
 }
 
 /// Gives the command an empty signal mask; std lets it inherit the caller's.
-pub fn no_blocked_signals(command: &mut Command) {
+pub fn unblock_signals(command: &mut Command) {
     let none = SigSet::empty();
     let unblock = move || sigprocmask(SigmaskHow::SIG_SETMASK, Some(&none), None).map_err(io::Error::from);
     // SAFETY: `sigprocmask` is async-signal-safe; the closure neither allocates nor takes a lock.
@@ -67,42 +67,42 @@ pub fn adopt_fd(fd: RawFd) -> OwnedFd {
 
 /// Prevents this process and its descendants from creating sockets of this family and protocol. The call fails as it
 /// does on a kernel that was built without them.
-pub fn lack_sockets(family: i32, protocol: i32) -> io::Result<()> {
+pub fn deny_sockets(family: i32, protocol: i32) -> io::Result<()> {
     let argument = |number: u32| 16 + 8 * number; // struct seccomp_data: nr, arch, instruction pointer, arguments
     let refused = libc::SECCOMP_RET_ERRNO | libc::EPROTONOSUPPORT.cast_unsigned();
     let filter = [
-        step(LOAD, 0, 0, 0),
-        step(EQUAL, 0, 5, libc::SYS_socket as u32),
-        step(LOAD, 0, 0, argument(0)),
-        step(EQUAL, 0, 3, family.cast_unsigned()),
-        step(LOAD, 0, 0, argument(2)),
-        step(EQUAL, 0, 1, protocol.cast_unsigned()),
-        step(ANSWER, 0, 0, refused),
-        step(ANSWER, 0, 0, libc::SECCOMP_RET_ALLOW),
+        instruction(LOAD, 0, 0, 0),
+        instruction(EQUAL, 0, 5, libc::SYS_socket as u32),
+        instruction(LOAD, 0, 0, argument(0)),
+        instruction(EQUAL, 0, 3, family.cast_unsigned()),
+        instruction(LOAD, 0, 0, argument(2)),
+        instruction(EQUAL, 0, 1, protocol.cast_unsigned()),
+        instruction(RETURN, 0, 0, refused),
+        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
 
-    filtered(filter)
+    install_filter(filter)
 }
 
 /// Makes this system call fail with this error, in this process and its descendants.
 pub fn fail_calls(number: libc::c_long, error: i32) -> io::Result<()> {
-    filtered([
-        step(LOAD, 0, 0, 0),
-        step(EQUAL, 0, 1, number as u32),
-        step(ANSWER, 0, 0, libc::SECCOMP_RET_ERRNO | error.cast_unsigned()),
-        step(ANSWER, 0, 0, libc::SECCOMP_RET_ALLOW),
+    install_filter([
+        instruction(LOAD, 0, 0, 0),
+        instruction(EQUAL, 0, 1, number as u32),
+        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | error.cast_unsigned()),
+        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
     ])
 }
 
 const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
 const EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-const ANSWER: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
 
-fn step(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
+fn instruction(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-fn filtered<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()> {
+fn install_filter<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()> {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: both calls take integers, and the second a pointer to a program that outlives it; the kernel copies it.
     let result = unsafe {
@@ -113,7 +113,7 @@ fn filtered<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()
 }
 
 /// Opens a pidfd, through which the process's descriptors can be copied.
-pub fn open_process(pid: nix::unistd::Pid) -> io::Result<OwnedFd> {
+pub fn pidfd_open(pid: nix::unistd::Pid) -> io::Result<OwnedFd> {
     // SAFETY: the call takes integers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
     // SAFETY: the kernel has just created the descriptor, and nothing else owns it.
@@ -121,7 +121,7 @@ pub fn open_process(pid: nix::unistd::Pid) -> io::Result<OwnedFd> {
 }
 
 /// Duplicates another process's descriptor.
-pub fn take_fd(process: &OwnedFd, number: RawFd) -> io::Result<OwnedFd> {
+pub fn pidfd_getfd(process: &OwnedFd, number: RawFd) -> io::Result<OwnedFd> {
     use std::os::fd::AsRawFd;
     // SAFETY: the call takes integers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0) };
@@ -140,13 +140,16 @@ pub fn fork_child() -> io::Result<bool> {
 
 /// Intercepts these system calls in this process and the programs that it executes. Each call blocks until the holder
 /// of the returned listener responds (seccomp_unotify(2)).
-pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
-    let mut filter = vec![step(LOAD, 0, 0, 0)];
+pub fn intercept_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
+    let mut filter = vec![instruction(LOAD, 0, 0, 0)];
     for number in numbers {
-        filter.extend([step(EQUAL, 0, 1, *number as u32), step(ANSWER, 0, 0, libc::SECCOMP_RET_USER_NOTIF)]);
+        filter.extend([
+            instruction(EQUAL, 0, 1, *number as u32),
+            instruction(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF),
+        ]);
     }
 
-    filter.push(step(ANSWER, 0, 0, libc::SECCOMP_RET_ALLOW));
+    filter.push(instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW));
 
     // Root needs no `no_new_privs`, which containers would inherit.
     let is_root = nix::unistd::geteuid().is_root();
@@ -172,7 +175,7 @@ pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
 
 /// An intercepted system call that waits for a response.
 #[derive(Clone, Copy)]
-pub struct Held {
+pub struct InterceptedCall {
     id: u64,
     pub thread: u32,
     pub args: [u64; 6],
@@ -182,7 +185,7 @@ nix::ioctl_readwrite!(notif_recv, b'!', 0, libc::seccomp_notif);
 nix::ioctl_readwrite!(notif_send, b'!', 1, libc::seccomp_notif_resp);
 
 /// Waits for an intercepted call. Returns false once no process uses the filter any more.
-pub fn has_held_call(listener: &OwnedFd) -> bool {
+pub fn wait_for_call(listener: &OwnedFd) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
     loop {
@@ -196,7 +199,7 @@ pub fn has_held_call(listener: &OwnedFd) -> bool {
 }
 
 /// Receives the next intercepted call.
-pub fn held_call(listener: &OwnedFd) -> io::Result<Held> {
+pub fn receive_call(listener: &OwnedFd) -> io::Result<InterceptedCall> {
     use std::os::fd::AsRawFd;
 
     // SAFETY: the struct has only integers, so all zeros is a valid value. The kernel requires it to be zeroed.
@@ -204,20 +207,20 @@ pub fn held_call(listener: &OwnedFd) -> io::Result<Held> {
 
     // SAFETY: the kernel fills the struct, whose size matches the one encoded in the ioctl number.
     unsafe { notif_recv(listener.as_raw_fd(), &raw mut call) }?;
-    Ok(Held { id: call.id, thread: call.pid, args: call.data.args })
+    Ok(InterceptedCall { id: call.id, thread: call.pid, args: call.data.args })
 }
 
 /// Lets the call proceed, with the arguments as they now are in its process's memory.
-pub fn let_go(listener: &OwnedFd, call: &Held) -> io::Result<()> {
-    answer(listener, call, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
+pub fn resume_call(listener: &OwnedFd, call: &InterceptedCall) -> io::Result<()> {
+    respond(listener, call, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
 }
 
 /// Fails the call with this errno, without executing it.
-pub fn refuse(listener: &OwnedFd, call: &Held, error: i32) -> io::Result<()> {
-    answer(listener, call, -error, 0)
+pub fn fail_call(listener: &OwnedFd, call: &InterceptedCall, error: i32) -> io::Result<()> {
+    respond(listener, call, -error, 0)
 }
 
-fn answer(listener: &OwnedFd, call: &Held, error: i32, flags: u32) -> io::Result<()> {
+fn respond(listener: &OwnedFd, call: &InterceptedCall, error: i32, flags: u32) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     let mut response = libc::seccomp_notif_resp { id: call.id, val: 0, error, flags };

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use crate::sys;
 
 /// Larger than any message; a packet that does not fit is refused by `recv`.
-const PACKET_BYTES: usize = 128 * 1024;
+const MAX_PACKET_BYTES: usize = 128 * 1024;
 
 /// The settings for building a host's root filesystem. They are passed to its init on the command line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Setup {
+pub struct HostSetup {
     pub hostname: String,
     pub address: String,
     /// The address of the external network, which is the name server and default gateway.
@@ -42,7 +42,7 @@ pub struct Bind {
 
 /// A message from the testbed to the init.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Order {
+pub enum Request {
     /// Comes with three descriptors: the command's standard input, output and error.
     Run { id: u64, argv: Vec<String>, env: Vec<(String, String)> },
     /// Signals the process group of a running command.
@@ -78,7 +78,7 @@ pub fn send<T: Serialize>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd
 
 /// Receives one message; `None` if the peer has closed the socket.
 pub fn recv<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
-    let mut bytes = vec![0; PACKET_BYTES];
+    let mut bytes = vec![0; MAX_PACKET_BYTES];
     let mut control_buffer = nix::cmsg_space!([RawFd; 3]);
     let (length, fds) = loop {
         let mut buffer = [IoSliceMut::new(&mut bytes)];

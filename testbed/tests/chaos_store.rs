@@ -15,5 +15,9 @@ fn store_history_is_consistent_under_faults() {
     };
 
     println!("{}", report.text);
-    assert!(report.obeyed.drained && report.obeyed.pinned, "the voters were changed: {}", report.text);
+    assert!(
+        report.voter_changes.drained && report.voter_changes.pinned,
+        "the voters were changed: {}",
+        report.text
+    );
 }

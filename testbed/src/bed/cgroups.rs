@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use crate::clock;
 
 const PARENT: &str = "skein-test";
-const REMOVE_LIMIT: Duration = Duration::from_secs(5);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error in creating or removing a host's cgroups.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ pub enum CgroupError {
 
 struct Hierarchy {
     mount: PathBuf,
-    v2: bool,
+    is_v2: bool,
 }
 
 /// The path that an agent is given as `--cgroup-parent`.
@@ -43,7 +43,7 @@ pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
 
     for hierarchy in hierarchies {
         // Retry once: another testbed may remove the empty parent concurrently.
-        let made = make(&hierarchy, run, host).or_else(|_| make(&hierarchy, run, host));
+        let made = create_in(&hierarchy, run, host).or_else(|_| create_in(&hierarchy, run, host));
         made.map_err(|source| CgroupError::Directory { path: hierarchy.mount.clone(), source })?;
     }
 
@@ -71,7 +71,7 @@ pub fn remove_run(run: &str) -> Result<(), CgroupError> {
 pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
     for hierarchy in hierarchies() {
         let parent = hierarchy.mount.join(PARENT);
-        for name in directories(&parent).iter().filter_map(|d| d.file_name()?.to_str()) {
+        for name in subdirectories(&parent).iter().filter_map(|d| d.file_name()?.to_str()) {
             if !is_owner_alive(name)
                 && let Err(error) = remove(&parent.join(name))
             {
@@ -84,7 +84,7 @@ pub fn remove_abandoned(is_owner_alive: impl Fn(&str) -> bool) {
 }
 
 /// The existing cgroup directories of a run, for tests.
-pub fn of_run(run: &str) -> Vec<PathBuf> {
+pub fn directories_of_run(run: &str) -> Vec<PathBuf> {
     hierarchies()
         .iter()
         .map(|hierarchy| hierarchy.mount.join(PARENT).join(run))
@@ -92,11 +92,11 @@ pub fn of_run(run: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
+fn create_in(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
     let mut directory = hierarchy.mount.clone();
     for name in [PARENT, run, host] {
-        if hierarchy.v2 {
-            delegate(&directory);
+        if hierarchy.is_v2 {
+            enable_controllers(&directory);
         }
 
         let parent_directory = directory.clone();
@@ -107,7 +107,7 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
             _ => {}
         }
 
-        if !hierarchy.v2 {
+        if !hierarchy.is_v2 {
             inherit_cpuset(&parent_directory, &directory)?;
         }
     }
@@ -131,7 +131,7 @@ fn inherit_cpuset(parent_directory: &Path, directory: &Path) -> io::Result<()> {
 }
 
 /// Enables all available controllers for child cgroups. In cgroup v2, a child has only those that its parent enables.
-fn delegate(directory: &Path) {
+fn enable_controllers(directory: &Path) {
     let available = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
     for controller in available.split_whitespace() {
         let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
@@ -144,7 +144,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
     }
 
     let mut last_error = io::Error::from(Errno::EBUSY);
-    let removed = clock::poll(REMOVE_LIMIT, Duration::from_millis(10), || match remove_tree(directory) {
+    let removed = clock::poll(REMOVE_TIMEOUT, Duration::from_millis(10), || match remove_tree(directory) {
         Ok(()) => Some(()),
         Err(error) => {
             last_error = error;
@@ -160,7 +160,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
 
-    for child in directories(directory) {
+    for child in subdirectories(directory) {
         remove_tree(&child)?;
     }
 
@@ -186,26 +186,26 @@ pub fn thaw(run: &str, host: &str) {
 fn thaw_tree(directory: &Path) {
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
-    for child in directories(directory).iter() {
+    for child in subdirectories(directory).iter() {
         thaw_tree(child);
     }
 }
 
-fn directories(parent: &Path) -> Vec<PathBuf> {
+fn subdirectories(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     entries.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()).collect()
 }
 
 fn hierarchies() -> Vec<Hierarchy> {
-    from_mount_table(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
+    hierarchies_in(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
 }
 
-fn from_mount_table(table: &str) -> Vec<Hierarchy> {
+fn hierarchies_in(table: &str) -> Vec<Hierarchy> {
     let mounts = table.lines().filter_map(|line| {
         let (mount_fields, kind) = line.split_once(" - ")?;
         let kind = kind.split_whitespace().next()?;
         let mount = PathBuf::from(mount_fields.split_whitespace().nth(4)?);
-        matches!(kind, "cgroup" | "cgroup2").then(|| Hierarchy { mount, v2: kind == "cgroup2" })
+        matches!(kind, "cgroup" | "cgroup2").then(|| Hierarchy { mount, is_v2: kind == "cgroup2" })
     });
 
     mounts.filter(|hierarchy| hierarchy.mount.starts_with("/sys/fs/cgroup")).collect()

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
-use super::{BedError, record};
+use super::{TestbedError, record};
 use crate::wire::Bind;
 
 /// The settings of one testbed.
 #[derive(Debug, Clone)]
-pub struct BedConfig {
+pub struct TestbedConfig {
     /// Used in the names of the testbed's cgroups.
     pub name: String,
     pub hosts: usize,
@@ -28,9 +28,9 @@ pub struct BedConfig {
     pub keep: bool,
 }
 
-impl BedConfig {
-    pub fn new(name: &str, hosts: usize, directory: impl Into<PathBuf>) -> BedConfig {
-        BedConfig {
+impl TestbedConfig {
+    pub fn new(name: &str, hosts: usize, directory: impl Into<PathBuf>) -> TestbedConfig {
+        TestbedConfig {
             name: name.to_owned(),
             hosts,
             directory: directory.into(),
@@ -43,31 +43,31 @@ impl BedConfig {
 
     /// Creates the directory, makes its path absolute, checks that it is on a disk, and clears an earlier testbed's
     /// files.
-    pub(super) fn prepared(mut self) -> Result<BedConfig, BedError> {
-        let file_error = |path: &Path, source| BedError::File { path: path.to_owned(), source };
+    pub(super) fn prepare_directory(mut self) -> Result<TestbedConfig, TestbedError> {
+        let file_error = |path: &Path, source| TestbedError::File { path: path.to_owned(), source };
         fs::create_dir_all(&self.directory).map_err(|error| file_error(&self.directory, error))?;
         self.directory = self.directory.canonicalize().map_err(|error| file_error(&self.directory, error))?;
 
         let directory = &self.directory;
         if directory.to_string_lossy().contains([',', ':', '\\']) {
-            return Err(BedError::BadPath(directory.clone()));
+            return Err(TestbedError::BadPath(directory.clone()));
         }
 
         let filesystem =
             statfs(directory).map_err(|error| file_error(directory, error.into()))?.filesystem_type();
         for (magic, kind) in [(TMPFS_MAGIC, "tmpfs"), (OVERLAYFS_SUPER_MAGIC, "overlay")] {
             if filesystem == magic {
-                return Err(BedError::NotOnDisk { path: directory.clone(), kind });
+                return Err(TestbedError::NotOnDisk { path: directory.clone(), kind });
             }
         }
 
-        record::clear_earlier(directory)?;
+        record::clear_previous_run(directory)?;
         Ok(self)
     }
 
-    pub(super) fn program(&self) -> Result<PathBuf, BedError> {
-        let exe =
-            env::current_exe().map_err(|source| BedError::File { path: "/proc/self/exe".into(), source })?;
+    pub(super) fn program(&self) -> Result<PathBuf, TestbedError> {
+        let exe = env::current_exe()
+            .map_err(|source| TestbedError::File { path: "/proc/self/exe".into(), source })?;
         if let Some(path) = env::var_os("TESTBED_BIN") {
             return Ok(path.into());
         }
@@ -75,7 +75,7 @@ impl BedConfig {
             return Ok(exe);
         }
 
-        beside(&exe, "testbed").ok_or(BedError::NoProgram(exe))
+        find_near(&exe, "testbed").ok_or(TestbedError::NoProgram(exe))
     }
 
     pub(super) fn skein(&self) -> Option<PathBuf> {
@@ -85,14 +85,14 @@ impl BedConfig {
 
 /// The skein binary in `SKEIN_BIN`, next to this program, or on `PATH`.
 pub fn find_skein() -> Option<PathBuf> {
-    let sibling = || beside(&env::current_exe().ok()?, "skein");
+    let sibling = || find_near(&env::current_exe().ok()?, "skein");
     let on_path =
         || env::split_paths(&env::var_os("PATH")?).map(|d| d.join("skein")).find(|path| path.is_file());
     env::var_os("SKEIN_BIN").map(PathBuf::from).or_else(sibling).or_else(on_path)?.canonicalize().ok()
 }
 
 /// Finds a binary in the same build profile, or else in the other one. Tests run from `target/PROFILE/deps`.
-fn beside(exe: &Path, name: &str) -> Option<PathBuf> {
+fn find_near(exe: &Path, name: &str) -> Option<PathBuf> {
     let exe_directory = exe.parent()?;
     let profile = if exe_directory.ends_with("deps") { exe_directory.parent()? } else { exe_directory };
     let target = profile.parent()?;

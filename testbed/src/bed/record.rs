@@ -12,11 +12,11 @@ use nix::unistd::Pid;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{BedError, cgroups};
+use super::{TestbedError, cgroups};
 use crate::clock;
 
-const FILE: &str = "bed.json";
-const KILL_LIMIT: Duration = Duration::from_secs(5);
+const FILE_NAME: &str = "bed.json";
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A process identified by PID and start time, which is safe against PID reuse.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
@@ -26,7 +26,7 @@ struct Process {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Content {
+struct State {
     run: String,
     owner: Process,
     /// The init processes, by host name.
@@ -35,39 +35,39 @@ struct Content {
 
 /// The state file of a running testbed.
 #[derive(Debug)]
-pub struct Record {
+pub struct StateFile {
     path: PathBuf,
-    content: Mutex<Content>,
+    state: Mutex<State>,
 }
 
-impl Record {
-    pub fn claim(directory: &Path, run: &str) -> Result<Record, BedError> {
-        let content = Content { run: run.to_owned(), owner: own_process()?, inits: BTreeMap::new() };
-        let record = Record { path: directory.join(FILE), content: Mutex::new(content) };
-        record.change(|_| {})?;
+impl StateFile {
+    pub fn claim(directory: &Path, run: &str) -> Result<StateFile, TestbedError> {
+        let content = State { run: run.to_owned(), owner: current_process()?, inits: BTreeMap::new() };
+        let record = StateFile { path: directory.join(FILE_NAME), state: Mutex::new(content) };
+        record.update(|_| {})?;
         Ok(record)
     }
 
-    pub fn add_init(&self, host: &str, pid: i32) -> Result<(), BedError> {
+    pub fn add_init(&self, host: &str, pid: i32) -> Result<(), TestbedError> {
         let start = process_start(pid).unwrap_or(0);
-        self.change(|content| {
+        self.update(|content| {
             content.inits.insert(host.to_owned(), Process { pid, start });
         })
     }
 
-    pub fn remove_init(&self, host: &str) -> Result<(), BedError> {
-        self.change(|content| {
+    pub fn remove_init(&self, host: &str) -> Result<(), TestbedError> {
+        self.update(|content| {
             content.inits.remove(host);
         })
     }
 
     /// Clears the owner at shutdown. The state file stays, so the directory is still recognized as a testbed's.
     pub fn release(&self) {
-        let _ = self.change(|content| content.owner = Process { pid: 0, start: 0 });
+        let _ = self.update(|content| content.owner = Process { pid: 0, start: 0 });
     }
 
-    fn change(&self, action: impl FnOnce(&mut Content)) -> Result<(), BedError> {
-        let mut content = self.content.lock();
+    fn update(&self, action: impl FnOnce(&mut State)) -> Result<(), TestbedError> {
+        let mut content = self.state.lock();
         action(&mut content);
 
         // The rename keeps readers from seeing a partial file.
@@ -77,26 +77,26 @@ impl Record {
             fs::rename(&temporary, &self.path)
         };
 
-        write().map_err(|source| BedError::File { path: self.path.clone(), source })
+        write().map_err(|source| TestbedError::File { path: self.path.clone(), source })
     }
 }
 
 /// Kills an earlier testbed's leftover processes and empties its directory. Fails if the directory has other content.
-pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
-    let file_error = |source| BedError::File { path: directory.to_owned(), source };
-    let path = directory.join(FILE);
+pub fn clear_previous_run(directory: &Path) -> Result<(), TestbedError> {
+    let file_error = |source| TestbedError::File { path: directory.to_owned(), source };
+    let path = directory.join(FILE_NAME);
     let Ok(bytes) = fs::read(&path) else {
         let is_empty = fs::read_dir(directory).map_err(file_error)?.next().is_none();
-        return if is_empty { Ok(()) } else { Err(BedError::Foreign(directory.to_owned())) };
+        return if is_empty { Ok(()) } else { Err(TestbedError::ForeignDirectory(directory.to_owned())) };
     };
 
-    if let Ok(content) = serde_json::from_slice::<Content>(&bytes) {
-        if lives(&content.owner) {
-            return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
+    if let Ok(content) = serde_json::from_slice::<State>(&bytes) {
+        if is_alive(&content.owner) {
+            return Err(TestbedError::InUse(directory.to_owned(), content.owner.pid));
         }
 
         for init in content.inits.values() {
-            end(init);
+            kill_and_wait(init);
         }
         cgroups::remove_run(&content.run)?;
     }
@@ -106,7 +106,7 @@ pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
         let is_directory = entry.file_type().map_err(file_error)?.is_dir();
         let removed =
             if is_directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
-        removed.map_err(|source| BedError::File { path: entry.path(), source })?;
+        removed.map_err(|source| TestbedError::File { path: entry.path(), source })?;
     }
 
     Ok(())
@@ -114,19 +114,19 @@ pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
 
 /// Removes the processes, cgroups, disks and sockets that an ended testbed left, and keeps its logs.
 /// Returns false if the directory is not a testbed's.
-pub fn clean_up(directory: &Path) -> Result<bool, BedError> {
+pub fn clean_up(directory: &Path) -> Result<bool, TestbedError> {
     let Some(content) = read(directory) else { return Ok(false) };
-    if lives(&content.owner) {
-        return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
+    if is_alive(&content.owner) {
+        return Err(TestbedError::InUse(directory.to_owned(), content.owner.pid));
     }
 
     for init in content.inits.values() {
-        end(init);
+        kill_and_wait(init);
     }
     cgroups::remove_run(&content.run)?;
 
-    let entries =
-        fs::read_dir(directory).map_err(|source| BedError::File { path: directory.to_owned(), source })?;
+    let entries = fs::read_dir(directory)
+        .map_err(|source| TestbedError::File { path: directory.to_owned(), source })?;
     for path in entries.flatten().map(|entry| entry.path()) {
         if ["control.sock", "skein.sock", "outside.kubeconfig"].iter().any(|name| path.ends_with(name)) {
             let _ = fs::remove_file(&path);
@@ -145,37 +145,37 @@ pub const RUN_SUBDIRECTORY: &str = "cluster";
 
 /// Whether a testbed runs in this directory, or has run there.
 pub fn is_testbed(directory: &Path) -> bool {
-    directory.join(FILE).exists()
+    directory.join(FILE_NAME).exists()
 }
 
 /// The pid of the process whose testbed runs in this directory.
 pub fn owner_of(directory: &Path) -> Option<i32> {
-    read(directory).map(|content| content.owner).filter(lives).map(|owner| owner.pid)
+    read(directory).map(|content| content.owner).filter(is_alive).map(|owner| owner.pid)
 }
 
-fn read(directory: &Path) -> Option<Content> {
-    serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
+fn read(directory: &Path) -> Option<State> {
+    serde_json::from_slice(&fs::read(directory.join(FILE_NAME)).ok()?).ok()
 }
 
 /// The PID of a host's init in the testbed that runs in this directory.
 pub fn init_of(directory: &Path, host: &str) -> Option<i32> {
-    read(directory)?.inits.get(host).filter(|process| lives(process)).map(|process| process.pid)
+    read(directory)?.inits.get(host).filter(|process| is_alive(process)).map(|process| process.pid)
 }
 
 /// A run ID without its sequence number: the name, and the PID and start time of this process.
-pub fn owner_suffix(name: &str) -> Result<String, BedError> {
-    let process = own_process()?;
+pub fn run_id_prefix(name: &str) -> Result<String, TestbedError> {
+    let process = current_process()?;
     let sanitized: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     Ok(format!("{sanitized}-{}-{}", process.pid, process.start))
 }
 
 /// Whether the process named in a run ID is still running. IDs in any other format count as alive.
-pub fn owner_lives(run: &str) -> bool {
+pub fn is_owner_alive(run: &str) -> bool {
     let mut parts = run.rsplit('-').skip(1);
     let start = parts.next().and_then(|s| s.parse().ok());
     let pid = parts.next().and_then(|s| s.parse().ok());
     match (pid, start) {
-        (Some(pid), Some(start)) => lives(&Process { pid, start }),
+        (Some(pid), Some(start)) => is_alive(&Process { pid, start }),
         _ => true,
     }
 }
@@ -190,21 +190,21 @@ pub fn process_start(pid: i32) -> Option<u64> {
     if state == "Z" || state == "X" { None } else { fields.nth(18)?.parse().ok() }
 }
 
-fn own_process() -> Result<Process, BedError> {
+fn current_process() -> Result<Process, TestbedError> {
     let pid = std::process::id().cast_signed();
-    let start = process_start(pid).ok_or_else(|| BedError::File {
+    let start = process_start(pid).ok_or_else(|| TestbedError::File {
         path: "/proc/self/stat".into(),
         source: io::Error::other("unreadable: is /proc mounted?"),
     })?;
     Ok(Process { pid, start })
 }
 
-fn lives(process: &Process) -> bool {
+fn is_alive(process: &Process) -> bool {
     process.pid > 0 && process_start(process.pid) == Some(process.start)
 }
 
-fn end(process: &Process) {
-    if lives(process) && kill(Pid::from_raw(process.pid), Signal::SIGKILL).is_ok() {
-        clock::poll(KILL_LIMIT, Duration::from_millis(5), || (!lives(process)).then_some(()));
+fn kill_and_wait(process: &Process) {
+    if is_alive(process) && kill(Pid::from_raw(process.pid), Signal::SIGKILL).is_ok() {
+        clock::poll(KILL_TIMEOUT, Duration::from_millis(5), || (!is_alive(process)).then_some(()));
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::BedError;
-use crate::namespace::{ToolError, ip, new_network, tool};
+use super::TestbedError;
+use crate::namespace::{ToolError, ip, new_network, run_tool};
 
 pub const OUTSIDE_PORT: &str = "pout";
 
@@ -30,9 +30,9 @@ pub struct Switch {
 }
 
 impl Switch {
-    pub fn create(outside_address: Ipv4Addr) -> Result<Switch, BedError> {
-        let namespace = new_network().map_err(BedError::Namespace)?;
-        let outside = Arc::new(new_network().map_err(BedError::Namespace)?);
+    pub fn create(outside_address: Ipv4Addr) -> Result<Switch, TestbedError> {
+        let namespace = new_network().map_err(TestbedError::Namespace)?;
+        let outside = Arc::new(new_network().map_err(TestbedError::Namespace)?);
         let switch = Switch { namespace, outside, cuts: Mutex::default() };
 
         let bridge =
@@ -42,7 +42,7 @@ impl Switch {
 
         let address = format!("link set lo up\naddr add {outside_address}/24 dev eth0\nlink set eth0 up\n");
         ip(&switch.outside, &address)?;
-        tool(switch.namespace.as_fd(), "nft", &["-f", "-"], RULES)?;
+        run_tool(switch.namespace.as_fd(), "nft", &["-f", "-"], RULES)?;
 
         Ok(switch)
     }
@@ -89,7 +89,7 @@ impl Switch {
             script += &format!("add element bridge bed cut {{ {} }}\n", elements.join(", "));
         }
 
-        tool(self.namespace.as_fd(), "nft", &["-f", "-"], &script)?;
+        run_tool(self.namespace.as_fd(), "nft", &["-f", "-"], &script)?;
         *self.cuts.lock() = cuts;
         Ok(())
     }

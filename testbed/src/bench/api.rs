@@ -13,11 +13,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::store::load::{self, Figures, Rounds};
-use super::store::ours::Ours;
+use super::store::load::{self, RoundResult, Rounds};
+use super::store::ours::Skein;
 use super::store::{System, table};
 use super::{BenchError, Cluster};
-use crate::BedConfig;
+use crate::TestbedConfig;
 use client::Endpoint;
 use workload::Operation;
 
@@ -51,10 +51,15 @@ impl<S: System + Sync> Server<'_, S> {
         requests: impl AsyncFnOnce(&Endpoint) -> Result<T, RequestError> + Send,
     ) -> Result<T, BenchError> {
         let failed = |source| BenchError::Request { server: self.name, source };
-        load::outside(self.store, async move || requests(&self.endpoint).await.map_err(failed))
+        load::run_outside(self.store, async move || requests(&self.endpoint).await.map_err(failed))
     }
 
-    fn round(&self, operation: Operation, clients: usize, length: Duration) -> Result<Figures, BenchError> {
+    fn round(
+        &self,
+        operation: Operation,
+        clients: usize,
+        length: Duration,
+    ) -> Result<RoundResult, BenchError> {
         self.request(async |endpoint| workload::round(endpoint, operation, clients, length).await)
     }
 }
@@ -67,8 +72,8 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
     let is_custom = mode == Some("definitions");
     let selection = parse(&arguments[usize::from(is_access || is_custom)..])?;
 
-    let settings = BedConfig::new("bench-api", 3, directory.join("api"));
-    let cluster = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
+    let settings = TestbedConfig::new("bench-api", 3, directory.join("api"));
+    let cluster = Skein::from_cluster(Cluster::form_untraced(settings, |_| Ok(()))?)?;
     let skein = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
     skein.request(workload::populate)?;
 
@@ -93,8 +98,8 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
             definitions::COUNT
         );
 
-        let settings = BedConfig::new("bench-plain", 3, directory.join("plain"));
-        let other = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
+        let settings = TestbedConfig::new("bench-plain", 3, directory.join("plain"));
+        let other = Skein::from_cluster(Cluster::form_untraced(settings, |_| Ok(()))?)?;
         let plain = Server { name: "without", store: &other, endpoint: leader_endpoint(&other)? };
         plain.request(workload::populate)?;
 
@@ -109,20 +114,20 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
 }
 
 fn compare(
-    skein: &Server<'_, Ours>,
+    skein: &Server<'_, Skein>,
     peer: &Server<'_, impl System + Sync>,
     (operations, client_counts): Selection,
     Rounds { count: rounds, length }: Rounds,
     directory: &Path,
 ) -> Result<(), BenchError> {
-    table::header(peer.name);
+    table::print_header(peer.name);
 
     for (name, operation) in operations {
         for &clients in &client_counts {
             skein.round(operation, clients, WARM_UP)?;
             peer.round(operation, clients, WARM_UP)?;
 
-            let disk = operation.writes().then_some(directory);
+            let disk = operation.is_write().then_some(directory);
             table::Row { name, clients, rounds, disk }.compare(
                 &|| skein.round(operation, clients, length),
                 peer.name,
@@ -151,7 +156,7 @@ fn parse(arguments: &[String]) -> Result<Selection, BenchError> {
     Ok((operations.collect(), if clients.is_empty() { CLIENTS.to_vec() } else { clients }))
 }
 
-fn leader_endpoint(cluster: &Ours) -> Result<Endpoint, BenchError> {
+fn leader_endpoint(cluster: &Skein) -> Result<Endpoint, BenchError> {
     let mut tls = rustls::ClientConfig::clone(&cluster.access.tls);
     tls.alpn_protocols = vec![client::ALPN.to_vec()];
     let address = SocketAddr::new(cluster.host(cluster.leader()?).address().into(), cluster.access.port);

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::containers::timed;
-use super::{BenchError, Cluster, spread};
+use super::containers::time_shell;
+use super::{BenchError, Cluster, summarize};
 
 const ROUNDS: usize = 5;
 const BUILDAH: &str = "buildah --root /srv/buildah --runroot /run/buildah";
@@ -19,12 +19,12 @@ ENV MODE=production
 CMD [\"cat\", \"bundle\"]
 ";
 
-pub fn beside_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
+pub fn compare_with_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
     let srv = cluster.host(0).srv_path();
-    timed(cluster, CONTEXT)?;
+    time_shell(cluster, CONTEXT)?;
     std::fs::write(srv.join("app/Dockerfile"), format!("FROM {}{STEPS}", cluster.image))?;
     std::fs::copy(archive, srv.join("image.tar"))?;
-    timed(cluster, &format!("{BUILDAH} pull -q oci-archive:/srv/image.tar"))?;
+    time_shell(cluster, &format!("{BUILDAH} pull -q oci-archive:/srv/image.tar"))?;
 
     let buildah = format!("{BUILDAH} bud --layers --pull-never --isolation chroot");
     for (name, build) in [("skein", "skein build"), ("buildah", &buildah)] {
@@ -34,8 +34,8 @@ pub fn beside_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchErro
             ("unchanged", "true", ""),
         ] {
             let line = format!("{before} && {build} {flags} -q -t app /srv/app");
-            let times = (0..ROUNDS).map(|_| timed(cluster, &line));
-            println!("build {case}, {name}: {}", spread(times.collect::<Result<_, _>>()?));
+            let times = (0..ROUNDS).map(|_| time_shell(cluster, &line));
+            println!("build {case}, {name}: {}", summarize(times.collect::<Result<_, _>>()?));
         }
     }
 

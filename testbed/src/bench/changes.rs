@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::idle::machine_pid;
-use super::{BenchConfig, BenchError, Cluster, kilobytes, start};
+use super::idle::agent_pid_on_machine;
+use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
 use crate::clock;
 use crate::http::Api;
 
@@ -24,12 +24,12 @@ const NETWORKING: &str = "/apis/networking.k8s.io/v1/namespaces/default";
 const CHANGES: usize = 21;
 const CLIENTS: usize = 8;
 /// Agents are idle when none uses more than a tenth of this time.
-const WINDOW: Duration = Duration::from_millis(300);
+const IDLE_WINDOW: Duration = Duration::from_millis(300);
 
 /// Runs the named rows, or all, each in a new cluster. A number divides the large sizes and the waiting time.
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let arguments: Vec<&String> =
-        config.only.iter().skip_while(|argument| *argument != "changes").skip(1).collect();
+        config.selected.iter().skip_while(|argument| *argument != "changes").skip(1).collect();
     let number = |argument: &str| argument.parse::<usize>().ok().filter(|number| *number > 0);
     let divisor = arguments.iter().find_map(|argument| number(argument)).unwrap_or(1);
 
@@ -40,10 +40,10 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
 
     for (name, row) in ROWS.iter().filter(|(row, _)| names.is_empty() || names.iter().any(|name| name == row))
     {
-        let settings = crate::BedConfig::new("changes", 3, config.directory.join(name));
+        let settings = crate::TestbedConfig::new("changes", 3, config.directory.join(name));
         let mut cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
         cluster.image.clone_from(&config.image);
-        cluster.load(&config.archive)?;
+        cluster.load_image(&config.archive)?;
         row(&cluster, divisor)?;
     }
 
@@ -80,7 +80,7 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         }
 
         created = size;
-        cluster.host(0).command(["skein", "net", "check"]).limit(Duration::from_secs(120)).ok()?;
+        cluster.host(0).command(["skein", "net", "check"]).timeout(Duration::from_secs(120)).ok()?;
     }
 
     Ok(())
@@ -122,7 +122,7 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 
         created = size;
         cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "guarded", 3))?;
-        cluster.wait("three pods", || Ok(cluster.running("guarded")? == 3))?;
+        cluster.wait("three pods", || Ok(cluster.running_pods("guarded")? == 3))?;
 
         measure(cluster, &format!("one more pod under {size} policies"), |api, index| {
             let mut pod = start::deployment(&cluster.image, "guarded", 1)["spec"]["template"].take();
@@ -143,7 +143,7 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         })?;
 
         cluster.api(0).delete("/api/v1/namespaces/default/pods?labelSelector=app%3Dguarded")?;
-        cluster.remove("guarded")?;
+        cluster.delete_deployment("guarded")?;
     }
 
     Ok(())
@@ -155,8 +155,8 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     let count = 20_000 / divisor;
     let settle_time = Duration::from_secs(300 / divisor as u64);
     let pid = pids(cluster)?[0];
-    let resident = || kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
-    until_quiet(&[pid]);
+    let resident = || proc_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
+    wait_until_idle(&[pid]);
 
     let idle = resident();
     in_parallel(cluster, 0..count, |api, index| {
@@ -217,17 +217,17 @@ fn measure(
     let mut leaders = Vec::new();
     let mut followers = Vec::new();
     for index in 0..CHANGES {
-        until_quiet(&pids);
+        wait_until_idle(&pids);
         let before = cpu_times();
         let started_at = clock::now();
         change(&api, index)?;
-        until_quiet(&pids);
+        wait_until_idle(&pids);
 
         let after = cpu_times();
         let took = started_at.elapsed();
-        std::thread::sleep(WINDOW);
+        std::thread::sleep(IDLE_WINDOW);
 
-        let share = took.as_secs_f64() / WINDOW.as_secs_f64();
+        let share = took.as_secs_f64() / IDLE_WINDOW.as_secs_f64();
         let cost: Vec<f64> = (0..)
             .zip(cpu_times())
             .map(|(agent, idle)| after[agent] - before[agent] - (idle - after[agent]) * share)
@@ -252,16 +252,16 @@ fn measure(
 /// The agents' processes, the leader's first.
 fn pids(cluster: &Cluster) -> Result<Vec<i32>, BenchError> {
     let leader = cluster.leader()?;
-    let all: Option<_> = (0..3).map(|offset| machine_pid(cluster, (leader + offset) % 3)).collect();
+    let all: Option<_> = (0..3).map(|offset| agent_pid_on_machine(cluster, (leader + offset) % 3)).collect();
     Ok(all.ok_or_else(|| std::io::Error::other("an agent is not running"))?)
 }
 
 /// Times out after a minute, so that agents that never become idle show up in the result.
-fn until_quiet(pids: &[i32]) {
+fn wait_until_idle(pids: &[i32]) {
     clock::poll(Duration::from_secs(60), Duration::ZERO, || {
         let before: Vec<f64> = pids.iter().map(|pid| cpu_ms(*pid)).collect();
-        std::thread::sleep(WINDOW);
-        let limit = WINDOW.as_secs_f64() * 100.0;
+        std::thread::sleep(IDLE_WINDOW);
+        let limit = IDLE_WINDOW.as_secs_f64() * 100.0;
         pids.iter().zip(before).all(|(pid, before)| cpu_ms(*pid) - before < limit).then_some(())
     });
 }

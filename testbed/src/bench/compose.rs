@@ -4,12 +4,12 @@
 use std::io;
 use std::time::Duration;
 
-use super::{BenchConfig, BenchError, Cluster, spread};
+use super::{BenchConfig, BenchError, Cluster, summarize};
 use crate::wire::Bind;
-use crate::{BedConfig, Host, clock, images};
+use crate::{Host, TestbedConfig, clock, images};
 
 const ROUNDS: usize = 7;
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Where the hosts see the clients.
 const PREFIX: &str = "/opt/compose";
 
@@ -27,12 +27,16 @@ impl Engine<'_> {
         let program = format!("{PREFIX}/bin/{client}");
         let started_at = clock::now();
         let command = self.host.command(std::iter::once(program.as_str()).chain(arguments.iter().copied()));
-        command.env("DOCKER_HOST", self.socket).env("COMPOSE_FILE", "/srv/compose.yaml").limit(LIMIT).ok()?;
+        command
+            .env("DOCKER_HOST", self.socket)
+            .env("COMPOSE_FILE", "/srv/compose.yaml")
+            .timeout(TIMEOUT)
+            .ok()?;
         Ok(started_at.elapsed().as_secs_f64() * 1000.0)
     }
 }
 
-pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
+pub fn compare_with_docker(config: &BenchConfig) -> Result<(), BenchError> {
     let source = images::cache().join("compose");
     if !source.join("installed").exists() {
         return Err(io::Error::other("Compose is not installed: run scripts/setup.sh bench-compose").into());
@@ -40,7 +44,7 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
 
     let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
     let settings =
-        BedConfig { binds, ..BedConfig::new("bench-compose", 4, config.directory.join("compose")) };
+        TestbedConfig { binds, ..TestbedConfig::new("bench-compose", 4, config.directory.join("compose")) };
     let cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
     let parent =
         format!("--cgroup-parent=/{}/docker", cluster.host(3).cgroup_parent().trim_start_matches('/'));
@@ -94,8 +98,8 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
     }
 
     for Engine { name, up, down, .. } in engines {
-        println!("compose up -d of ten services, {name}: {}", spread(up));
-        println!("compose down of ten services, {name}: {}", spread(down));
+        println!("compose up -d of ten services, {name}: {}", summarize(up));
+        println!("compose down of ten services, {name}: {}", summarize(down));
     }
 
     Ok(())

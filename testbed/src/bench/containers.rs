@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{BenchError, Cluster, spread};
+use super::{BenchError, Cluster, summarize};
 use crate::clock;
 
 const ROUNDS: usize = 20;
-const CROWDS: usize = 3;
-const CROWD: usize = 50;
-const LIMIT: Duration = Duration::from_secs(300);
+const BATCH_ROUNDS: usize = 3;
+const BATCH_SIZE: usize = 50;
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// A host has no systemd, and may not raise its limits.
 const SETTINGS: &str = r#"
 [containers]
@@ -30,50 +30,53 @@ struct Tool {
     remove: String,
 }
 
-pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
+pub fn compare_with_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
     let mut tools = vec![Tool { name: "skein", run: "skein run".into(), remove: "skein rm -f".into() }];
-    match podman(cluster, archive) {
+    match set_up_podman(cluster, archive) {
         Ok(podman) => tools.push(podman),
         Err(error) => println!("podman cannot run in a test host: {error}"),
     }
 
     let image = &cluster.image;
     for Tool { name, run, .. } in &tools {
-        let times = (0..ROUNDS).map(|_| timed(cluster, &format!("{run} --rm {image} true")));
-        println!("run --rm of true, {name}: {}", spread(times.collect::<Result<_, _>>()?));
+        let times = (0..ROUNDS).map(|_| time_shell(cluster, &format!("{run} --rm {image} true")));
+        println!("run --rm of true, {name}: {}", summarize(times.collect::<Result<_, _>>()?));
     }
 
     for Tool { name, run, remove } in &tools {
-        let for_each_name = format!("seq -f crowd%g {CROWD} | xargs -P {CROWD} -I NAME");
+        let for_each_name = format!("seq -f crowd%g {BATCH_SIZE} | xargs -P {BATCH_SIZE} -I NAME");
         let mut times = Vec::new();
-        for _ in 0..CROWDS {
-            times.push(timed(cluster, &format!("{for_each_name} {run} -d --name NAME {image} sleep 1000"))?);
-            timed(cluster, &format!("{for_each_name} {remove} NAME"))?;
+        for _ in 0..BATCH_ROUNDS {
+            times.push(time_shell(
+                cluster,
+                &format!("{for_each_name} {run} -d --name NAME {image} sleep 1000"),
+            )?);
+            time_shell(cluster, &format!("{for_each_name} {remove} NAME"))?;
             let pods = cluster.host(0).data_path().join("pods");
             cluster.wait("the containers' files to be deleted", || {
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
             })?;
         }
 
-        println!("{CROWD} times run -d at once, {name}: {}", spread(times));
+        println!("{BATCH_SIZE} times run -d at once, {name}: {}", summarize(times));
     }
 
     Ok(())
 }
 
 /// Sets up podman, loads the image and does one trial run.
-fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
+fn set_up_podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
     let host = cluster.host(0);
     std::fs::copy(archive, host.srv_path().join("image.tar"))?;
     std::fs::write(host.srv_path().join("podman.conf"), SETTINGS)?;
     let run = format!("{PODMAN} run --pull never --cgroup-parent {}/podman", host.cgroup_parent());
-    timed(cluster, &format!("{PODMAN} load -i /srv/image.tar && {run} --rm {} true", cluster.image))?;
+    time_shell(cluster, &format!("{PODMAN} load -i /srv/image.tar && {run} --rm {} true", cluster.image))?;
     Ok(Tool { name: "podman", run, remove: format!("{PODMAN} rm -f -t 0") })
 }
 
 /// Runs a shell command on the first host and returns its duration in milliseconds.
-pub fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
+pub fn time_shell(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
     let started_at = clock::now();
-    cluster.host(0).command(["sh", "-c", line]).limit(LIMIT).ok()?;
+    cluster.host(0).command(["sh", "-c", line]).timeout(TIMEOUT).ok()?;
     Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }

@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{BenchConfig, BenchError, Cluster, failure, spread, start};
+use super::{BenchConfig, BenchError, Cluster, failure, start, summarize};
 use crate::clock;
 use crate::cluster::Distance;
 
-const LENGTH: Duration = Duration::from_secs(600);
-const FACTOR: &str = "4";
+const DURATION: Duration = Duration::from_secs(600);
+const TIMEOUT_FACTOR: &str = "4";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 const APP: &str = "distant";
 
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let cluster = Cluster::start(config)?;
-    cluster.host(0).ok(["skein", "cluster", "timeout-factor", FACTOR])?;
+    cluster.host(0).ok(["skein", "cluster", "timeout-factor", TIMEOUT_FACTOR])?;
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
 
     let spec = json!({"selector": {"app": APP}, "ports": [{"port": 80}]});
     let service = json!({"metadata": {"name": APP}, "spec": spec});
     cluster.api(0).post("/api/v1/namespaces/default/services", &service)?;
-    start::until_running(&cluster, 0, APP, 6)?;
+    start::wait_until_running(&cluster, 0, APP, 6)?;
 
-    for host in cluster.bed.hosts() {
+    for host in cluster.testbed.hosts() {
         cluster.wait("all endpoints", || {
             let slices =
                 cluster.api(0).get(&format!("{SLICES}?labelSelector=kubernetes.io/service-name%3D{APP}"))?;
@@ -33,28 +33,33 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         })?;
     }
 
-    let distance = Distance::between_hosts(&cluster.bed).map_err(std::io::Error::other)?;
-    watch(&cluster)?;
+    let distance = Distance::between_hosts(&cluster.testbed).map_err(std::io::Error::other)?;
+    count_false_failures(&cluster)?;
 
-    let doctor = cluster.host(0).command(["skein", "doctor"]).limit(LENGTH).run()?.stdout;
+    let doctor = cluster.host(0).command(["skein", "doctor"]).timeout(DURATION).run()?.stdout;
     for line in doctor.lines().filter(|line| line.contains("round trip")) {
         println!("{}", line.trim());
     }
 
-    cluster.remove(APP)?;
+    cluster.delete_deployment(APP)?;
 
     for is_leader in [false, true] {
         let mut pods = Vec::new();
         let mut writes = Vec::new();
         for _ in 0..3 {
             let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
-            let failover = failure::kill(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
+            let failover =
+                failure::measure_failover(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
             pods.push(failover.pods_running_ms);
             writes.push(failover.first_write_ms);
         }
 
         let role = if is_leader { "leader" } else { "follower" };
-        println!("{role} killed: pods Running elsewhere {}, writes back {}", spread(pods), spread(writes));
+        println!(
+            "{role} killed: pods Running elsewhere {}, writes back {}",
+            summarize(pods),
+            summarize(writes)
+        );
     }
 
     Ok(())
@@ -70,13 +75,13 @@ struct Disruptions {
 
 /// Writes once a second through each node in turn, and counts what must not happen. Withdrawing an endpoint
 /// changes a node's nftables rules, and nothing else does meanwhile.
-fn watch(cluster: &Cluster) -> Result<(), BenchError> {
-    let hosts = cluster.bed.hosts();
+fn count_false_failures(cluster: &Cluster) -> Result<(), BenchError> {
+    let hosts = cluster.testbed.hosts();
     let monitors = hosts.iter().map(|host| host.spawn(["sh", "-c", "exec nft monitor >/srv/rules.log"]));
     let _monitors = monitors.collect::<Result<Vec<_>, _>>()?;
 
     let logged = |text: &str| -> Result<usize, BenchError> {
-        hosts.iter().map(|host| Ok(cluster.bed.logs(host.name())?.matches(text).count())).sum()
+        hosts.iter().map(|host| Ok(cluster.testbed.logs(host.name())?.matches(text).count())).sum()
     };
     let rule_changes = || -> String {
         hosts.iter().flat_map(|host| std::fs::read_to_string(host.srv_path().join("rules.log"))).collect()
@@ -95,7 +100,7 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
     let started_at = clock::now();
     let mut times = Vec::new();
     let mut failed = 0;
-    while started_at.elapsed() < LENGTH {
+    while started_at.elapsed() < DURATION {
         let sent = clock::now();
         let body = json!({"metadata": {"generateName": "write-"}});
         let written = cluster.api(times.len() % 3).post("/api/v1/namespaces/default/configmaps", &body);
@@ -110,13 +115,13 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
     let elections = after.elections - before.elections;
     let rules = after.rule_changes - before.rule_changes;
     println!(
-        "{} s at 60 to 100 ms round trips and 1 % loss, factor {FACTOR}: {suspicions} changes of suspicion, \
+        "{} s at 60 to 100 ms round trips and 1 % loss, factor {TIMEOUT_FACTOR}: {suspicions} changes of suspicion, \
          {deaths} deaths, {elections} elections, {rules} changes of packet rules",
-        LENGTH.as_secs()
+        DURATION.as_secs()
     );
 
     print!("{}", rule_changes());
-    println!("writes: {}, {failed} failed", spread(times));
+    println!("writes: {}, {failed} failed", summarize(times));
 
     // Shows that the monitors work.
     cluster.api(0).delete(&format!("/api/v1/namespaces/default/services/{APP}"))?;

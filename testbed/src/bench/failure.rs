@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{BenchError, Cluster, spread, start};
+use super::{BenchError, Cluster, start, summarize};
 use crate::cluster::Distance;
 use crate::{Kind, clock};
 
@@ -24,10 +24,10 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
     for _ in 0..ROUNDS {
         let leader = cluster.leader()?;
         let victim = (0..3).find(|index| *index != leader && *index != 0).unwrap_or(2);
-        times.push(kill(cluster, victim, 0, None)?.pods_running_ms);
+        times.push(measure_failover(cluster, victim, 0, None)?.pods_running_ms);
     }
 
-    println!("follower host killed to its pods Running elsewhere: {}", spread(times));
+    println!("follower host killed to its pods Running elsewhere: {}", summarize(times));
     Ok(())
 }
 
@@ -38,18 +38,18 @@ pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
     for _ in 0..ROUNDS {
         let victim = cluster.leader()?;
         let witness = usize::from(victim == 0);
-        let failover = kill(cluster, victim, witness, None)?;
+        let failover = measure_failover(cluster, victim, witness, None)?;
         times.push(failover.pods_running_ms);
         writes.push(failover.first_write_ms);
     }
 
-    println!("leader host killed to its pods Running elsewhere: {}", spread(times));
-    println!("leader host killed to writes back: {}", spread(writes));
+    println!("leader host killed to its pods Running elsewhere: {}", summarize(times));
+    println!("leader host killed to writes back: {}", summarize(writes));
     Ok(())
 }
 
 /// Runs six pods on three hosts, kills `victim` and watches from `witness`. Then it boots `victim` again.
-pub fn kill(
+pub fn measure_failover(
     cluster: &Cluster,
     victim: usize,
     witness: usize,
@@ -57,15 +57,15 @@ pub fn kill(
 ) -> Result<Failover, BenchError> {
     let api = cluster.api(witness);
     api.post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
-    start::until_running(cluster, witness, APP, 6)?;
+    start::wait_until_running(cluster, witness, APP, 6)?;
 
     let name = cluster.host(victim).name().to_string();
     let started_at = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
 
     let (rescheduled, written) = clock::threads(|scope| {
-        let writer = scope.spawn(|| first_write(cluster, witness, started_at));
-        let rescheduled = six_elsewhere(cluster, witness, &name, started_at);
+        let writer = scope.spawn(|| wait_for_write(cluster, witness, started_at));
+        let rescheduled = wait_for_rescheduling(cluster, witness, &name, started_at);
         (rescheduled, writer.join())
     });
     let pods_running_ms = rescheduled?;
@@ -73,7 +73,7 @@ pub fn kill(
 
     cluster.host(victim).boot()?;
     if let Some(distance) = distance {
-        distance.reapply(&cluster.bed).map_err(std::io::Error::other)?;
+        distance.reapply(&cluster.testbed).map_err(std::io::Error::other)?;
     }
     cluster.host(victim).start_agent()?;
     cluster.wait("the host to be back", || {
@@ -95,21 +95,25 @@ pub fn kill(
     Ok(Failover { pods_running_ms, first_write_ms })
 }
 
-fn first_write(cluster: &Cluster, witness: usize, started_at: std::time::Instant) -> Result<f64, BenchError> {
+fn wait_for_write(
+    cluster: &Cluster,
+    witness: usize,
+    started_at: std::time::Instant,
+) -> Result<f64, BenchError> {
     let path = "/api/v1/namespaces/default/configmaps";
     let name = format!("write-{}", started_at.elapsed().as_nanos());
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     let timeout = Duration::from_secs(20);
     let done = clock::poll(timeout, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
 
-    done.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
+    done.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "a write".into(),
         limit: timeout,
         logs: cluster.directory.clone(),
     })
 }
 
-fn six_elsewhere(
+fn wait_for_rescheduling(
     cluster: &Cluster,
     witness: usize,
     dead: &str,
@@ -128,7 +132,7 @@ fn six_elsewhere(
         (list["items"].as_array()?.iter().filter(is_running_elsewhere).count() == 6).then_some(())
     });
 
-    done.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
+    done.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "six pods on the other hosts".into(),
         limit: timeout,
         logs: cluster.directory.clone(),

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::idle::{cpu, machine_pid};
-use super::{BenchConfig, BenchError, Cluster, kilobytes};
+use super::idle::{agent_pid_on_machine, cpu_seconds};
+use super::{BenchConfig, BenchError, Cluster, proc_kilobytes};
 use crate::formation::{DEFAULT_INIT, Formation};
-use crate::{Bed, BedConfig, Host, Kind, clock};
+use crate::{Host, Kind, Testbed, TestbedConfig, clock};
 
 /// Long enough for the connections of the joins to be released.
-const SETTLE: Duration = Duration::from_secs(40);
-const IDLE: Duration = Duration::from_secs(60);
+const SETTLE_TIME: Duration = Duration::from_secs(40);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// One agent's counters and gauges at one time.
 struct Sample {
@@ -35,14 +35,14 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     };
 
     let directory = config.directory.join("fifty");
-    let bed = Bed::create(BedConfig::new("bench-fifty", count, &directory))?;
-    let cluster = Cluster { bed, image: String::new(), directory };
-    pin_neighbours(cluster.bed.hosts())?;
+    let testbed = Testbed::create(TestbedConfig::new("bench-fifty", count, &directory))?;
+    let cluster = Cluster { testbed, image: String::new(), directory };
+    pin_neighbours(cluster.testbed.hosts())?;
     form(&cluster)?;
-    std::thread::sleep(SETTLE);
-    idle(&cluster)?;
-    fail(&cluster, "observer")?;
-    fail(&cluster, "leader")
+    std::thread::sleep(SETTLE_TIME);
+    measure_idle(&cluster)?;
+    measure_failover(&cluster, "observer")?;
+    measure_failover(&cluster, "leader")
 }
 
 /// All namespaces share one ARP table, which holds 1,024 entries by default. Permanent ones do not count.
@@ -62,7 +62,7 @@ fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
 }
 
 fn form(cluster: &Cluster) -> Result<(), BenchError> {
-    let hosts = cluster.bed.hosts();
+    let hosts = cluster.testbed.hosts();
     for host in hosts {
         host.start_agent()?;
         cluster.wait_for_agent(host)?;
@@ -78,7 +78,9 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
             Ok(members.filter(|member| member["state"] == "alive").count() == hosts.len()
                 && status["voters"].as_array().map_or(0, Vec::len) == 5)
         })?;
-        cluster.wait("every node to be Ready", || Ok(ready(cluster, 0, hosts[index].name())? == "True"))?;
+        cluster.wait("every node to be Ready", || {
+            Ok(ready_status(cluster, 0, hosts[index].name())? == "True")
+        })?;
     }
 
     println!(
@@ -89,7 +91,7 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn ready(cluster: &Cluster, queried_host: usize, name: &str) -> Result<String, BenchError> {
+fn ready_status(cluster: &Cluster, queried_host: usize, name: &str) -> Result<String, BenchError> {
     let node = cluster.api(queried_host).get(&format!("/api/v1/nodes/{name}?resourceVersion=0"))?;
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
@@ -103,40 +105,42 @@ fn sample(cluster: &Cluster, index: usize) -> Result<Sample, BenchError> {
         number.ok_or_else(|| std::io::Error::other(format!("no value for {prefix}")))
     };
 
-    let pid = machine_pid(cluster, index).ok_or_else(|| std::io::Error::other("an agent has stopped"))?;
+    let pid =
+        agent_pid_on_machine(cluster, index).ok_or_else(|| std::io::Error::other("an agent has stopped"))?;
     let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
     let metrics = cluster.host(index).ok(curl)?.replace("{}", "");
     let links = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
 
     Ok(Sample {
-        cpu_seconds: cpu(pid),
+        cpu_seconds: cpu_seconds(pid),
         sent_bytes: number(&links, "eth0:", 8)?,
         sent_packets: number(&links, "eth0:", 9)?,
         handshakes: number(&metrics, "skein_mesh_connections_opened_total ", 0)?,
         connections: number(&metrics, "skein_mesh_connections ", 0)?,
-        resident_kilobytes: kilobytes(&format!("/proc/{pid}/status"), "VmRSS:"),
+        resident_kilobytes: proc_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:"),
         taken_at: clock::now(),
     })
 }
 
-fn with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result<Vec<usize>, BenchError> {
+fn hosts_with_role(cluster: &Cluster, queried_host: usize, role: &str) -> Result<Vec<usize>, BenchError> {
     let status = cluster.status(queried_host)?;
     let members = status["members"].as_array().into_iter().flatten().filter(|member| member["role"] == role);
-    let index = |name: &serde_json::Value| cluster.bed.hosts().iter().position(|host| *name == host.name());
+    let index =
+        |name: &serde_json::Value| cluster.testbed.hosts().iter().position(|host| *name == host.name());
     Ok(members.filter_map(|member| index(&member["name"])).collect())
 }
 
-fn idle(cluster: &Cluster) -> Result<(), BenchError> {
+fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let samples = || -> Result<Vec<_>, BenchError> {
-        (0..cluster.bed.hosts().len()).map(|index| sample(cluster, index)).collect()
+        (0..cluster.testbed.hosts().len()).map(|index| sample(cluster, index)).collect()
     };
     let status = cluster.status(0)?;
     let before = samples()?;
-    std::thread::sleep(IDLE);
+    std::thread::sleep(IDLE_TIME);
 
     let after = samples()?;
     for role in ["leader", "voter", "observer"] {
-        let nodes = with_role(cluster, 0, role)?;
+        let nodes = hosts_with_role(cluster, 0, role)?;
         let mean = |value: &dyn Fn(usize) -> f64| {
             nodes.iter().map(|node| value(*node)).sum::<f64>() / nodes.len() as f64
         };
@@ -161,16 +165,16 @@ fn idle(cluster: &Cluster) -> Result<(), BenchError> {
     let now = cluster.status(0)?;
     let [revision, term] =
         ["revision", "term"].map(|field| format!("{field} {} to {}", status[field], now[field]));
-    println!("in {} idle seconds: {revision}, {term}", IDLE.as_secs());
+    println!("in {} idle seconds: {revision}, {term}", IDLE_TIME.as_secs());
 
     Ok(())
 }
 
 /// Cuts the power of a node, and watches from a voter.
-fn fail(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
+fn measure_failover(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
     let missing = || std::io::Error::other("no node has the required role");
-    let victim = with_role(cluster, 0, role)?.into_iter().max().ok_or_else(missing)?;
-    let witness = *with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
+    let victim = hosts_with_role(cluster, 0, role)?.into_iter().max().ok_or_else(missing)?;
+    let witness = *hosts_with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
     let started_at = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
 
@@ -180,7 +184,7 @@ fn fail(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
 
     let written = started_at.elapsed().as_millis();
     cluster.wait("the node's death", || {
-        Ok(ready(cluster, witness, cluster.host(victim).name())? == "Unknown")
+        Ok(ready_status(cluster, witness, cluster.host(victim).name())? == "Unknown")
     })?;
     println!(
         "{role} killed: a write succeeds after {written} ms, declared dead after {} ms",

@@ -5,27 +5,27 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{BenchError, Cluster, kilobytes, start};
+use super::{BenchError, Cluster, proc_kilobytes, start};
 use crate::formation::Formation;
 
 /// Clock ticks per second of /proc/PID/stat on Linux.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Measures the idle agents' memory, CPU and store writes, and the memory of a shim.
-pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_idle(cluster: &Cluster) -> Result<(), BenchError> {
     let length = Duration::from_secs(20);
-    let pids: Vec<i32> = (0..3).filter_map(|index| machine_pid(cluster, index)).collect();
+    let pids: Vec<i32> = (0..3).filter_map(|index| agent_pid_on_machine(cluster, index)).collect();
     std::thread::sleep(Duration::from_secs(5));
 
-    let before = pids.iter().map(|pid| cpu(*pid)).collect::<Vec<_>>();
+    let before = pids.iter().map(|pid| cpu_seconds(*pid)).collect::<Vec<_>>();
     let revision = cluster.status(0)?["revision"].clone();
     std::thread::sleep(length);
 
     let after = cluster.status(0)?["revision"].clone();
     for (pid, before) in pids.iter().zip(before) {
-        let share = (cpu(*pid) - before) / length.as_secs_f64() * 100.0;
+        let share = (cpu_seconds(*pid) - before) / length.as_secs_f64() * 100.0;
         let [resident, anonymous] =
-            ["VmRSS:", "RssAnon:"].map(|name| kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
+            ["VmRSS:", "RssAnon:"].map(|name| proc_kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
         println!(
             "idle agent: {resident:.1} MB resident, {share:.2} % of a core, {anonymous:.1} MB without the binary's pages"
         );
@@ -33,38 +33,38 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
 
     println!("store revisions in {} s of idling: {} to {}", length.as_secs(), revision, after);
     for pods in [3, 30] {
-        shims(cluster, pods)?;
+        measure_shims(cluster, pods)?;
     }
 
     Ok(())
 }
 
 /// Measures the shims' memory with `pods` pods on three hosts. The shims on one host share their executable's pages.
-fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
+fn measure_shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "shims", pods))?;
-    start::until_running(cluster, 0, "shims", pods as usize)?;
+    start::wait_until_running(cluster, 0, "shims", pods as usize)?;
 
     // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
 
     let shims: Vec<f64> = processes()
         .into_iter()
-        .filter(|pid| is_shim(*pid) && is_ours(cluster, *pid))
-        .map(|pid| kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
+        .filter(|pid| is_shim(*pid) && is_in_testbed(cluster, *pid))
+        .map(|pid| proc_kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
         .collect();
 
     let largest = shims.iter().copied().fold(0.0, f64::max);
     println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), largest / 1000.0);
-    cluster.remove("shims")
+    cluster.delete_deployment("shims")
 }
 
-const BUSY: Duration = Duration::from_secs(120);
-/// The number of hosts in the `crowd` benchmark.
-const CROWD: usize = 10;
+const BUSY_TIME: Duration = Duration::from_secs(120);
+/// The number of hosts in the `measure_busy_crowd` benchmark.
+const CROWD_HOSTS: usize = 10;
 
 /// Keeps all cores busy for two minutes, and counts the nodes that were suspected or declared dead, and the leader
 /// elections.
-pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_busy(cluster: &Cluster) -> Result<(), BenchError> {
     let stop = AtomicBool::new(false);
     let mut polls = 0;
     let mut suspected = 0;
@@ -81,7 +81,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
             });
         }
 
-        let end = crate::clock::now() + BUSY;
+        let end = crate::clock::now() + BUSY_TIME;
         while crate::clock::now() < end {
             std::thread::sleep(Duration::from_millis(200));
             let Ok(status) = cluster.status(0) else { continue };
@@ -98,8 +98,8 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
 
     println!(
         "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {polls} polls); term {} to {}",
-        cluster.bed.hosts().len(),
-        BUSY.as_secs(),
+        cluster.testbed.hosts().len(),
+        BUSY_TIME.as_secs(),
         first_term.unwrap_or(0),
         cluster.status(0)?["term"]
     );
@@ -107,28 +107,28 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Runs `busy` with ten hosts, five of which are voters.
-pub fn crowd(directory: &Path) -> Result<(), BenchError> {
-    let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD, |_| Ok(()))?;
-    for host in cluster.bed.hosts().iter().skip(3) {
+/// Runs `measure_busy` with ten hosts, five of which are voters.
+pub fn measure_busy_crowd(directory: &Path) -> Result<(), BenchError> {
+    let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD_HOSTS, |_| Ok(()))?;
+    for host in cluster.testbed.hosts().iter().skip(3) {
         cluster.add_node(host, &[])?;
     }
 
     cluster.wait_for_voter_count(cluster.host(0), 5)?;
-    busy(&cluster)
+    measure_busy(&cluster)
 }
 
-pub(super) fn machine_pid(cluster: &Cluster, index: usize) -> Option<i32> {
+pub(super) fn agent_pid_on_machine(cluster: &Cluster, index: usize) -> Option<i32> {
     let host = cluster.host(index);
     host.machine_pid(host.agent_pid().ok()??).ok()?
 }
 
 /// Seconds of CPU that a process has used.
-pub(super) fn cpu(pid: i32) -> f64 {
+pub(super) fn cpu_seconds(pid: i32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
-    (ticks(11) + ticks(12)) / TICKS
+    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
 fn processes() -> Vec<i32> {
@@ -137,9 +137,9 @@ fn processes() -> Vec<i32> {
 }
 
 /// Whether a process runs on one of the testbed's hosts.
-fn is_ours(cluster: &Cluster, pid: i32) -> bool {
+fn is_in_testbed(cluster: &Cluster, pid: i32) -> bool {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let hosts = cluster.bed.hosts().iter().filter_map(|host| host.init_pid().ok());
+    let hosts = cluster.testbed.hosts().iter().filter_map(|host| host.init_pid().ok());
     hosts.map(namespace).any(|of_host| of_host.is_some() && of_host == namespace(pid))
 }
 

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::network::{expose, in_turns};
+use super::network::{compare_rates, expose};
 use super::{BenchError, Cluster};
 
 const COMMON: &str = "daemon off; user root root; pid /tmp/bench.pid; events { worker_connections 4096; }
@@ -15,7 +15,7 @@ location / { proxy_pass http://pod; proxy_http_version 1.1; proxy_set_header Con
 proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-Host $host;
 proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Port $server_port; } }";
 
-pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn compare_with_nginx(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
     let shell = |line: &str| host.ok(["sh", "-ec", line]);
     let write = |name: &str, text: String| std::fs::write(host.srv_path().join(name), text);
@@ -65,7 +65,7 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
             )
         };
 
-        in_turns(
+        compare_rates(
             host,
             &format!("requests per second, {case}"),
             [("ours", line(port)), ("nginx", line(8000 + port))],

@@ -13,7 +13,7 @@ use netfabric::{
 };
 use serde_json::{Value, json};
 
-use super::{BenchError, Cluster, spread};
+use super::{BenchError, Cluster, summarize};
 use crate::{Host, clock, namespace};
 
 const ROUNDS: usize = 5;
@@ -22,16 +22,16 @@ const NAME: &str = "kubernetes.default.svc.cluster.local";
 /// An unused address in the testbed's subnet.
 const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 
-pub fn figures(cluster: &Cluster) -> Result<(), BenchError> {
-    throughput(cluster)?;
-    names(cluster)?;
-    moves(cluster)?;
+pub fn run(cluster: &Cluster) -> Result<(), BenchError> {
+    measure_throughput(cluster)?;
+    measure_dns(cluster)?;
+    measure_balancer_failover(cluster)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(rules())?)
+    Ok(runtime.block_on(measure_rule_programming())?)
 }
 
 /// Measures throughput between pods on different hosts. Both run this machine's iperf3.
-fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
+fn measure_throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let shell = |line: &str| cluster.host(0).ok(["sh", "-ec", line]);
     let mounts = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
     for (name, node) in [("source", "host1"), ("sink", "host2")] {
@@ -46,8 +46,8 @@ fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let send = |to: &Value| {
         format!("skein exec source /usr/bin/iperf3 -c {to} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };
-    cluster.wait("the service to respond", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
-    in_turns(
+    cluster.wait("the service to respond", || Ok(run_for_number(cluster.host(0), &send(&vip))? > 0.0))?;
+    compare_rates(
         cluster.host(0),
         "TCP, Mbit/s",
         [("through the VIP", send(&vip)), ("to the pod", send(&pod_ip))],
@@ -57,7 +57,7 @@ fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn names(cluster: &Cluster) -> Result<(), BenchError> {
+fn measure_dns(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
     let threads = std::thread::available_parallelism()?;
     let settings = format!(
@@ -78,11 +78,11 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
     let query = |address| {
         format!("dnsperf -s {address} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'")
     };
-    in_turns(host, "DNS, queries per second", servers.map(|(name, address)| (name, query(address))))
+    compare_rates(host, "DNS, queries per second", servers.map(|(name, address)| (name, query(address))))
 }
 
-fn moves(cluster: &Cluster) -> Result<(), BenchError> {
-    let hosts = cluster.bed.hosts();
+fn measure_balancer_failover(cluster: &Cluster) -> Result<(), BenchError> {
+    let hosts = cluster.testbed.hosts();
     let first = cluster.host(0);
     first.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
 
@@ -92,7 +92,7 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
     expose(cluster, "web", "LoadBalancer", 80)?;
 
     let responds =
-        || Ok(cluster.bed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
+        || Ok(cluster.testbed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
     let holds_address = |host: &&Host| {
         host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|output| !output.is_empty())
     };
@@ -100,30 +100,32 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
 
     for _ in 0..ROUNDS {
         cluster.wait("one node to hold the address and respond", || {
-            Ok(hosts.iter().filter(holds_address).count() == 1 && cluster.running("web")? == 3 && responds()?)
+            Ok(hosts.iter().filter(holds_address).count() == 1
+                && cluster.running_pods("web")? == 3
+                && responds()?)
         })?;
 
         let holder = hosts.iter().find(holds_address).unwrap_or(first).name();
         let others: Vec<_> =
             hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
-        cluster.bed.partition(&[&[holder], &others])?;
+        cluster.testbed.partition(&[&[holder], &others])?;
 
         let started_at = clock::now();
         cluster.wait("a response from the next address holder", responds)?;
         times.push(started_at.elapsed().as_secs_f64() * 1000.0);
-        cluster.bed.heal()?;
+        cluster.testbed.heal()?;
 
         // Wait until the nodes see each other again.
         std::thread::sleep(Duration::from_secs(5));
     }
 
-    println!("load balancer failover, from partition to first response: {}", spread(times));
+    println!("load balancer failover, from partition to first response: {}", summarize(times));
     first.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
-    cluster.remove("web")
+    cluster.delete_deployment("web")
 }
 
 /// Measures programming the Service rules, without an agent and in a separate network namespace.
-async fn rules() -> io::Result<()> {
+async fn measure_rule_programming() -> io::Result<()> {
     let network = namespace::new_network()?;
     namespace::ip(
         &network,
@@ -154,8 +156,8 @@ async fn rules() -> io::Result<()> {
 
     println!(
         "10,000 services programmed: {}\none of them changed: {}",
-        spread(full_passes),
-        spread(incremental_passes)
+        summarize(full_passes),
+        summarize(incremental_passes)
     );
     Ok(())
 }
@@ -214,10 +216,10 @@ pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Val
 }
 
 /// Prints the medians of the rates that two named commands print, and their ratio.
-pub fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
+pub fn compare_rates(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
     let mut rates = [Vec::new(), Vec::new()];
     for side in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
-        rates[side].push(number(host, &sides[side].1)?);
+        rates[side].push(run_for_number(host, &sides[side].1)?);
     }
 
     let [first, second] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
@@ -225,7 +227,7 @@ pub fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(
     Ok(())
 }
 
-fn number(host: &Host, line: &str) -> Result<f64, BenchError> {
+fn run_for_number(host: &Host, line: &str) -> Result<f64, BenchError> {
     let output = host.run(["sh", "-c", line])?;
     let no_result = |_| io::Error::other(format!("no result from {line}: {}", output.stderr));
     Ok(output.stdout.trim().parse().map_err(no_result)?)

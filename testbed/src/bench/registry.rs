@@ -8,17 +8,17 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{BenchError, Cluster, spread};
+use super::{BenchError, Cluster, summarize};
 use crate::Host;
 
 const ROUNDS: usize = 5;
 /// Each writes 1.8 GB.
 const COPY_ROUNDS: usize = 3;
-const LIMIT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The port of docker-registry.
 const PORT: u16 = 5002;
 /// Creates an image in skopeo's directory format, with four new, unique compressed layers of 50 MB.
-const MAKE: &str = r#"
+const CREATE_IMAGE: &str = r#"
 rm -rf /srv/image && mkdir /srv/image && cd /srv/image
 printf 'Directory Transport Version: 1.1\n' > version
 part() {
@@ -35,9 +35,9 @@ done
 printf '{"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json", "config": %s, "layers": [%s]}' "$(part config config.v1+json)" "$layers" > manifest.json
 "#;
 
-pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn compare_with_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
-    let shell = |line: &str| host.command(["sh", "-c", line]).limit(LIMIT).ok();
+    let shell = |line: &str| host.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
     shell("echo secret | skein user add bench --password-stdin --admin && skein registry trust")?;
 
     let other = format!("{}:{PORT}", host.address());
@@ -57,7 +57,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     let mut pushes = [Vec::new(), Vec::new()];
     let mut pulls = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
-        shell(MAKE)?;
+        shell(CREATE_IMAGE)?;
 
         // Alternate the order, because the first to run has a colder disk cache.
         for index in [round % 2, 1 - round % 2] {
@@ -70,11 +70,11 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
 
     for (what, times) in [("push", pushes), ("pull", pulls)] {
         for ((name, _), times) in registries.iter().zip(times) {
-            println!("{what} of 200 MB, {name}: {}", spread(times));
+            println!("{what} of 200 MB, {name}: {}", summarize(times));
         }
     }
 
-    to_other_machines(&cluster.directory.with_file_name("copies"))
+    measure_node_copies(&cluster.directory.with_file_name("copies"))
 }
 
 /// Copies an image with skopeo and returns the duration in milliseconds.
@@ -92,16 +92,16 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
     argv.extend([from.into(), to.into()]);
 
     let started_at = crate::clock::now();
-    host.command(&argv).limit(LIMIT).ok()?;
+    host.command(&argv).timeout(TIMEOUT).ok()?;
     Ok(started_at.elapsed().as_secs_f64() * 1000.0)
 }
 
 /// Six hosts: two have a pushed image, and one or all of the others fetch, verify and sync it. Nothing is unpacked.
-fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
+fn measure_node_copies(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("copies", directory, 6, |_| Ok(()))?;
     let first = cluster.host(0);
 
-    let hosts = cluster.bed.hosts();
+    let hosts = cluster.testbed.hosts();
     for host in &hosts[3..] {
         cluster.add_node(host, &["--no-voter"])?;
     }
@@ -110,7 +110,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
         host.ok(["skein", "registry", "trust"])?;
     }
 
-    let shell = |line: &str| first.command(["sh", "-c", line]).limit(LIMIT).ok();
+    let shell = |line: &str| first.command(["sh", "-c", line]).timeout(TIMEOUT).ok();
     shell(
         "echo secret | skein user add bench --password-stdin && skein repository share bench/app --public",
     )?;
@@ -118,7 +118,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     let mut times = [(1, Vec::new()), (4, Vec::new())];
     for _ in 0..COPY_ROUNDS {
         for (count, times) in &mut times {
-            shell(MAKE)?;
+            shell(CREATE_IMAGE)?;
             copy(first, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
 
             let layers = shell("find /srv/image -size +1M -printf '%f '")?;
@@ -138,7 +138,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     }
 
     for (count, times) in times {
-        println!("verified copy of 200 MB, to {count} other nodes at once: {}", spread(times));
+        println!("verified copy of 200 MB, to {count} other nodes at once: {}", summarize(times));
     }
 
     Ok(())
@@ -156,7 +156,7 @@ fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
     crate::clock::threads(|scope| {
         let fetches: Vec<_> = hosts
             .iter()
-            .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).limit(LIMIT).ok()))
+            .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).timeout(TIMEOUT).ok()))
             .collect();
 
         fetches

@@ -4,7 +4,7 @@
 mod gossip;
 mod leader;
 
-use super::{BenchError, kilobytes};
+use super::{BenchError, proc_kilobytes};
 
 const NODES: usize = 5_000;
 const PODS_PER_NODE: usize = 30;
@@ -25,9 +25,9 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
     let failed = |reason| BenchError::Io(std::io::Error::other(reason));
 
     if is_wanted("leader") {
-        let before = kilobytes("/proc/self/status", "VmRSS:");
+        let before = proc_kilobytes("/proc/self/status", "VmRSS:");
         leader::run(nodes, nodes * PODS_PER_NODE, || {
-            let megabytes = (kilobytes("/proc/self/status", "VmRSS:") - before) / 1e3;
+            let megabytes = (proc_kilobytes("/proc/self/status", "VmRSS:") - before) / 1e3;
             println!("  memory of the controllers, the store and its log: {megabytes:.0} MB");
         })
         .map_err(failed)?;
@@ -43,7 +43,7 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_small_cluster_converges() {
+    fn simulation_of_small_cluster_converges() {
         super::run(&["10".into()]).unwrap();
     }
 }

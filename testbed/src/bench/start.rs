@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{BenchError, Cluster, spread, trace};
+use super::{BenchError, Cluster, summarize, trace};
 use crate::clock;
 
 /// The collection of deployments in the namespace `default`.
@@ -25,7 +25,12 @@ pub fn deployment(image: &str, name: &str, replicas: u32) -> Value {
 }
 
 /// Watches until `count` pods of an application are running, and returns the milliseconds that this took.
-pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -> Result<f64, BenchError> {
+pub fn wait_until_running(
+    cluster: &Cluster,
+    index: usize,
+    app: &str,
+    count: usize,
+) -> Result<f64, BenchError> {
     let started_at = clock::now();
     let mut running = std::collections::BTreeSet::new();
     let path =
@@ -47,7 +52,7 @@ pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -
         }
     }
 
-    Err(BenchError::Late {
+    Err(BenchError::Timeout {
         what: format!("{count} running pods"),
         limit: Duration::from_secs(60),
         logs: cluster.directory.clone(),
@@ -55,18 +60,18 @@ pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -
 }
 
 /// Measures the time from creating a one-replica Deployment until it is Running, with the image already present.
-pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_startup(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for round in 0..20 {
         let name = format!("one{round}");
         let started_at = clock::now();
         cluster.api(0).post(DEPLOYMENTS, &deployment(&cluster.image, &name, 1))?;
-        until_running(cluster, 0, &name, 1)?;
+        wait_until_running(cluster, 0, &name, 1)?;
         times.push(started_at.elapsed().as_secs_f64() * 1000.0);
-        cluster.remove(&name)?;
+        cluster.delete_deployment(&name)?;
     }
 
-    println!("deployment of one replica, apply to Running: {}", spread(times.clone()));
+    println!("deployment of one replica, apply to Running: {}", summarize(times.clone()));
     if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
         trace::print(cluster, &format!("one{round}-"), *slowest);
     }
@@ -75,21 +80,21 @@ pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
 }
 
 /// Measures scaling from one replica to thirty.
-pub fn scale(cluster: &Cluster) -> Result<(), BenchError> {
+pub fn measure_scaling(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for round in 0..3 {
         let name = format!("many{round}");
         cluster.api(0).post(DEPLOYMENTS, &deployment(&cluster.image, &name, 1))?;
-        until_running(cluster, 0, &name, 1)?;
+        wait_until_running(cluster, 0, &name, 1)?;
 
         let started_at = clock::now();
         cluster.api(0).merge(&format!("{DEPLOYMENTS}/{name}"), &json!({"spec": {"replicas": 30}}))?;
-        until_running(cluster, 0, &name, 30)?;
+        wait_until_running(cluster, 0, &name, 30)?;
         times.push(started_at.elapsed().as_secs_f64() * 1000.0);
-        cluster.remove(&name)?;
+        cluster.delete_deployment(&name)?;
     }
 
-    println!("scale 1 to 30 over three hosts: {}", spread(times.clone()));
+    println!("scale 1 to 30 over three hosts: {}", summarize(times.clone()));
     if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
         trace::print(cluster, &format!("many{round}-"), *slowest);
     }

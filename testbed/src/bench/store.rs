@@ -20,24 +20,24 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::{BenchError, Cluster, kilobytes};
-use crate::{Bed, Host};
-use load::{Client, Work};
+use super::{BenchError, Cluster, proc_kilobytes};
+use crate::{Host, Testbed};
+use load::{Client, Workload};
 
 /// The valid arguments, apart from client counts.
-pub(super) const KNOWN: [&str; 8] =
+pub(super) const ARGUMENTS: [&str; 8] =
     ["writes", "reads", "local", "memory", "kills", "restart", "observers", "ours"];
 /// The default numbers of concurrent clients.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
 /// Length of one round.
-const ROUND: Duration = Duration::from_secs(4);
+const ROUND_LENGTH: Duration = Duration::from_secs(4);
 /// Rounds per result, of which the median is reported. A single client's writes mostly wait for the disk, whose speed
-/// varies within half a minute, so they get `ROUNDS_ALONE` rounds to give both systems the same conditions.
+/// varies within half a minute, so they get `SINGLE_CLIENT_ROUNDS` rounds to give both systems the same conditions.
 const ROUNDS: usize = 3;
-const ROUNDS_ALONE: usize = 9;
+const SINGLE_CLIENT_ROUNDS: usize = 9;
 
 /// The connection settings and credentials for clients.
-pub struct Access {
+pub struct ClientSettings {
     pub tls: std::sync::Arc<rustls::ClientConfig>,
     /// The name to verify in the server's certificate, if it is not the server's address.
     pub server_name: Option<&'static str>,
@@ -47,18 +47,18 @@ pub struct Access {
 /// A system under test, skein or etcd, on three hosts.
 pub(super) trait System {
     fn name(&self) -> &'static str;
-    fn bed(&self) -> &Bed;
+    fn testbed(&self) -> &Testbed;
     /// Starts a stopped member.
     fn start_member(&self, index: usize) -> Result<(), BenchError>;
     /// The number of new keys that the load generator has written.
-    fn written(&self) -> &AtomicU64;
+    fn written_keys(&self) -> &AtomicU64;
     /// Connects to one host. Must be called in the external network's namespace.
     fn connect(&self, host: usize) -> impl Future<Output = Result<Client, BenchError>>;
     /// The index of the leader's host.
     fn leader(&self) -> Result<usize, BenchError>;
 
     fn host(&self, index: usize) -> &Host {
-        &self.bed().hosts()[index]
+        &self.testbed().hosts()[index]
     }
 
     fn kill(&self, index: usize) -> Result<(), BenchError> {
@@ -68,12 +68,12 @@ pub(super) trait System {
     /// The PIDs of the running members, in this machine's PID namespace.
     fn pids(&self) -> Vec<i32> {
         let pid = |host: &Host| host.machine_pid(host.agent_pid().ok()??).ok()?;
-        self.bed().hosts().iter().filter_map(pid).collect()
+        self.testbed().hosts().iter().filter_map(pid).collect()
     }
 
     /// A memory field of each member's proc_pid_status(5), in megabytes.
     fn memory(&self, field: &str) -> Vec<f64> {
-        let megabytes = |pid| kilobytes(&format!("/proc/{pid}/status"), field) / 1000.0;
+        let megabytes = |pid| proc_kilobytes(&format!("/proc/{pid}/status"), field) / 1000.0;
         self.pids().into_iter().map(megabytes).collect()
     }
 }
@@ -87,7 +87,7 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     let clients = if counts.is_empty() { CLIENTS.to_vec() } else { counts.clone() };
 
     let only: Vec<&String> = only.iter().filter(|name| number(name).is_none()).collect();
-    if let Some(unknown) = only.iter().find(|name| !KNOWN.contains(&name.as_str())) {
+    if let Some(unknown) = only.iter().find(|name| !ARGUMENTS.contains(&name.as_str())) {
         return Err(BenchError::Unknown(format!("store {unknown}")));
     }
 
@@ -115,21 +115,25 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         return observers::run(directory, &counts);
     }
 
-    let ours = ours::Ours::start(&directory.join("ours"))?;
+    let ours = ours::Skein::start(&directory.join("ours"))?;
     if let Some(other) = other {
-        let other = ours::Ours::of(Cluster::form_of("bench-other", &directory.join("other"), other)?)?;
-        return beside(&is_selected, &clients, &ours, ("other", Some(&other)), directory);
+        let other = ours::Skein::from_cluster(Cluster::form_with_binary(
+            "bench-other",
+            &directory.join("other"),
+            other,
+        )?)?;
+        return compare(&is_selected, &clients, &ours, ("other", Some(&other)), directory);
     }
 
     let etcd = if is_named("ours") { None } else { Some(etcd::Etcd::start(&directory.join("etcd"), &[])?) };
-    beside(&is_selected, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
+    compare(&is_selected, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
 
     if is_selected("memory")
         && let Some(etcd) = &etcd
     {
         // Rounds have a fixed duration, so the faster system has more keys by now.
-        fill_up(&ours, etcd)?;
-        fill_up(etcd, &ours)?;
+        match_key_count(&ours, etcd)?;
+        match_key_count(etcd, &ours)?;
         print_memory("with equal key counts", &ours);
         print_memory("with equal key counts", etcd);
     }
@@ -145,7 +149,7 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
 }
 
 fn print_memory<S: System>(when: &str, system: &S) {
-    let keys = system.written().load(Ordering::Relaxed);
+    let keys = system.written_keys().load(Ordering::Relaxed);
     let resident = system.memory("VmRSS:");
     let anonymous = system.memory("RssAnon:");
     println!(
@@ -155,13 +159,13 @@ fn print_memory<S: System>(when: &str, system: &S) {
 }
 
 /// Writes to `system` with the maximum number of clients until it has as many keys as `other`.
-fn fill_up<A: System + Sync, B: System>(system: &A, other: &B) -> Result<(), BenchError> {
+fn match_key_count<A: System + Sync, B: System>(system: &A, other: &B) -> Result<(), BenchError> {
     let keys = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    while keys(system.written()) < keys(other.written()) {
-        let before = keys(system.written());
-        load::round(system, Work::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
+    while keys(system.written_keys()) < keys(other.written_keys()) {
+        let before = keys(system.written_keys());
+        load::round(system, Workload::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
 
-        if keys(system.written()) == before {
+        if keys(system.written_keys()) == before {
             let message = format!("{} stopped accepting writes at {before} keys", system.name());
             return Err(BenchError::Io(std::io::Error::other(message)));
         }
@@ -171,24 +175,25 @@ fn fill_up<A: System + Sync, B: System>(system: &A, other: &B) -> Result<(), Ben
 }
 
 /// Compares skein's writes and reads with those of another system.
-fn beside<S: System + Sync>(
+fn compare<S: System + Sync>(
     is_selected: &dyn Fn(&str) -> bool,
     clients: &[usize],
-    ours: &ours::Ours,
+    ours: &ours::Skein,
     (title, other): (&str, Option<&S>),
     directory: &Path,
 ) -> Result<(), BenchError> {
-    table::header(title);
+    table::print_header(title);
 
-    for (name, work) in [("writes", Work::Put), ("reads", Work::Read), ("local", Work::Local)] {
+    for (name, work) in [("writes", Workload::Put), ("reads", Workload::Read), ("local", Workload::Local)] {
         if is_selected(name) {
             for &clients in clients {
-                let rounds = if (work, clients) == (Work::Put, 1) { ROUNDS_ALONE } else { ROUNDS };
+                let rounds =
+                    if (work, clients) == (Workload::Put, 1) { SINGLE_CLIENT_ROUNDS } else { ROUNDS };
                 let row =
-                    table::Row { name, clients, rounds, disk: (work == Work::Put).then_some(directory) };
-                let peer = other.map(|other| move || load::round(other, work, clients, ROUND));
+                    table::Row { name, clients, rounds, disk: (work == Workload::Put).then_some(directory) };
+                let peer = other.map(|other| move || load::round(other, work, clients, ROUND_LENGTH));
                 let peer = peer.as_ref().map(|round| round as table::Round);
-                row.compare(&|| load::round(ours, work, clients, ROUND), title, peer)?;
+                row.compare(&|| load::round(ours, work, clients, ROUND_LENGTH), title, peer)?;
             }
 
             if is_selected("memory") {

@@ -4,7 +4,7 @@
 use super::Cluster;
 
 /// Milliseconds since midnight, UTC, of a log line's time (`2026-11-26T03:46:16.380924Z …`).
-fn of_day_ms(line: &str) -> Option<f64> {
+fn time_of_day_ms(line: &str) -> Option<f64> {
     let time = line.get(11..26)?;
     let mut parts = time.split(':');
     let hours: f64 = parts.next()?.parse().ok()?;
@@ -17,9 +17,9 @@ fn of_day_ms(line: &str) -> Option<f64> {
 /// `name`.
 pub fn print(cluster: &Cluster, name: &str, span_ms: f64) {
     let mut lines: Vec<(f64, String)> = Vec::new();
-    for host in cluster.bed.hosts() {
+    for host in cluster.testbed.hosts() {
         let text = std::fs::read_to_string(host.log_path()).unwrap_or_default();
-        let timed = text.lines().filter_map(|line| Some((of_day_ms(line)?, line.get(28..)?)));
+        let timed = text.lines().filter_map(|line| Some((time_of_day_ms(line)?, line.get(28..)?)));
         lines.extend(timed.map(|(at, line)| (at, format!("{:<6} {line}", host.name()))));
     }
 
@@ -41,9 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_log_lines_are_read_and_other_lines_are_none() {
-        assert_eq!(of_day_ms("2026-11-26T00:01:02.500000Z  INFO agent: x"), Some(62_500.0));
-        assert_eq!(of_day_ms("error: no agent"), None);
-        assert_eq!(of_day_ms("éééééééééééééééééééééééé"), None);
+    fn log_line_time_is_parsed() {
+        assert_eq!(time_of_day_ms("2026-11-26T00:01:02.500000Z  INFO agent: x"), Some(62_500.0));
+        assert_eq!(time_of_day_ms("error: no agent"), None);
+        assert_eq!(time_of_day_ms("éééééééééééééééééééééééé"), None);
     }
 }

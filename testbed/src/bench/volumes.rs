@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::idle::machine_pid;
-use super::{BenchConfig, BenchError, Cluster, kilobytes, start};
+use super::idle::agent_pid_on_machine;
+use super::{BenchConfig, BenchError, Cluster, proc_kilobytes, start};
 use crate::clock;
 
 const BYTES: u64 = 5_000_000_000;
 const FILES: u64 = 100_000;
 const ROUNDS: usize = 3;
-const LIMIT: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Beside the volumes, so that rsync writes to the same file system.
-const COPY: &str = "/var/lib/skein/rsync";
+const RSYNC_TARGET: &str = "/var/lib/skein/rsync";
 /// Logs the node's uptime, which all nodes share, twenty times a second.
 const HEARTBEAT: &str =
     "trap exit TERM; while read now idle < /proc/uptime; do echo $now >> /data/beats; sleep 0.05; done";
@@ -46,19 +46,19 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
 }
 
 fn shell(cluster: &Cluster, index: usize, line: &str) -> Result<String, BenchError> {
-    Ok(cluster.host(index).command(["sh", "-ec", line]).limit(LIMIT).ok()?)
+    Ok(cluster.host(index).command(["sh", "-ec", line]).timeout(TIMEOUT).ok()?)
 }
 
 /// The index of the volume's node, and its directory.
-fn place(cluster: &Cluster) -> Result<(usize, String), BenchError> {
+fn locate_volume(cluster: &Cluster) -> Result<(usize, String), BenchError> {
     let text = shell(cluster, 0, "skein volume inspect -f '{{.Node}} {{.Mountpoint}}' data")?;
     let (node, path) = text.trim().split_once(' ').unwrap_or_default();
-    Ok((cluster.bed.hosts().iter().position(|host| host.name() == node).unwrap_or(0), path.into()))
+    Ok((cluster.testbed.hosts().iter().position(|host| host.name() == node).unwrap_or(0), path.into()))
 }
 
 fn peak_megabytes(cluster: &Cluster, index: usize) -> f64 {
-    machine_pid(cluster, index)
-        .map_or(0.0, |pid| kilobytes(&format!("/proc/{pid}/status"), "VmHWM:") / 1000.0)
+    agent_pid_on_machine(cluster, index)
+        .map_or(0.0, |pid| proc_kilobytes(&format!("/proc/{pid}/status"), "VmHWM:") / 1000.0)
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -76,9 +76,9 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
     spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT]);
 
     cluster.api(0).post(start::DEPLOYMENTS, &writer)?;
-    cluster.wait("the writer", || Ok(cluster.running("writer")? == 1))?;
+    cluster.wait("the writer", || Ok(cluster.running_pods("writer")? == 1))?;
 
-    let (first, path) = place(cluster)?;
+    let (first, path) = locate_volume(cluster)?;
     let nodes = [first, (first + 1) % 3];
     shell(cluster, first, &format!("cd {path}; {fill}; sync -f ."))?;
 
@@ -106,12 +106,13 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
 
     let after = nodes.map(|index| peak_megabytes(cluster, index));
     println!("volumes, {case}: peak RSS of the two agents {after:.0?} MB, before the moves {before:.0?} MB");
-    shell(cluster, place(cluster)?.0, &format!("cd {}; rm -rf ./*", place(cluster)?.1)).map(drop)
+    shell(cluster, locate_volume(cluster)?.0, &format!("cd {}; rm -rf ./*", locate_volume(cluster)?.1))
+        .map(drop)
 }
 
 /// Reads the volume, so that both tools find as much of it in the page cache as fits.
-fn warm(cluster: &Cluster, from: usize) -> Result<String, BenchError> {
-    let path = place(cluster)?.1;
+fn warm_page_cache(cluster: &Cluster, from: usize) -> Result<String, BenchError> {
+    let path = locate_volume(cluster)?.1;
     shell(cluster, from, &format!("cd {path}; find . -type f -exec cat {{}} + > /dev/null; sync -f ."))?;
     Ok(path)
 }
@@ -119,7 +120,7 @@ fn warm(cluster: &Cluster, from: usize) -> Result<String, BenchError> {
 /// Seconds to pull the volume from an rsync daemon, without encryption, and to sync the copy.
 fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
     let host = cluster.host(from);
-    let path = warm(cluster, from)?;
+    let path = warm_page_cache(cluster, from)?;
     let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
     std::fs::write(host.srv_path().join("rsyncd.conf"), settings)?;
 
@@ -128,23 +129,27 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
     cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
 
     let started_at = clock::now();
-    shell(cluster, to, &format!("rsync -aHAX --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
+    shell(
+        cluster,
+        to,
+        &format!("rsync -aHAX --numeric-ids {url}data/ {RSYNC_TARGET}; sync -f {RSYNC_TARGET}"),
+    )?;
 
     let seconds = started_at.elapsed().as_secs_f64();
-    shell(cluster, to, &format!("rm -r {COPY}; sync -f /var/lib/skein"))?;
+    shell(cluster, to, &format!("rm -r {RSYNC_TARGET}; sync -f /var/lib/skein"))?;
     Ok(seconds)
 }
 
 /// Seconds that the command took, and the longest gap between two of the pod's heartbeats.
 fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
-    let old = warm(cluster, from)?;
+    let old = warm_page_cache(cluster, from)?;
     shell(cluster, from, &format!(": > {old}/beats"))?;
 
     let started_at = clock::now();
     shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
 
     let seconds = started_at.elapsed().as_secs_f64();
-    let path = place(cluster)?.1;
+    let path = locate_volume(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
     let copied = beats()?.len();
     cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied))?;

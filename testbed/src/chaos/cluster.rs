@@ -8,13 +8,13 @@ use serde_json::Value;
 use super::ChaosError;
 use crate::formation::{DEFAULT_INIT, Formation};
 use crate::http::Api;
-use crate::{Bed, BedConfig, Host, clock};
+use crate::{Host, Testbed, TestbedConfig, clock};
 
-const LIMIT: Duration = Duration::from_secs(60);
-const COMMAND: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
-    pub bed: Bed,
+    pub testbed: Testbed,
     /// The number of voters in the healthy cluster.
     pub voters: usize,
 }
@@ -22,21 +22,21 @@ pub struct Cluster {
 impl Cluster {
     /// Forms a cluster of `hosts` nodes, with `pinned` voters or else the automatic count.
     pub fn start(hosts: usize, pinned: Option<usize>, directory: &Path) -> Result<Cluster, ChaosError> {
-        let bed = Bed::create(BedConfig::new("chaos", hosts, directory))?;
-        let cluster = Cluster { bed, voters: raft_store::autopilot::wanted_voters(hosts, pinned) };
-        cluster.start_agents(cluster.bed.hosts())?;
-        cluster.init_and_join(cluster.bed.hosts(), DEFAULT_INIT)?;
+        let testbed = Testbed::create(TestbedConfig::new("chaos", hosts, directory))?;
+        let cluster = Cluster { testbed, voters: raft_store::autopilot::wanted_voters(hosts, pinned) };
+        cluster.start_agents(cluster.testbed.hosts())?;
+        cluster.init_and_join(cluster.testbed.hosts(), DEFAULT_INIT)?;
 
         if let Some(count) = pinned {
             cluster.host(0).ok(["skein", "cluster", "voters", &count.to_string()])?;
         }
 
-        cluster.wait("all voters are promoted", || cluster.all_vote())?;
+        cluster.wait("all voters are promoted", || cluster.has_all_voters())?;
         Ok(cluster)
     }
 
     /// Whether every host reports a leader and the expected number of voters.
-    pub fn all_vote(&self) -> bool {
+    pub fn has_all_voters(&self) -> bool {
         (0..self.len()).all(|index| {
             self.status(index).is_some_and(|status| {
                 status["voters"].as_array().map_or(0, Vec::len) == self.voters && status["leader"].is_string()
@@ -45,28 +45,28 @@ impl Cluster {
     }
 
     /// The indexes of the voters' hosts, according to the first host that responds.
-    pub fn voting(&self) -> Vec<usize> {
+    pub fn voter_indexes(&self) -> Vec<usize> {
         let status = (0..self.len()).find_map(|index| self.status(index)).unwrap_or_default();
         let names = status["voters"].as_array().map_or(&[][..], Vec::as_slice);
         (0..self.len()).filter(|index| names.iter().any(|name| name == self.host(*index).name())).collect()
     }
 
     /// Retries a command on each host in turn until it succeeds.
-    pub fn type_somewhere(&self, argv: &[&str]) -> Result<(), ChaosError> {
+    pub fn run_on_any_host(&self, argv: &[&str]) -> Result<(), ChaosError> {
         self.wait(&argv.join(" "), || {
             (0..self.len()).any(|index| {
-                let output = self.host(index).command(argv.iter().copied()).limit(COMMAND).run();
+                let output = self.host(index).command(argv.iter().copied()).timeout(COMMAND_TIMEOUT).run();
                 output.is_ok_and(|output| output.success())
             })
         })
     }
 
     pub fn len(&self) -> usize {
-        self.bed.hosts().len()
+        self.testbed.hosts().len()
     }
 
     pub fn host(&self, index: usize) -> &Host {
-        &self.bed.hosts()[index]
+        &self.testbed.hosts()[index]
     }
 
     /// A client for an agent's socket; `None` if the host is down.
@@ -84,12 +84,12 @@ impl Cluster {
             let status = self.status(index)?;
             Some(status["leader"].as_str()?.to_owned())
         })?;
-        self.bed.hosts().iter().position(|host| host.name() == name)
+        self.testbed.hosts().iter().position(|host| host.name() == name)
     }
 
     pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<(), ChaosError> {
-        let found = clock::poll(LIMIT, Duration::from_millis(50), || condition().then_some(()));
-        found.ok_or_else(|| ChaosError::Late { what: what.to_owned(), limit: LIMIT })
+        let found = clock::poll(TIMEOUT, Duration::from_millis(50), || condition().then_some(()));
+        found.ok_or_else(|| ChaosError::Timeout { what: what.to_owned(), limit: TIMEOUT })
     }
 }
 
@@ -103,7 +103,7 @@ impl Formation for Cluster {
     /// The timeout is short, because the agent may be paused.
     fn status_on(&self, host: &Host) -> Option<Value> {
         let api = Api::for_init(host.init_pid().ok()?);
-        api.patient(Duration::from_secs(2)).get("/skein/v1/cluster").ok()
+        api.with_timeout(Duration::from_secs(2)).get("/skein/v1/cluster").ok()
     }
 
     fn unexpected_output(message: String) -> ChaosError {

@@ -18,73 +18,73 @@ use super::clients::Clients;
 use super::cluster::Cluster;
 use crate::Kind;
 
-pub struct Harm<'a> {
+pub struct FaultInjector<'a> {
     cluster: &'a Cluster,
     clients: &'a Clients<'a>,
     rng: SmallRng,
     drained: Option<usize>,
     /// The voter count currently differs from the initial one.
-    pinned: bool,
+    is_pinned: bool,
     /// The distinct voter sets, sampled before each fault.
-    pub voting: BTreeSet<Vec<usize>>,
-    pub obeyed: Obeyed,
+    pub voter_sets: BTreeSet<Vec<usize>>,
+    pub voter_changes: AppliedVoterChanges,
 }
 
 /// Which voter changes were observed to take effect.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Obeyed {
+pub struct AppliedVoterChanges {
     /// A drained host was not a voter.
     pub drained: bool,
     /// The number of voters changed after another count was pinned.
     pub pinned: bool,
 }
 
-impl<'a> Harm<'a> {
-    pub fn new(cluster: &'a Cluster, clients: &'a Clients<'a>, seed: u64) -> Harm<'a> {
+impl<'a> FaultInjector<'a> {
+    pub fn new(cluster: &'a Cluster, clients: &'a Clients<'a>, seed: u64) -> FaultInjector<'a> {
         let rng = SmallRng::seed_from_u64(seed);
-        Harm {
+        FaultInjector {
             cluster,
             clients,
             rng,
             drained: None,
-            pinned: false,
-            voting: BTreeSet::new(),
-            obeyed: Obeyed::default(),
+            is_pinned: false,
+            voter_sets: BTreeSet::new(),
+            voter_changes: AppliedVoterChanges::default(),
         }
     }
 
     /// Injects one fault, and ends it.
-    pub fn once(&mut self) -> Result<(), ChaosError> {
-        let voters = self.cluster.voting();
+    pub fn inject_one(&mut self) -> Result<(), ChaosError> {
+        let voters = self.cluster.voter_indexes();
         // The list is empty if no host responded.
         if !voters.is_empty() {
-            self.voting.insert(voters.clone());
-            self.obeyed.drained |= self.drained.is_some_and(|host| !voters.contains(&host));
-            self.obeyed.pinned |= self.pinned && voters.len() != self.cluster.voters;
+            self.voter_sets.insert(voters.clone());
+            self.voter_changes.drained |= self.drained.is_some_and(|host| !voters.contains(&host));
+            self.voter_changes.pinned |= self.is_pinned && voters.len() != self.cluster.voters;
         }
 
-        let victim = self.victim();
+        let victim = self.choose_victim();
         let name = self.cluster.host(victim).name().to_owned();
         let kinds = if self.cluster.len() > self.cluster.voters { 13 } else { 10 };
         match self.rng.random_range(0..kinds) {
             0..2 => {
-                self.told(format!("kill -9 of {name}'s agent"));
+                self.record(format!("kill -9 of {name}'s agent"));
                 self.kill_agent(victim)?;
             }
             2 => {
-                self.told("kill -9 of all agents".into());
+                self.record("kill -9 of all agents".into());
                 for index in 0..self.cluster.len() {
                     self.kill_agent(index)?;
                 }
             }
             3..5 => {
-                let pause = self.between(300, 4_000);
-                self.told(format!("{name}'s agent paused for {pause:?}"));
+                let pause = self.random_duration(300, 4_000);
+                self.record(format!("{name}'s agent paused for {pause:?}"));
                 self.pause(victim, pause)?;
             }
             5 => {
-                let downtime = self.between(200, 4_000);
-                self.told(format!("{name} down for {downtime:?}"));
+                let downtime = self.random_duration(200, 4_000);
+                self.record(format!("{name} down for {downtime:?}"));
 
                 let host = self.cluster.host(victim);
                 host.kill(Kind::Silent)?;
@@ -92,35 +92,35 @@ impl<'a> Harm<'a> {
                 host.boot()?;
                 host.start_agent()?;
             }
-            6..8 => self.part(victim)?,
+            6..8 => self.partition(victim)?,
             8 => {
                 let other =
                     (victim + 1 + self.rng.random_range(0..self.cluster.len() - 1)) % self.cluster.len();
                 let to = self.cluster.host(other).name();
-                self.told(format!("all packets from {name} to {to} dropped"));
-                self.cluster.bed.cut(&name, to)?;
-                self.then_heal()?;
+                self.record(format!("all packets from {name} to {to} dropped"));
+                self.cluster.testbed.cut(&name, to)?;
+                self.wait_and_heal()?;
             }
             10..12 => self.drain_another(&voters)?,
-            12 => self.pin_another()?,
+            12 => self.toggle_voter_count()?,
             _ => {
-                self.told(format!("{name} partitioned and paused"));
+                self.record(format!("{name} partitioned and paused"));
                 self.isolate(victim)?;
-                let pause = self.between(500, 2_500);
+                let pause = self.random_duration(500, 2_500);
                 self.pause(victim, pause)?;
-                self.then_heal()?;
+                self.wait_and_heal()?;
             }
         }
 
-        let interval = self.between(50, 800);
+        let interval = self.random_duration(50, 800);
         std::thread::sleep(interval);
         Ok(())
     }
 
     /// Undrains the drained host and restores the initial voter count.
-    pub fn undo(&mut self) -> Result<(), ChaosError> {
+    pub fn restore_voters(&mut self) -> Result<(), ChaosError> {
         self.undrain()?;
-        if self.pinned { self.pin_another() } else { Ok(()) }
+        if self.is_pinned { self.toggle_voter_count() } else { Ok(()) }
     }
 
     /// Undrains the previously drained host and drains a voter, so that an observer takes its vote. The next fault
@@ -129,8 +129,8 @@ impl<'a> Harm<'a> {
         self.undrain()?;
         let Some(&voter) = voters.choose(&mut self.rng) else { return Ok(()) };
         let name = self.cluster.host(voter).name();
-        self.told(format!("{name} drained"));
-        self.cluster.type_somewhere(&["skein", "node", "drain", name])?;
+        self.record(format!("{name} drained"));
+        self.cluster.run_on_any_host(&["skein", "node", "drain", name])?;
         self.drained = Some(voter);
 
         Ok(())
@@ -139,37 +139,37 @@ impl<'a> Harm<'a> {
     fn undrain(&mut self) -> Result<(), ChaosError> {
         let Some(index) = self.drained.take() else { return Ok(()) };
         let name = self.cluster.host(index).name();
-        self.told(format!("{name} no longer drained"));
-        self.cluster.type_somewhere(&["skein", "node", "undrain", name])
+        self.record(format!("{name} no longer drained"));
+        self.cluster.run_on_any_host(&["skein", "node", "undrain", name])
     }
 
     /// Toggles the voter count between one and several.
-    fn pin_another(&mut self) -> Result<(), ChaosError> {
+    fn toggle_voter_count(&mut self) -> Result<(), ChaosError> {
         let usual = self.cluster.voters;
-        let count = match (self.pinned, usual) {
+        let count = match (self.is_pinned, usual) {
             (true, _) => usual,
             (false, 1) => 3.min(self.cluster.len()),
             (false, _) => 1,
         };
 
-        self.told(format!("voter count set to {count}"));
-        self.pinned = !self.pinned;
-        self.cluster.type_somewhere(&["skein", "cluster", "voters", &count.to_string()])
+        self.record(format!("voter count set to {count}"));
+        self.is_pinned = !self.is_pinned;
+        self.cluster.run_on_any_host(&["skein", "cluster", "voters", &count.to_string()])
     }
 
     /// Picks the leader half of the time, and otherwise a random host.
-    fn victim(&mut self) -> usize {
+    fn choose_victim(&mut self) -> usize {
         let leader = if self.rng.random_bool(0.5) { self.cluster.leader() } else { None };
         let other = self.rng.random_range(0..self.cluster.len());
         leader.unwrap_or(other)
     }
 
-    fn between(&mut self, min_ms: u64, max_ms: u64) -> Duration {
+    fn random_duration(&mut self, min_ms: u64, max_ms: u64) -> Duration {
         Duration::from_millis(self.rng.random_range(min_ms..max_ms))
     }
 
-    fn told(&self, what: String) {
-        self.clients.fault(what);
+    fn record(&self, what: String) {
+        self.clients.record_fault(what);
     }
 
     fn kill_agent(&self, index: usize) -> Result<(), ChaosError> {
@@ -188,32 +188,32 @@ impl<'a> Harm<'a> {
     }
 
     fn isolate(&self, index: usize) -> Result<(), ChaosError> {
-        let names: Vec<&str> = self.cluster.bed.hosts().iter().map(|host| host.name()).collect();
+        let names: Vec<&str> = self.cluster.testbed.hosts().iter().map(|host| host.name()).collect();
         let others: Vec<&str> =
             names.iter().enumerate().filter(|(at, _)| *at != index).map(|(_, name)| *name).collect();
-        Ok(self.cluster.bed.partition(&[&[names[index]], &others])?)
+        Ok(self.cluster.testbed.partition(&[&[names[index]], &others])?)
     }
 
     /// Isolates the victim, or splits the hosts into two random groups.
-    fn part(&mut self, victim: usize) -> Result<(), ChaosError> {
+    fn partition(&mut self, victim: usize) -> Result<(), ChaosError> {
         if self.rng.random_bool(0.5) {
-            self.told(format!("{} partitioned", self.cluster.host(victim).name()));
+            self.record(format!("{} partitioned", self.cluster.host(victim).name()));
             self.isolate(victim)?;
         } else {
-            let mut names: Vec<&str> = self.cluster.bed.hosts().iter().map(|host| host.name()).collect();
+            let mut names: Vec<&str> = self.cluster.testbed.hosts().iter().map(|host| host.name()).collect();
             names.shuffle(&mut self.rng);
             let at = self.rng.random_range(1..names.len());
             let (left, right) = names.split_at(at);
-            self.told(format!("{} partitioned from {}", left.join(" "), right.join(" ")));
-            self.cluster.bed.partition(&[left, right])?;
+            self.record(format!("{} partitioned from {}", left.join(" "), right.join(" ")));
+            self.cluster.testbed.partition(&[left, right])?;
         }
 
-        self.then_heal()
+        self.wait_and_heal()
     }
 
-    fn then_heal(&mut self) -> Result<(), ChaosError> {
-        let length = self.between(300, 5_000);
+    fn wait_and_heal(&mut self) -> Result<(), ChaosError> {
+        let length = self.random_duration(300, 5_000);
         std::thread::sleep(length);
-        Ok(self.cluster.bed.heal()?)
+        Ok(self.cluster.testbed.heal()?)
     }
 }

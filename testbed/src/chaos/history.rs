@@ -11,7 +11,7 @@ pub struct History {
     pub hosts: usize,
     /// Watches start after this revision. No key was written before it.
     #[serde(rename = "began")]
-    pub began: u64,
+    pub start_revision: u64,
     pub calls: Vec<Call>,
     pub lists: Vec<List>,
     pub watches: Vec<Watch>,
@@ -24,9 +24,9 @@ pub struct Call {
     pub host: usize,
     pub key: u64,
     #[serde(rename = "ask")]
-    pub ask: Ask,
+    pub request: Request,
     #[serde(rename = "told")]
-    pub told: Told,
+    pub outcome: Outcome,
     pub called: u64,
     pub returned: u64,
 }
@@ -37,8 +37,8 @@ impl fmt::Debug for Call {
         f.debug_struct("Call")
             .field("host", &self.host)
             .field("key", &self.key)
-            .field("ask", &self.ask)
-            .field("told", &self.told)
+            .field("ask", &self.request)
+            .field("told", &self.outcome)
             .field("called", &self.called)
             .field("returned", &self.returned)
             .finish()
@@ -46,7 +46,7 @@ impl fmt::Debug for Call {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum Request {
     /// A linearizable read.
     Read,
     Create(u64),
@@ -61,7 +61,7 @@ pub enum Ask {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
+pub enum Outcome {
     /// The request succeeded. `revision` is the object's, or 0 if the response had none.
     Done {
         value: u64,
@@ -88,9 +88,9 @@ pub struct List {
     /// The agent warned that its latest changes may be missing, because no leader had confirmed them since it started
     /// (docs/decisions/0223).
     #[serde(default, rename = "unsure")]
-    pub unsure: bool,
+    pub has_warning: bool,
     #[serde(rename = "at")]
-    pub at: u64,
+    pub revision: u64,
     /// Key, value, revision.
     pub items: Vec<(u64, u64, u64)>,
     pub called: u64,
@@ -103,7 +103,7 @@ pub struct Watch {
     pub host: usize,
     pub from: u64,
     #[serde(rename = "told")]
-    pub told: Vec<Event>,
+    pub events: Vec<Event>,
     /// The latest bookmark, if no event followed it.
     pub bookmark: Option<u64>,
     /// The code of the error that ended the watch, and when it was received.

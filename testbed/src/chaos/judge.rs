@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_store::check::linear::{self, Act, Operation};
 use raft_store::check::watch::Canon;
 
-use super::history::{Ask, Call, History, List, Told};
+use super::history::{Call, History, List, Outcome, Request};
 
 /// The step limit of the linearizability search for one key. A valid history needs about one step per operation.
-const STEPS: usize = 2_000_000;
+const MAX_STEPS: usize = 2_000_000;
 
 /// Writes in this many microseconds at the end of a run need not have been delivered by a watch.
-const LAST_WORDS: u64 = 2_000_000;
+const DELIVERY_GRACE_MICROS: u64 = 2_000_000;
 
 /// The store keeps the changes of at least this period for watches, subject to `HISTORY_REVISIONS`.
 const HISTORY_MS: u64 = raft_store::timing::HISTORY_MS;
@@ -42,59 +42,65 @@ pub struct Counts {
 type Changes = Canon<u64, u64>;
 
 /// Checks a history. Returns statistics and the violations, of which a valid history has none.
-pub fn judge(history: &History) -> (Counts, Vec<String>) {
+pub fn check(history: &History) -> (Counts, Vec<String>) {
     let mut violations = Vec::new();
-    let changes = canon(history, &mut violations);
-    let covered = heard_without_gap(history);
+    let changes = merge_changes(history, &mut violations);
+    let covered = covered_revision(history);
 
     for watch in &history.watches {
         let events: Vec<_> =
-            watch.told.iter().map(|event| (event.revision, event.key, event.value)).collect();
+            watch.events.iter().map(|event| (event.revision, event.key, event.value)).collect();
         if let Err(error) = changes.session(watch.from, &events, watch.bookmark) {
             violations.push(format!("host{}: {error}", watch.host + 1));
         }
     }
 
-    acknowledged(history, &changes, covered, &mut violations);
+    check_acknowledged_writes(history, &changes, covered, &mut violations);
     check_lists(history, &changes, covered, &mut violations);
-    revisions(history, &mut violations);
-    errors(history, &mut violations);
+    check_revision_order(history, &mut violations);
+    check_watch_errors(history, &mut violations);
 
     let mut counts = Counts {
-        operations: history.calls.iter().filter(|call| call.told != Told::Nothing).count(),
-        unknown: history.calls.iter().filter(|call| call.told == Told::Unknown).count(),
+        operations: history.calls.iter().filter(|call| call.outcome != Outcome::Nothing).count(),
+        unknown: history.calls.iter().filter(|call| call.outcome == Outcome::Unknown).count(),
         changes: changes.changes().count(),
         watches: history.watches.len(),
         lists: history.lists.len(),
         stale_lists: history.lists.iter().filter(|list| list.stale).count(),
-        unsure_lists: history.lists.iter().filter(|list| list.unsure).count(),
+        unsure_lists: history.lists.iter().filter(|list| list.has_warning).count(),
         carried: history.lists.iter().filter(|list| list.at_least > 0).count(),
         expired: history.watches.iter().filter(|watch| watch.error.is_some()).count(),
         ..Counts::default()
     };
 
-    registers(history, covered, &mut counts, &mut violations);
-    vacuous(history, covered, &counts, &mut violations);
+    check_linearizable(history, covered, &mut counts, &mut violations);
+    check_coverage(history, covered, &counts, &mut violations);
     (counts, violations)
 }
 
 /// Reports missing coverage as a failure, so that a run cannot pass vacuously.
-fn vacuous(history: &History, covered: u64, counts: &Counts, violations: &mut Vec<String>) {
+fn check_coverage(history: &History, covered: u64, counts: &Counts, violations: &mut Vec<String>) {
     if [counts.operations, counts.lists, counts.carried, counts.watches].contains(&0) {
         violations.push(format!("nothing to check: {counts:?}"));
     }
     if counts.undecided > 0 {
-        violations.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
+        violations
+            .push(format!("{} keys could not be checked within {MAX_STEPS} steps each", counts.undecided));
     }
 
     // The run may end before the watches deliver the last writes.
     let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
-    let is_covered = |call: &&Call| match call.told {
-        Told::Done { revision, .. } => revision <= covered || call.returned + LAST_WORDS >= ended,
+    let is_covered = |call: &&Call| match call.outcome {
+        Outcome::Done { revision, .. } => {
+            revision <= covered || call.returned + DELIVERY_GRACE_MICROS >= ended
+        }
         _ => true,
     };
-    let uncovered =
-        history.calls.iter().filter(|call| call.ask.value().is_some() && !is_covered(call)).count();
+    let uncovered = history
+        .calls
+        .iter()
+        .filter(|call| call.request.written_value().is_some() && !is_covered(call))
+        .count();
 
     if uncovered > 0 {
         violations.push(format!(
@@ -104,10 +110,10 @@ fn vacuous(history: &History, covered: u64, counts: &Counts, violations: &mut Ve
 }
 
 /// Merges the changes from all watches, and reports disagreements between them.
-fn canon(history: &History, violations: &mut Vec<String>) -> Changes {
+fn merge_changes(history: &History, violations: &mut Vec<String>) -> Changes {
     let mut changes = Changes::default();
     for watch in &history.watches {
-        for event in &watch.told {
+        for event in &watch.events {
             if let Err(error) = changes.learn(event.revision, &event.key, &event.value) {
                 violations.push(format!("host{}: {error}", watch.host + 1));
             }
@@ -118,16 +124,16 @@ fn canon(history: &History, violations: &mut Vec<String>) -> Changes {
 }
 
 /// The revision up to which the watches together cover every change without a gap.
-fn heard_without_gap(history: &History) -> u64 {
+fn covered_revision(history: &History) -> u64 {
     let ends = |from: u64, last: Option<u64>, bookmark: Option<u64>| last.max(bookmark).unwrap_or(from);
     let mut spans: Vec<(u64, u64)> = history
         .watches
         .iter()
-        .map(|watch| (watch.from, ends(watch.from, watch.told.last().map(|e| e.revision), watch.bookmark)))
+        .map(|watch| (watch.from, ends(watch.from, watch.events.last().map(|e| e.revision), watch.bookmark)))
         .collect();
 
     spans.sort_unstable();
-    let mut covered = history.began;
+    let mut covered = history.start_revision;
     for (from, to) in spans {
         if from <= covered {
             covered = covered.max(to);
@@ -138,18 +144,23 @@ fn heard_without_gap(history: &History) -> u64 {
 }
 
 /// C3: an acknowledged write is in the history at its reported revision. A write reported as not applied is not.
-fn acknowledged(history: &History, changes: &Changes, covered: u64, violations: &mut Vec<String>) {
+fn check_acknowledged_writes(
+    history: &History,
+    changes: &Changes,
+    covered: u64,
+    violations: &mut Vec<String>,
+) {
     let values: BTreeSet<(u64, u64)> =
         changes.changes().filter_map(|(_, key, after)| after.map(|value| (*key, value))).collect();
     for call in &history.calls {
-        let Some(value) = call.ask.value() else { continue };
-        match call.told {
-            Told::Done { revision, .. }
+        let Some(value) = call.request.written_value() else { continue };
+        match call.outcome {
+            Outcome::Done { revision, .. }
                 if revision <= covered && changes.at(revision, &call.key) != Some(&Some(value)) =>
             {
                 violations.push(format!("C3: {call:?} was acknowledged and is not in the history"));
             }
-            Told::Nothing | Told::Absent | Told::Conflict if values.contains(&(call.key, value)) => {
+            Outcome::Nothing | Outcome::Absent | Outcome::Conflict if values.contains(&(call.key, value)) => {
                 violations.push(format!("A1: {call:?} was reported as not applied but is in the history"));
             }
             _ => {}
@@ -159,50 +170,51 @@ fn acknowledged(history: &History, changes: &Changes, covered: u64, violations: 
 
 /// A5: a list equals the result of all changes up to its revision. A6: an agent's lists never go back in time.
 fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &mut Vec<String>) {
-    for list in history.lists.iter().filter(|list| list.at <= covered) {
+    for list in history.lists.iter().filter(|list| list.revision <= covered) {
         let listed: BTreeMap<u64, (u64, u64)> =
             list.items.iter().map(|(key, value, revision)| (*key, (*revision, *value))).collect();
-        let expected = changes.fold(list.at);
+        let expected = changes.fold(list.revision);
         if listed != expected {
             violations.push(format!(
                 "A5: host{} listed {listed:?} at {}; the changes add up to {expected:?}",
                 list.host + 1,
-                list.at
+                list.revision
             ));
         }
     }
 
-    for list in history.lists.iter().filter(|list| list.at < list.at_least) {
+    for list in history.lists.iter().filter(|list| list.revision < list.at_least) {
         violations.push(format!(
             "A6: host{} listed {} to a client that had seen and requested {}",
             list.host + 1,
-            list.at,
+            list.revision,
             list.at_least
         ));
     }
 
     for host in 0..history.hosts {
         let of_host = history.lists.iter().filter(|list| list.host == host);
-        backwards("A6", of_host.collect(), violations);
+        check_monotonic("A6", of_host.collect(), violations);
     }
 
     let fresh = history.lists.iter().filter(|list| !list.stale);
-    backwards("A1", fresh.collect(), violations);
+    check_monotonic("A1", fresh.collect(), violations);
 }
 
 /// An agent that restarts without a leader may lack the changes of this many microseconds before it died. This covers a
 /// tick and a sync (docs/decisions/0223).
-const LAST_MOMENT: u64 = 1_000_000;
+const CRASH_WINDOW_MICROS: u64 = 1_000_000;
 
-/// Whether each consecutive run of lists newer than `at` lasted at most `LAST_MOMENT`, as it does if the agent died
+/// Whether each consecutive run of lists newer than `revision` lasted at most `CRASH_WINDOW_MICROS`, as it does if the agent died
 /// right then. `ended` is sorted by completion time.
-fn is_of_the_last_moment(ended: &[&List], at: u64) -> bool {
-    let runs = ended.chunk_by(|list, next| (list.at > at) == (next.at > at));
-    runs.filter(|run| run[0].at > at).all(|run| run[run.len() - 1].returned - run[0].returned <= LAST_MOMENT)
+fn is_within_crash_window(ended: &[&List], at: u64) -> bool {
+    let runs = ended.chunk_by(|list, next| (list.revision > at) == (next.revision > at));
+    runs.filter(|run| run[0].revision > at)
+        .all(|run| run[run.len() - 1].returned - run[0].returned <= CRASH_WINDOW_MICROS)
 }
 
 /// A list that began after another had ended must not be older, unless the agent warned that it may be.
-fn backwards(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
+fn check_monotonic(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
     let mut ended: Vec<&List> = lists.clone();
     ended.sort_by_key(|list| list.returned);
@@ -211,16 +223,17 @@ fn backwards(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
     let mut next = 0;
     for list in lists {
         while ended.get(next).is_some_and(|done| done.returned < list.called) {
-            newest = newest.max(ended[next].at);
+            newest = newest.max(ended[next].revision);
             next += 1;
         }
 
-        let is_excused = list.unsure && list.stale && is_of_the_last_moment(&ended[..next], list.at);
-        if list.at < newest && !is_excused {
+        let is_excused =
+            list.has_warning && list.stale && is_within_crash_window(&ended[..next], list.revision);
+        if list.revision < newest && !is_excused {
             violations.push(format!(
                 "{name}: host{} listed {} after {newest} was shown",
                 list.host + 1,
-                list.at
+                list.revision
             ));
         }
     }
@@ -228,20 +241,23 @@ fn backwards(name: &str, mut lists: Vec<&List>, violations: &mut Vec<String>) {
 
 /// A4: a watch can resume anywhere in the history window. It may fail only with 410, and only if it is behind the
 /// window.
-fn errors(history: &History, violations: &mut Vec<String>) {
+fn check_watch_errors(history: &History, violations: &mut Vec<String>) {
     for watch in &history.watches {
         let Some((code, failed_at)) = watch.error else { continue };
         // `last_write_at` is the latest start of a write that the watch had already covered. Its position is no older than that.
-        let covered = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
-        let before = history.calls.iter().filter(|call| match call.told {
-            Told::Done { revision, .. } => call.ask.value().is_some() && revision <= covered,
+        let covered =
+            watch.events.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
+        let before = history.calls.iter().filter(|call| match call.outcome {
+            Outcome::Done { revision, .. } => call.request.written_value().is_some() && revision <= covered,
             _ => false,
         });
         let last_write_at = before.map(|call| call.called).max().unwrap_or(0);
         let newest =
-            history.calls.iter().filter(|call| call.called <= failed_at).filter_map(|call| match call.told {
-                Told::Done { revision, .. } => Some(revision),
-                _ => None,
+            history.calls.iter().filter(|call| call.called <= failed_at).filter_map(|call| {
+                match call.outcome {
+                    Outcome::Done { revision, .. } => Some(revision),
+                    _ => None,
+                }
             });
 
         let behind = newest.max().unwrap_or(0).saturating_sub(covered);
@@ -258,18 +274,22 @@ fn errors(history: &History, violations: &mut Vec<String>) {
 
 /// A1 and A2, by revision: a write that starts after another was acknowledged has a higher revision, and a non-stale
 /// list includes every write that was acknowledged before it started.
-fn revisions(history: &History, violations: &mut Vec<String>) {
+fn check_revision_order(history: &History, violations: &mut Vec<String>) {
     let mut acknowledged: Vec<(u64, u64)> = Vec::new();
     let mut requests: Vec<(u64, u64, String)> = Vec::new();
     for call in &history.calls {
-        if let (Some(_), Told::Done { revision, .. }) = (call.ask.value(), call.told) {
+        if let (Some(_), Outcome::Done { revision, .. }) = (call.request.written_value(), call.outcome) {
             acknowledged.push((call.returned, revision));
             requests.push((call.called, revision.saturating_sub(1), format!("{call:?}")));
         }
     }
 
     for list in history.lists.iter().filter(|list| !list.stale) {
-        requests.push((list.called, list.at, format!("a list at {} of host{}", list.at, list.host + 1)));
+        requests.push((
+            list.called,
+            list.revision,
+            format!("a list at {} of host{}", list.revision, list.host + 1),
+        ));
     }
 
     acknowledged.sort_unstable();
@@ -290,26 +310,26 @@ fn revisions(history: &History, violations: &mut Vec<String>) {
 }
 
 /// A1: each key behaves as a linearizable register.
-fn registers(history: &History, covered: u64, counts: &mut Counts, violations: &mut Vec<String>) {
+fn check_linearizable(history: &History, covered: u64, counts: &mut Counts, violations: &mut Vec<String>) {
     let seen = first_seen(history);
-    let is_complete = history.calls.iter().all(|call| match call.told {
-        Told::Done { revision, .. } => revision <= covered,
+    let is_complete = history.calls.iter().all(|call| match call.outcome {
+        Outcome::Done { revision, .. } => revision <= covered,
         _ => true,
     });
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
 
     for call in &history.calls {
-        let first = call.ask.value().and_then(|value| seen.get(&(call.key, value)).copied());
-        if call.told == Told::Unknown {
+        let first = call.request.written_value().and_then(|value| seen.get(&(call.key, value)).copied());
+        if call.outcome == Outcome::Unknown {
             counts.unknown_done += usize::from(first.is_some());
         }
-        if let Some(operation) = operation(call, first, is_complete) {
+        if let Some(operation) = to_operation(call, first, is_complete) {
             keys.entry(call.key).or_default().push(operation);
         }
     }
 
     for (key, operations) in keys {
-        match linear::within(&operations, STEPS) {
+        match linear::within(&operations, MAX_STEPS) {
             Ok(true) => {}
             Ok(false) => {
                 violations.push(format!(
@@ -329,7 +349,7 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
         let first = seen.entry((key, value)).or_insert(time);
         *first = time.min(*first);
     };
-    for event in history.watches.iter().flat_map(|watch| &watch.told) {
+    for event in history.watches.iter().flat_map(|watch| &watch.events) {
         if let Some(value) = event.value {
             see(event.key, value, event.time);
         }
@@ -342,7 +362,7 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
     }
 
     for call in &history.calls {
-        if let (Ask::Read, Told::Done { value, .. }) = (call.ask, call.told) {
+        if let (Request::Read, Outcome::Done { value, .. }) = (call.request, call.outcome) {
             see(call.key, value, call.returned);
         }
     }
@@ -352,34 +372,34 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
 
 /// Converts a call to a register operation. `first` is when its value was first seen. If the watches have no gap (`is_complete`), a
 /// write with an unknown outcome whose value was never seen did not happen.
-fn operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Operation> {
-    let act = match (call.ask, call.told) {
-        (_, Told::Nothing) | (Ask::Read, Told::Unknown | Told::Conflict) => return None,
-        (Ask::Write(_) | Ask::Delete, Told::Conflict) => return None,
-        (_, Told::Absent) => Act::Read(0),
-        (Ask::Read, Told::Done { value, .. }) => Act::Read(value),
-        (Ask::Create(new), outcome) => Act::Swap(0, new, outcome != Told::Conflict),
-        (Ask::Write(new), _) => Act::Write(new),
-        (Ask::Swap { expected, new }, outcome) => Act::Swap(expected, new, outcome != Told::Conflict),
-        (Ask::Delete, _) => Act::Write(0),
+fn to_operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Operation> {
+    let act = match (call.request, call.outcome) {
+        (_, Outcome::Nothing) | (Request::Read, Outcome::Unknown | Outcome::Conflict) => return None,
+        (Request::Write(_) | Request::Delete, Outcome::Conflict) => return None,
+        (_, Outcome::Absent) => Act::Read(0),
+        (Request::Read, Outcome::Done { value, .. }) => Act::Read(value),
+        (Request::Create(new), outcome) => Act::Swap(0, new, outcome != Outcome::Conflict),
+        (Request::Write(new), _) => Act::Write(new),
+        (Request::Swap { expected, new }, outcome) => Act::Swap(expected, new, outcome != Outcome::Conflict),
+        (Request::Delete, _) => Act::Write(0),
     };
 
-    let returned = match (call.told, first) {
-        (Told::Unknown, Some(first)) => first.max(call.called),
-        (Told::Unknown, None) if is_complete && call.ask != Ask::Delete => return None,
-        (Told::Unknown, None) => u64::MAX,
+    let returned = match (call.outcome, first) {
+        (Outcome::Unknown, Some(first)) => first.max(call.called),
+        (Outcome::Unknown, None) if is_complete && call.request != Request::Delete => return None,
+        (Outcome::Unknown, None) => u64::MAX,
         _ => call.returned,
     };
 
     Some(Operation { act, called: call.called, returned })
 }
 
-impl Ask {
+impl Request {
     /// The value that the request writes.
-    pub fn value(&self) -> Option<u64> {
+    pub fn written_value(&self) -> Option<u64> {
         match self {
-            Ask::Create(value) | Ask::Write(value) | Ask::Swap { new: value, .. } => Some(*value),
-            Ask::Read | Ask::Delete => None,
+            Request::Create(value) | Request::Write(value) | Request::Swap { new: value, .. } => Some(*value),
+            Request::Read | Request::Delete => None,
         }
     }
 }

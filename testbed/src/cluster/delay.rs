@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::error::{ClusterError, doing};
+use super::error::{ClusterError, io_error};
 use crate::{clock, namespace, sys};
 
 /// Frames beyond this are dropped, as by a full router.
@@ -21,36 +21,36 @@ pub struct DelayLine {
     switch: OwnedFd,
     port: String,
     tap: String,
-    times: Arc<Times>,
+    latency: Arc<Latency>,
 }
 
 #[derive(Default)]
-struct Times {
+struct Latency {
     delay_ms: AtomicU64,
     jitter_ms: AtomicU64,
 }
 
 impl DelayLine {
     pub fn create(switch: &OwnedFd, port: &str) -> Result<DelayLine, ClusterError> {
-        let failed = doing("create a tap device for the delay");
+        let failed = io_error("create a tap device for the delay");
         let tap = format!("delay-{port}");
         let file = namespace::within(switch.as_fd(), || sys::create_tap(&tap)).and_then(|file| file);
         let file = file.map_err(&failed)?;
         let switch = switch.try_clone().map_err(&failed)?;
-        let line = DelayLine { switch, port: port.to_owned(), tap, times: Arc::default() };
+        let line = DelayLine { switch, port: port.to_owned(), tap, latency: Arc::default() };
         namespace::ip(&line.switch, &format!("link set {} txqueuelen {QUEUE_FRAMES} up\n", line.tap))?;
-        start(file, Arc::clone(&line.times)).map_err(failed)?;
+        start(file, Arc::clone(&line.latency)).map_err(failed)?;
 
         Ok(line)
     }
 
     pub fn set(&self, delay: Duration) {
-        self.times.delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
+        self.latency.delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Adds a random time up to this to each frame's delay. Frames keep their order.
     pub fn set_jitter(&self, jitter: Duration) {
-        self.times.jitter_ms.store(jitter.as_millis() as u64, Ordering::Relaxed);
+        self.latency.jitter_ms.store(jitter.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// The packet mark distinguishes already delayed frames from new ones.
@@ -72,7 +72,7 @@ impl Drop for DelayLine {
     }
 }
 
-fn start(mut tap: File, latency: Arc<Times>) -> io::Result<()> {
+fn start(mut tap: File, latency: Arc<Latency>) -> io::Result<()> {
     let (queue, delayed) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_FRAMES);
     let mut writer = tap.try_clone()?;
     clock::thread("testbed-release", move || {

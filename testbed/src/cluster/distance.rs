@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::delay::DelayLine;
 use super::error::ClusterError;
-use crate::{Bed, namespace};
+use crate::{Testbed, namespace};
 
 const DELAY: Duration = Duration::from_millis(30);
 const JITTER: Duration = Duration::from_millis(20);
@@ -18,16 +18,16 @@ const LOSS: &str = "table bridge faults {
 pub struct Distance(Vec<DelayLine>);
 
 impl Distance {
-    pub fn between_hosts(bed: &Bed) -> Result<Distance, ClusterError> {
-        let lines = bed.hosts().iter().map(|host| {
-            let line = DelayLine::create(bed.switch().namespace(), &host.port())?;
+    pub fn between_hosts(testbed: &Testbed) -> Result<Distance, ClusterError> {
+        let lines = testbed.hosts().iter().map(|host| {
+            let line = DelayLine::create(testbed.switch().namespace(), &host.port())?;
             line.set(DELAY);
             line.set_jitter(JITTER);
             Ok(line)
         });
 
         let distance = Distance(lines.collect::<Result<_, ClusterError>>()?);
-        distance.reapply(bed)?;
+        distance.reapply(testbed)?;
         Ok(distance)
     }
 
@@ -39,11 +39,11 @@ impl Distance {
     }
 
     /// Must follow a boot: a delay is bound to the host's port, which is new.
-    pub fn reapply(&self, bed: &Bed) -> Result<(), ClusterError> {
+    pub fn reapply(&self, testbed: &Testbed) -> Result<(), ClusterError> {
         let flush = |family| format!("add table {family} faults\ndelete table {family} faults\n");
         let rules: String = self.0.iter().map(DelayLine::rules).collect();
         let script = [flush("bridge"), flush("netdev"), LOSS.into(), rules].concat();
-        namespace::tool(bed.switch().namespace().as_fd(), "nft", &["-f", "-"], &script)?;
+        namespace::run_tool(testbed.switch().namespace().as_fd(), "nft", &["-f", "-"], &script)?;
         Ok(())
     }
 }

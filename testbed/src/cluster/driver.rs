@@ -64,7 +64,7 @@ pub trait Driver: Send + Sync {
 }
 
 /// Runs a program of this machine for a node.
-pub fn tool(
+pub fn run_tool(
     host: &Host,
     program: &'static str,
     package: &'static str,
@@ -73,7 +73,7 @@ pub fn tool(
     let mut command = Command::new(program);
     prepare(&mut command);
     let output = process::run(command, program.to_owned(), &[], TIMEOUT);
-    let output = output.map_err(|source| ClusterError::Missing { program, package, source })?;
+    let output = output.map_err(|source| ClusterError::MissingProgram { program, package, source })?;
     output.ok().map(drop).map_err(|failed| ClusterError::Command { node: host.name().to_owned(), failed })
 }
 
@@ -81,7 +81,11 @@ pub fn tool(
 pub fn create_directory(host: &Host) -> Result<(), ClusterError> {
     use std::os::unix::fs::DirBuilderExt;
     let path = host.directory();
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(super::error::at(&path))
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&path)
+        .map_err(super::error::file_error(&path))
 }
 
 /// A node keeps its hardware address across boots, so its peers' ARP caches stay valid.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use scenario::cluster::NodeState;
 
-use crate::bed::BedError;
+use crate::bed::TestbedError;
 use crate::host::HostError;
 use crate::namespace::ToolError;
 use crate::process::CommandFailed;
@@ -26,12 +26,12 @@ pub enum ClusterError {
     #[error("no skein binary next to this program or on PATH: install skein, or set SKEIN_BIN")]
     NoSkein,
     #[error("cannot run {program}: {source}; install the package {package}")]
-    Missing { program: &'static str, package: &'static str, source: io::Error },
-    #[error("timed out after {timeout:?} waiting for {what}: {last}")]
-    Timeout { what: String, timeout: Duration, last: String },
+    MissingProgram { program: &'static str, package: &'static str, source: io::Error },
+    #[error("timed out after {timeout:?} waiting for {what}: {last_error}")]
+    Timeout { what: String, timeout: Duration, last_error: String },
     /// An unexpected response.
     #[error("{0}")]
-    Seen(String),
+    Unexpected(String),
     #[error("{node}: {failed}")]
     Command { node: String, failed: CommandFailed },
     #[error("{path}: {source}")]
@@ -39,7 +39,7 @@ pub enum ClusterError {
     #[error("cannot {what}: {source}")]
     Io { what: &'static str, source: io::Error },
     #[error(transparent)]
-    Bed(#[from] BedError),
+    Testbed(#[from] TestbedError),
 }
 
 fn explain(node: &str, state: NodeState) -> String {
@@ -54,20 +54,20 @@ fn explain(node: &str, state: NodeState) -> String {
 
 impl From<HostError> for ClusterError {
     fn from(error: HostError) -> ClusterError {
-        BedError::from(error).into()
+        TestbedError::from(error).into()
     }
 }
 
 impl From<ToolError> for ClusterError {
     fn from(error: ToolError) -> ClusterError {
-        BedError::from(error).into()
+        TestbedError::from(error).into()
     }
 }
 
-pub fn at(path: &Path) -> impl Fn(io::Error) -> ClusterError {
+pub fn file_error(path: &Path) -> impl Fn(io::Error) -> ClusterError {
     move |source| ClusterError::File { path: path.to_owned(), source }
 }
 
-pub fn doing(what: &'static str) -> impl Fn(io::Error) -> ClusterError {
+pub fn io_error(what: &'static str) -> impl Fn(io::Error) -> ClusterError {
     move |source| ClusterError::Io { what, source }
 }

@@ -17,21 +17,21 @@ use crate::host::Host;
 
 const FILLER: &str = "/var/lib/skein/testbed-filler";
 /// Allocates ever smaller chunks until not even one block is left.
-const FILL: &str = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
+const FILL_SCRIPT: &str = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
     while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
 done; sync "$0" && [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
 /// Without the sync, a power cut would bring the file back.
-const FREE: &str = r#"rm -f "$0" && sync "${0%/*}""#;
+const FREE_SCRIPT: &str = r#"rm -f "$0" && sync "${0%/*}""#;
 
 /// The ConfigMap that is rewritten to use up the log.
 const BALLAST: &str = "testbed-ballast";
 const BALLAST_NAMESPACE: &str = "kube-system";
 const BALLAST_BYTES: usize = 800_000;
 /// Enough for several segments of the log.
-const MOST_WRITES: usize = 40;
+const MAX_BALLAST_WRITES: usize = 40;
 /// How long `heal` waits for the stores to accept the ballast's deletion.
-const DELETE_LIMIT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(20);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How far a `fill-disk` got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Filled {
 
 impl Nodes {
     pub fn fill_disk(&self, host: &Host) -> Result<Filled, ClusterError> {
-        self.change(host, |node| node.full_disk = true);
+        self.with_record(host, |node| node.full_disk = true);
         self.take_free_space(host)?;
 
         // A stopped agent needs a new segment as soon as it starts.
@@ -60,25 +60,25 @@ impl Nodes {
     }
 
     pub fn take_free_space(&self, host: &Host) -> Result<(), ClusterError> {
-        self.change(host, |node| node.has_filler = true);
-        self.driver.ok(host, &["sh", "-c", FILL, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
+        self.with_record(host, |node| node.has_filler = true);
+        self.driver.ok(host, &["sh", "-c", FILL_SCRIPT, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
     }
 
     pub fn return_free_space(&self, host: &Host) -> Result<(), ClusterError> {
-        self.driver.ok(host, &["sh", "-c", FREE, FILLER], &[], self.scaled(TIMEOUT))?;
-        self.change(host, |node| node.has_filler = false);
+        self.driver.ok(host, &["sh", "-c", FREE_SCRIPT, FILLER], &[], self.scaled(TIMEOUT))?;
+        self.with_record(host, |node| node.has_filler = false);
         Ok(())
     }
 
     /// Deletes the ballast if there is one and the cluster accepts writes. It does not while most voters are full.
     pub fn delete_leftover_ballast(&self) {
         if *self.has_ballast.lock() {
-            self.delete_ballast(DELETE_LIMIT);
+            self.delete_ballast(DELETE_TIMEOUT);
         }
     }
 
     fn exhaust_store(&self, host: &Host) -> Filled {
-        for round in 0..MOST_WRITES {
+        for round in 0..MAX_BALLAST_WRITES {
             let is_full = self.wait("a write", || {
                 if self.is_store_full(host) {
                     return Ok(true);
@@ -109,7 +109,7 @@ impl Nodes {
             "metadata": {"name": BALLAST, "namespace": BALLAST_NAMESPACE},
             "data": {"round": round.to_string(), "padding": "x".repeat(BALLAST_BYTES)},
         });
-        let writer = *self.serving().first().ok_or(ClusterError::NoAgent)?;
+        let writer = *self.serving_hosts().first().ok_or(ClusterError::NoAgent)?;
         let apply = ["skein", "apply", "--server-side", "-f", "-"];
 
         *self.has_ballast.lock() = true;
@@ -118,7 +118,7 @@ impl Nodes {
 
     fn delete_ballast(&self, timeout: Duration) {
         let delete = ["skein", "delete", "configmap", BALLAST, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
-        let deleted = clock::poll(self.scaled(timeout), PAUSE, || self.ask(&delete).ok());
+        let deleted = clock::poll(self.scaled(timeout), POLL_INTERVAL, || self.run_on_any(&delete).ok());
         *self.has_ballast.lock() = deleted.is_none();
     }
 }

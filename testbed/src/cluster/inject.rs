@@ -11,7 +11,7 @@ use scenario::fault::{Fault, Group, Target};
 use super::driver::TIMEOUT;
 use super::error::ClusterError;
 use super::full_disk::Filled;
-use super::network::Cut;
+use super::network::Partition;
 use super::nodes::{Node, Nodes, in_parallel};
 use crate::host::Host;
 
@@ -40,7 +40,12 @@ impl Nodes {
                 let groups = groups.iter().map(|Group(all)| all.iter().map(Target::to_string).collect());
                 let groups = groups.collect();
                 let description = description.clone();
-                self.network.cut(Cut { groups, one_way: *one_way, port: *port, description })?;
+                self.network.add_partition(Partition {
+                    groups,
+                    one_way: *one_way,
+                    port: *port,
+                    description,
+                })?;
             }
             Fault::Start { .. } => in_parallel(&hosts, |host| self.start(host))?,
             Fault::Heal { all } => {
@@ -135,12 +140,12 @@ impl Nodes {
         };
 
         let roles = || {
-            if self.serving().is_empty() {
+            if self.serving_hosts().is_empty() {
                 return Err(ClusterError::NoAgent);
             }
 
-            let none = || ClusterError::Seen("name a node instead, or run 'heal --all'".to_owned());
-            self.wait("a leader", || self.roles().ok_or_else(none))
+            let none = || ClusterError::Unexpected("name a node instead, or run 'heal --all'".to_owned());
+            self.wait("a leader", || self.leader_and_voters().ok_or_else(none))
         };
 
         let candidates = match target {
@@ -164,20 +169,20 @@ impl Nodes {
             Fault::Kill { .. } => self.power_off(host),
             Fault::Reboot { .. } => self.power_off(host).and_then(|()| self.power_on(host)),
             Fault::Pause { .. } => {
-                self.change(host, |node| node.paused = true);
+                self.with_record(host, |node| node.paused = true);
                 self.network.set_silent(host.name(), true)?;
                 self.driver.set_paused(host, true)
             }
             Fault::Resume { .. } => self.resume(host),
             Fault::StopAgent { .. } => {
                 self.driver.stop_agent(host)?;
-                self.change(host, |node| node.agent_stopped = true);
+                self.with_record(host, |node| node.agent_stopped = true);
                 Ok(())
             }
             Fault::Loss { share, .. } => self.network.set_loss(host.name(), *share),
             Fault::Delay { time, .. } => self.network.set_delay(host.name(), *time),
             Fault::SlowDisk { time, .. } => {
-                self.change(host, |node| node.slow_disk = Some(*time).filter(|time| !time.0.is_zero()));
+                self.with_record(host, |node| node.slow_disk = Some(*time).filter(|time| !time.0.is_zero()));
                 self.apply_disk_faults(host)
             }
             Fault::Clock { offset, .. } => self.offset_clock(host, *offset),
@@ -204,7 +209,7 @@ impl Nodes {
     fn resume(&self, host: &Host) -> Result<(), ClusterError> {
         self.network.set_silent(host.name(), false)?;
         self.driver.set_paused(host, false)?;
-        self.change(host, |node| node.paused = false);
+        self.with_record(host, |node| node.paused = false);
         self.apply_disk_faults(host)?;
         self.apply_clock_fault(host)
     }
@@ -235,7 +240,7 @@ impl Nodes {
     }
 
     fn boot_new(&self) -> Result<&Host, ClusterError> {
-        let hosts = self.bed.hosts();
+        let hosts = self.testbed.hosts();
         let count = self.records.lock().len();
         let full =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
@@ -253,7 +258,7 @@ impl Nodes {
             self.join(host).inspect_err(|_| drop(self.discard(host)))?;
         }
 
-        self.change(host, |node| node.removed = false);
+        self.with_record(host, |node| node.removed = false);
         if self.is_bare { Ok(()) } else { self.wait_ready(host) }
     }
 
@@ -261,7 +266,7 @@ impl Nodes {
         let name = host.name();
         let other = || {
             let none = || ClusterError::InvalidFault(format!("no other node is running to remove {name}"));
-            self.serving().into_iter().find(|other| other.name() != name).ok_or_else(none)
+            self.serving_hosts().into_iter().find(|other| other.name() != name).ok_or_else(none)
         };
         let member = other()?;
         let is_member = || {
@@ -296,7 +301,7 @@ impl Nodes {
     }
 
     fn discard(&self, host: &Host) -> Result<(), ClusterError> {
-        self.change(host, |node| *node = Node { removed: true, ..Node::default() });
+        self.with_record(host, |node| *node = Node { removed: true, ..Node::default() });
         self.power_off(host)?;
         let _ = std::fs::remove_file(host.disk_path());
         self.network.forget(host.name())

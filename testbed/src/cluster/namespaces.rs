@@ -8,8 +8,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::driver::{self, Driver};
-use super::error::{ClusterError, at};
-use crate::bed::Bed;
+use super::error::{ClusterError, file_error};
+use crate::bed::Testbed;
 use crate::formation::AGENT_SOCKET;
 use crate::host::Host;
 use crate::process::Output;
@@ -21,7 +21,7 @@ const DISK_BYTES: u64 = 16 << 30;
 const SETTINGS: &str = "/run/testbed";
 
 pub struct Namespaces {
-    bed: Arc<Bed>,
+    testbed: Arc<Testbed>,
     /// The agents' proxy variables. Empty if pulls are not allowed.
     proxy: Vec<String>,
 }
@@ -32,7 +32,7 @@ pub fn settings(directory: &Path) -> Bind {
 }
 
 /// The command line that enters all namespaces of a host, without the capabilities that reach beyond it.
-pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
+pub fn shell_command(init: i32, name: &str, command: &[String]) -> Vec<String> {
     let init = init.to_string();
     let prompt = format!("debian_chroot={name}");
     let path = format!("PATH={}", crate::init::PATH);
@@ -45,10 +45,10 @@ pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
 }
 
 impl Namespaces {
-    pub fn new(bed: Arc<Bed>, proxy: Vec<String>) -> Result<Namespaces, ClusterError> {
-        let directory = settings(bed.directory()).source;
-        fs::create_dir(&directory).map_err(at(&directory))?;
-        Ok(Namespaces { bed, proxy })
+    pub fn new(testbed: Arc<Testbed>, proxy: Vec<String>) -> Result<Namespaces, ClusterError> {
+        let directory = settings(testbed.directory()).source;
+        fs::create_dir(&directory).map_err(file_error(&directory))?;
+        Ok(Namespaces { testbed, proxy })
     }
 }
 
@@ -57,9 +57,9 @@ impl Driver for Namespaces {
         let disk = host.disk_path();
         if !disk.exists() {
             driver::create_directory(host)?;
-            fs::File::create(&disk).and_then(|file| file.set_len(DISK_BYTES)).map_err(at(&disk))?;
+            fs::File::create(&disk).and_then(|file| file.set_len(DISK_BYTES)).map_err(file_error(&disk))?;
             let options = ["-q", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"];
-            driver::tool(host, "mkfs.ext4", "e2fsprogs", |mkfs| mkfs.args(options).arg(&disk))?;
+            driver::run_tool(host, "mkfs.ext4", "e2fsprogs", |mkfs| mkfs.args(options).arg(&disk))?;
         }
 
         host.wait_for_disk_release()?;
@@ -107,8 +107,8 @@ impl Driver for Namespaces {
     }
 
     fn slow_disk(&self, host: &Host, delay: Duration) -> Result<(), ClusterError> {
-        let path = settings(self.bed.directory()).source.join(host.name());
-        fs::write(&path, delay.as_millis().to_string()).map_err(at(&path))
+        let path = settings(self.testbed.directory()).source.join(host.name());
+        fs::write(&path, delay.as_millis().to_string()).map_err(file_error(&path))
     }
 
     fn run(
@@ -118,11 +118,11 @@ impl Driver for Namespaces {
         stdin: &[u8],
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
-        Ok(host.command(argv).stdin(stdin).limit(timeout).run()?)
+        Ok(host.command(argv).stdin(stdin).timeout(timeout).run()?)
     }
 
     fn shell(&self, host: &Host, command: &[String]) -> Result<Vec<String>, ClusterError> {
-        Ok(shell_in(host.init_pid()?, host.name(), command))
+        Ok(shell_command(host.init_pid()?, host.name(), command))
     }
 
     fn socket(&self, host: &Host) -> Option<PathBuf> {
@@ -136,7 +136,7 @@ impl Driver for Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        for host in self.bed.hosts() {
+        for host in self.testbed.hosts() {
             let _ = fs::remove_file(host.disk_path());
         }
     }

@@ -9,13 +9,13 @@ use scenario::fault::{Percent, Port, Span};
 
 use super::delay::DelayLine;
 use super::error::ClusterError;
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::bed::switch::OUTSIDE_PORT;
 use crate::namespace;
 
 /// A partition.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Cut {
+pub struct Partition {
     /// Node names. A single group is cut off from all other nodes, including those added later.
     pub groups: Vec<Vec<String>>,
     pub one_way: bool,
@@ -23,7 +23,7 @@ pub struct Cut {
     pub description: String,
 }
 
-impl Cut {
+impl Partition {
     fn drops(&self, from: &str, to: &str) -> bool {
         let side = |name: &str| {
             let listed = self.groups.iter().position(|group| group.iter().any(|node| node == name));
@@ -35,7 +35,7 @@ impl Cut {
 
 #[derive(Default, Clone)]
 struct Faults {
-    cuts: Vec<Cut>,
+    partitions: Vec<Partition>,
     loss: BTreeMap<String, Percent>,
     delays: BTreeMap<String, Span>,
     /// Paused nodes: their kernel must not answer for them.
@@ -43,40 +43,40 @@ struct Faults {
 }
 
 pub struct Network {
-    bed: Arc<Bed>,
+    testbed: Arc<Testbed>,
     faults: Mutex<Faults>,
     /// By node. Held while the rules are replaced.
-    lines: Mutex<BTreeMap<String, DelayLine>>,
+    delay_lines: Mutex<BTreeMap<String, DelayLine>>,
 }
 
 impl Network {
-    pub fn new(bed: Arc<Bed>) -> Network {
-        Network { bed, faults: Mutex::default(), lines: Mutex::default() }
+    pub fn new(testbed: Arc<Testbed>) -> Network {
+        Network { testbed, faults: Mutex::default(), delay_lines: Mutex::default() }
     }
 
-    pub fn cut(&self, cut: Cut) -> Result<(), ClusterError> {
-        self.change(|faults| {
-            faults.cuts.retain(|other| *other != cut);
-            faults.cuts.push(cut);
+    pub fn add_partition(&self, cut: Partition) -> Result<(), ClusterError> {
+        self.update(|faults| {
+            faults.partitions.retain(|other| *other != cut);
+            faults.partitions.push(cut);
         })
     }
 
     pub fn set_loss(&self, node: &str, share: Percent) -> Result<(), ClusterError> {
-        self.change(|faults| {
+        self.update(|faults| {
             faults.loss.insert(node.to_owned(), share);
             faults.loss.retain(|_, share| share.0 > 0.0);
         })
     }
 
     pub fn set_delay(&self, node: &str, time: Span) -> Result<(), ClusterError> {
-        self.change(|faults| {
+        self.update(|faults| {
             faults.delays.insert(node.to_owned(), time);
             faults.delays.retain(|_, time| !time.0.is_zero());
         })
     }
 
     pub fn set_silent(&self, node: &str, silent: bool) -> Result<(), ClusterError> {
-        self.change(|faults| {
+        self.update(|faults| {
             if silent {
                 faults.silent.insert(node.to_owned());
             } else {
@@ -87,24 +87,24 @@ impl Network {
 
     /// Ends the loss and delay of a removed node.
     pub fn forget(&self, node: &str) -> Result<(), ClusterError> {
-        self.change(|faults| {
+        self.update(|faults| {
             faults.loss.remove(node);
             faults.delays.remove(node);
         })
     }
 
     pub fn heal(&self) -> Result<(), ClusterError> {
-        self.change(|faults| *faults = Faults { silent: faults.silent.clone(), ..Faults::default() })
+        self.update(|faults| *faults = Faults { silent: faults.silent.clone(), ..Faults::default() })
     }
 
     /// Must follow a boot: a delay is bound to the node's port, which is new.
     pub fn reapply(&self) -> Result<(), ClusterError> {
-        self.change(|_| {})
+        self.update(|_| {})
     }
 
     pub fn describe(&self) -> Vec<String> {
         let faults = self.faults.lock();
-        let cuts = faults.cuts.iter().map(|cut| cut.description.clone());
+        let cuts = faults.partitions.iter().map(|cut| cut.description.clone());
         let loss = faults.loss.iter().map(|(node, share)| format!("loss {node} {share}"));
         let delays = faults.delays.iter().map(|(node, time)| format!("delay {node} {time}"));
         cuts.chain(loss).chain(delays).collect()
@@ -114,18 +114,18 @@ impl Network {
     pub fn impairment(&self, node: &str, peers: &[&str]) -> (usize, bool) {
         let faults = self.faults.lock();
         let is_cut =
-            |peer: &str| faults.cuts.iter().any(|cut| cut.drops(node, peer) || cut.drops(peer, node));
+            |peer: &str| faults.partitions.iter().any(|cut| cut.drops(node, peer) || cut.drops(peer, node));
         let is_bad = faults.loss.contains_key(node) || faults.delays.contains_key(node);
         (peers.iter().filter(|peer| is_cut(peer)).count(), is_bad)
     }
 
     /// Records the change only if the kernel accepts it.
-    fn change(&self, action: impl FnOnce(&mut Faults)) -> Result<(), ClusterError> {
-        let mut lines = self.lines.lock();
+    fn update(&self, action: impl FnOnce(&mut Faults)) -> Result<(), ClusterError> {
+        let mut lines = self.delay_lines.lock();
         let mut faults = self.faults.lock().clone();
         action(&mut faults);
 
-        let switch = self.bed.switch().namespace();
+        let switch = self.testbed.switch().namespace();
         let mut script = String::new();
         for family in ["bridge", "netdev"] {
             script += &format!("add table {family} faults\ndelete table {family} faults\n");
@@ -146,7 +146,7 @@ impl Network {
             }
         }
 
-        namespace::tool(switch.as_fd(), "nft", &["-f", "-"], &script)?;
+        namespace::run_tool(switch.as_fd(), "nft", &["-f", "-"], &script)?;
         lines.retain(|node, _| faults.delays.contains_key(node));
         *self.faults.lock() = faults;
 
@@ -159,8 +159,8 @@ impl Network {
             rules.extend(["iifname", "oifname"].map(|side| format!("{side} {port} drop")));
         }
 
-        for cut in &faults.cuts {
-            let hosts = self.bed.hosts();
+        for cut in &faults.partitions {
+            let hosts = self.testbed.hosts();
             let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to)));
             let pairs = pairs.filter(|(from, to)| cut.drops(from.name(), to.name()));
             let pairs: Vec<String> =
@@ -196,6 +196,6 @@ impl Network {
     }
 
     fn port(&self, node: &str) -> String {
-        self.bed.host(node).map(crate::Host::port).unwrap_or_default()
+        self.testbed.host(node).map(crate::Host::port).unwrap_or_default()
     }
 }

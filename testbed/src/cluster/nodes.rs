@@ -12,7 +12,7 @@ use super::driver::{Driver, TIMEOUT};
 use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::formation::{Formation, init_command};
 use crate::host::Host;
 use crate::{clock, slowdown};
@@ -36,7 +36,7 @@ pub struct Node {
 pub struct Nodes {
     pub network: Network,
     pub driver: Box<dyn Driver>,
-    pub bed: Arc<Bed>,
+    pub testbed: Arc<Testbed>,
     /// In the order of `bed.hosts()`. Never locked while waiting for a node.
     pub records: Mutex<Vec<Node>>,
     /// Held while a fault is applied.
@@ -65,7 +65,7 @@ impl Formation for Nodes {
     type Error = ClusterError;
 
     fn retry(&self, what: &str, attempt: impl Fn() -> Result<(), String>) -> Result<(), ClusterError> {
-        self.wait(what, || attempt().map_err(ClusterError::Seen))
+        self.wait(what, || attempt().map_err(ClusterError::Unexpected))
     }
 
     /// A status without a leader does not count, because a fault may target the leader right after the start.
@@ -74,7 +74,7 @@ impl Formation for Nodes {
     }
 
     fn unexpected_output(message: String) -> ClusterError {
-        ClusterError::Seen(message)
+        ClusterError::Unexpected(message)
     }
 
     fn run_on(&self, host: &Host, argv: &[&str]) -> Result<String, ClusterError> {
@@ -88,7 +88,7 @@ impl Formation for Nodes {
 
 impl Nodes {
     pub fn form(&self, count: usize) -> Result<(), ClusterError> {
-        let hosts = &self.bed.hosts()[..count];
+        let hosts = &self.testbed.hosts()[..count];
         in_parallel(hosts, |host| self.power_on(host))?;
         self.init_and_join(hosts, &init_command())?;
         for host in hosts {
@@ -100,7 +100,7 @@ impl Nodes {
 
     /// Boots a node and waits until its agent listens.
     pub fn power_on(&self, host: &Host) -> Result<(), ClusterError> {
-        self.change(host, |node| {
+        self.with_record(host, |node| {
             node.paused = false;
             node.agent_stopped = false;
         });
@@ -109,7 +109,7 @@ impl Nodes {
         self.apply_clock_fault(host)?;
         self.apply_disk_faults(host)?;
 
-        if self.change(host, |node| node.full_disk) {
+        if self.with_record(host, |node| node.full_disk) {
             // The power cut freed the space of everything that it lost.
             self.take_free_space(host)?;
         }
@@ -119,7 +119,7 @@ impl Nodes {
 
     pub fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
         self.driver.start_agent(host)?;
-        self.change(host, |node| node.agent_stopped = false);
+        self.with_record(host, |node| node.agent_stopped = false);
         self.wait_for_agent(host)?;
 
         self.driver.report(host, "agent started");
@@ -127,7 +127,7 @@ impl Nodes {
     }
 
     pub fn join(&self, host: &Host) -> Result<(), ClusterError> {
-        let member = self.serving().into_iter().find(|other| other.name() != host.name());
+        let member = self.serving_hosts().into_iter().find(|other| other.name() != host.name());
         self.join_through(member.ok_or(ClusterError::NoAgent)?, host, &[])
     }
 
@@ -137,7 +137,7 @@ impl Nodes {
             let conditions = &node["status"]["conditions"];
             let mut all = conditions.as_array().into_iter().flatten();
             let is_ready = all.any(|c| c["type"] == "Ready" && c["status"] == "True");
-            if is_ready { Ok(()) } else { Err(ClusterError::Seen(conditions.to_string())) }
+            if is_ready { Ok(()) } else { Err(ClusterError::Unexpected(conditions.to_string())) }
         })?;
 
         self.driver.report(host, "Ready");
@@ -165,8 +165,8 @@ impl Nodes {
     }
 
     /// The leader and the voters.
-    pub fn roles(&self) -> Option<(String, Vec<String>)> {
-        let serving = self.serving();
+    pub fn leader_and_voters(&self) -> Option<(String, Vec<String>)> {
+        let serving = self.serving_hosts();
         serving.iter().find_map(|host| {
             let status = self.json(host, &["cluster", "status"]).ok()?;
             let leader =
@@ -179,20 +179,21 @@ impl Nodes {
     pub fn json(&self, host: &Host, args: &[&str]) -> Result<Value, ClusterError> {
         let argv = [&["skein"], args, &["-o", "json"]].concat();
         let text = self.driver.ok(host, &argv, &[], self.scaled(QUERY_TIMEOUT))?;
-        serde_json::from_str(&text).map_err(|error| ClusterError::Seen(format!("invalid JSON: {error}")))
+        serde_json::from_str(&text)
+            .map_err(|error| ClusterError::Unexpected(format!("invalid JSON: {error}")))
     }
 
     pub fn query(&self, args: &[&str]) -> Result<Value, ClusterError> {
         self.on_any(|host| self.json(host, args))
     }
 
-    pub fn ask(&self, argv: &[&str]) -> Result<String, ClusterError> {
+    pub fn run_on_any(&self, argv: &[&str]) -> Result<String, ClusterError> {
         self.on_any(|host| self.driver.ok(host, argv, &[], self.scaled(QUERY_TIMEOUT)))
     }
 
     pub fn on_any<T>(&self, action: impl Fn(&Host) -> Result<T, ClusterError>) -> Result<T, ClusterError> {
         let mut result = Err(ClusterError::NoAgent);
-        for host in self.serving() {
+        for host in self.serving_hosts() {
             result = action(host);
             if result.is_ok() {
                 break;
@@ -203,12 +204,12 @@ impl Nodes {
     }
 
     /// The nodes whose agent runs, least impaired first.
-    pub fn serving(&self) -> Vec<&Host> {
+    pub fn serving_hosts(&self) -> Vec<&Host> {
         let mut hosts = self.hosts_in(&[NodeState::Running]);
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
         hosts.sort_by_cached_key(|host| {
-            let has_local_fault =
-                self.change(host, |node| node.full_disk || node.slow_disk.is_some() || node.clock.is_some());
+            let has_local_fault = self
+                .with_record(host, |node| node.full_disk || node.slow_disk.is_some() || node.clock.is_some());
             (self.network.impairment(host.name(), &names), has_local_fault)
         });
 
@@ -216,12 +217,12 @@ impl Nodes {
     }
 
     /// The nodes that handle packets, least impaired first.
-    pub fn reachable(&self) -> Vec<&Host> {
-        [self.serving(), self.hosts_in(&[NodeState::AgentStopped])].concat()
+    pub fn reachable_hosts(&self) -> Vec<&Host> {
+        [self.serving_hosts(), self.hosts_in(&[NodeState::AgentStopped])].concat()
     }
 
     pub fn hosts_in(&self, states: &[NodeState]) -> Vec<&Host> {
-        let all = self.bed.hosts().iter().zip(self.nodes());
+        let all = self.testbed.hosts().iter().zip(self.nodes());
         all.filter(|(_, node)| states.contains(&node.state)).map(|(host, _)| host).collect()
     }
 
@@ -239,12 +240,12 @@ impl Nodes {
             NodeStatus { name: host.name().to_owned(), address: host.address(), state }
         };
 
-        nodes.iter().zip(self.bed.hosts()).map(status).collect()
+        nodes.iter().zip(self.testbed.hosts()).map(status).collect()
     }
 
     pub fn find(&self, name: &str) -> Result<(&Host, NodeState), ClusterError> {
         let nodes = self.nodes();
-        let found = self.bed.hosts().iter().zip(&nodes).find(|(host, _)| host.name() == name);
+        let found = self.testbed.hosts().iter().zip(&nodes).find(|(host, _)| host.name() == name);
         found.map(|(host, node)| (host, node.state)).ok_or_else(|| {
             let present = nodes.iter().filter(|node| node.state != NodeState::Removed);
             let known = present.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -253,16 +254,16 @@ impl Nodes {
     }
 
     /// A node that can run commands.
-    pub fn awake(&self, name: &str) -> Result<&Host, ClusterError> {
+    pub fn find_awake(&self, name: &str) -> Result<&Host, ClusterError> {
         match self.find(name)? {
             (host, NodeState::Running | NodeState::AgentStopped) => Ok(host),
             (_, state) => Err(ClusterError::State { node: name.to_owned(), state }),
         }
     }
 
-    pub fn change<T>(&self, host: &Host, action: impl FnOnce(&mut Node) -> T) -> T {
+    pub fn with_record<T>(&self, host: &Host, action: impl FnOnce(&mut Node) -> T) -> T {
         let mut nodes = self.records.lock();
-        let mut all = nodes.iter_mut().zip(self.bed.hosts());
+        let mut all = nodes.iter_mut().zip(self.testbed.hosts());
         match all.find(|(_, other)| other.name() == host.name()) {
             Some((node, _)) => action(node),
             None => action(&mut Node::default()),
@@ -271,7 +272,7 @@ impl Nodes {
 
     /// Makes an awake node's disk match the recorded faults.
     pub fn apply_disk_faults(&self, host: &Host) -> Result<(), ClusterError> {
-        let node = self.change(host, |node| node.clone());
+        let node = self.with_record(host, |node| node.clone());
         self.driver.slow_disk(host, node.slow_disk.map_or(Duration::ZERO, |delay| delay.0))?;
 
         if node.has_filler && !node.full_disk {
@@ -288,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_acted_on_at_once_and_one_failure_stops_no_other() {
+    fn in_parallel_finishes_all_despite_a_failure() {
         let started_at = AtomicUsize::new(0);
 
         let result = in_parallel(0..3, |node| {

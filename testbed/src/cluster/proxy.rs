@@ -8,20 +8,20 @@ use std::time::Duration;
 use base64::Engine;
 use http::Uri;
 
-use super::error::{ClusterError, doing};
+use super::error::{ClusterError, io_error};
 use super::forward::{self, Forward};
-use crate::bed::OUTSIDE;
+use crate::bed::OUTSIDE_ADDRESS;
 
 pub const PORT: u16 = 3128;
 /// The name by which nodes reach a registry on the machine's loopback interface.
-const MACHINE: &str = "host.skein.internal";
-const HEAD_BYTES: usize = 32 * 1024;
+const LOOPBACK_ALIAS: &str = "host.skein.internal";
+const MAX_HEAD_BYTES: usize = 32 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The agents' variables, as NAME=VALUE.
 pub fn environment() -> Vec<String> {
-    let proxy = |name| format!("{name}=http://{OUTSIDE}:{PORT}");
-    vec![proxy("HTTPS_PROXY"), proxy("HTTP_PROXY"), format!("NO_PROXY={OUTSIDE}/24")]
+    let proxy = |name| format!("{name}=http://{OUTSIDE_ADDRESS}:{PORT}");
+    vec![proxy("HTTPS_PROXY"), proxy("HTTP_PROXY"), format!("NO_PROXY={OUTSIDE_ADDRESS}/24")]
 }
 
 /// The user's own proxy.
@@ -39,7 +39,7 @@ struct Proxy {
 }
 
 pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
-    let failed = doing("start the proxy for image pulls");
+    let failed = io_error("start the proxy for image pulls");
     let https = upstream("HTTPS_PROXY").map_err(&failed)?;
     let http = upstream("HTTP_PROXY").map_err(&failed)?;
     let proxy = Proxy { https, http, exceptions: variable("NO_PROXY") };
@@ -96,12 +96,12 @@ impl Proxy {
         let port = uri.port_u16().unwrap_or(80);
         let is_tunnel = method == "CONNECT";
         let upstream = if is_tunnel { &self.https } else { &self.http };
-        let is_direct = host == MACHINE || is_excepted(&self.exceptions, host);
+        let is_direct = host == LOOPBACK_ALIAS || is_excepted(&self.exceptions, host);
         let upstream = if is_direct { None } else { upstream.as_ref() };
 
         let mut server = match upstream {
             Some(upstream) => connect(&upstream.host, upstream.port)?,
-            None => connect(if host == MACHINE { "127.0.0.1" } else { host }, port)?,
+            None => connect(if host == LOOPBACK_ALIAS { "127.0.0.1" } else { host }, port)?,
         };
         if is_tunnel && upstream.is_none() {
             client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
@@ -132,7 +132,7 @@ fn read_head(client: &mut TcpStream) -> io::Result<String> {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
-        if head.len() == HEAD_BYTES {
+        if head.len() == MAX_HEAD_BYTES {
             return Err(io::Error::other("the request's head is too long"));
         }
 

@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::driver::{self, Driver, TIMEOUT};
-use super::error::{ClusterError, at, doing};
+use super::error::{ClusterError, file_error, io_error};
 use super::{Machines, System, forward};
-use crate::bed::{Bed, OUTSIDE};
+use crate::bed::{OUTSIDE_ADDRESS, Testbed};
 use crate::formation::AGENT_SOCKET;
 use crate::host::Host;
 use crate::process::{self, Output};
@@ -31,7 +31,7 @@ use supervisor::Supervisor;
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub struct Qemu {
-    bed: Arc<Bed>,
+    testbed: Arc<Testbed>,
     /// Holds the systems' base disks.
     cache: PathBuf,
     config: Machines,
@@ -55,7 +55,7 @@ struct Machine {
 impl Qemu {
     /// Builds the base disks that are missing or outdated, which takes minutes.
     pub fn new(
-        bed: Arc<Bed>,
+        testbed: Arc<Testbed>,
         cache: &Path,
         config: Machines,
         proxy: Vec<String>,
@@ -63,8 +63,8 @@ impl Qemu {
     ) -> Result<Qemu, ClusterError> {
         let systems = config.systems();
         prerequisites::check_programs(systems)?;
-        prerequisites::build_disks(systems, cache, bed.directory())?;
-        let cache = cache.canonicalize().map_err(at(cache))?;
+        prerequisites::build_disks(systems, cache, testbed.directory())?;
+        let cache = cache.canonicalize().map_err(file_error(cache))?;
 
         let native = systems.iter().find(|system| !system.is_arm());
         let has_kvm = native.is_some_and(|system| prerequisites::boots_with_kvm(*system, &cache));
@@ -80,11 +80,11 @@ impl Qemu {
         }
 
         let created = clock::now();
-        Ok(Qemu { bed, cache, config, has_kvm, proxy, is_bare, created, machines: Mutex::default() })
+        Ok(Qemu { testbed, cache, config, has_kvm, proxy, is_bare, created, machines: Mutex::default() })
     }
 
     fn system(&self, host: &Host) -> System {
-        let index = self.bed.hosts().iter().position(|other| other.name() == host.name());
+        let index = self.testbed.hosts().iter().position(|other| other.name() == host.name());
         self.config.system_of(index.unwrap_or(0))
     }
 
@@ -95,7 +95,7 @@ impl Qemu {
     /// Starts QEMU. The guest sees the file `payload` as the read-only disk /dev/vdb.
     fn launch(&self, host: &Host, payload: Option<&Path>) -> Result<OwnedChild, ClusterError> {
         let port = host.port();
-        let switch = self.bed.switch();
+        let switch = self.testbed.switch();
         switch.unplug(&port);
         let tap = format!("tuntap add {port} mode tap\nlink set {port} master br0\nlink set {port} up\n");
         namespace::ip(switch.namespace(), &tap)?;
@@ -131,10 +131,10 @@ impl Qemu {
             qemu.args(["-serial", &format!("chardev:{log}")]);
         }
         let log = host.directory().join("qemu.log");
-        qemu.stderr(fs::File::create(&log).map_err(at(&log))?);
+        qemu.stderr(fs::File::create(&log).map_err(file_error(&log))?);
 
-        sys::join_network(&mut qemu, switch.namespace().try_clone().map_err(doing("enter the switch"))?);
-        OwnedChild::spawn(qemu).map_err(doing("start QEMU"))
+        sys::join_network(&mut qemu, switch.namespace().try_clone().map_err(io_error("enter the switch"))?);
+        OwnedChild::spawn(qemu).map_err(io_error("start QEMU"))
     }
 
     /// Waits for sshd and opens the shared connection.
@@ -176,24 +176,24 @@ impl Qemu {
         ssh.args(self.ssh_arguments(host));
         ssh.current_dir(host.directory()).stderr(Stdio::null());
 
-        self.bed.outside().enter(&mut ssh).map_err(doing("enter the outside namespace"))?;
-        OwnedChild::spawn(ssh).map_err(doing("start ssh"))
+        self.testbed.outside().enter(&mut ssh).map_err(io_error("enter the outside namespace"))?;
+        OwnedChild::spawn(ssh).map_err(io_error("start ssh"))
     }
 
     fn boot_failure(&self, host: &Host) -> ClusterError {
         let logs = host.directory();
-        ClusterError::Seen(format!("{} did not boot: see the logs in {}", host.name(), logs.display()))
+        ClusterError::Unexpected(format!("{} did not boot: see the logs in {}", host.name(), logs.display()))
     }
 
     fn set_name_server(&self, host: &Host) -> Result<(), ClusterError> {
         // A link belongs to systemd-resolved, which gets the same server from NetworkManager.
         let script = "[ -L /etc/resolv.conf ] || cat >/etc/resolv.conf";
-        self.run_script(host, script, &format!("nameserver {OUTSIDE}\n"))
+        self.run_script(host, script, &format!("nameserver {OUTSIDE_ADDRESS}\n"))
     }
 
     /// Installs the binary that is attached as the second disk, which is much faster than a copy through ssh.
     fn install(&self, host: &Host, binary: &Path) -> Result<(), ClusterError> {
-        let size = fs::metadata(binary).map_err(at(binary))?.len();
+        let size = fs::metadata(binary).map_err(file_error(binary))?.len();
         // The disk is padded to a whole sector.
         let copy = format!(
             "cd /usr/local/bin && dd if=/dev/vdb of=skein bs=4M iflag=direct status=none \
@@ -201,7 +201,7 @@ impl Qemu {
         );
         self.run_script(host, &copy, "")?;
 
-        let names = self.bed.hosts().iter().map(|host| format!("{} {}\n", host.address(), host.name()));
+        let names = self.testbed.hosts().iter().map(|host| format!("{} {}\n", host.address(), host.name()));
         self.run_script(host, "cat >>/etc/hosts", &names.collect::<String>())?;
 
         let supervisor = self.supervisor(host);
@@ -230,14 +230,15 @@ impl Driver for Qemu {
         let is_new = !host.disk_path().exists();
         if is_new {
             driver::create_directory(host)?;
-            driver::tool(host, "qemu-img", "qemu-utils", |create| {
+            driver::run_tool(host, "qemu-img", "qemu-utils", |create| {
                 create.args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"]);
                 create.arg(self.system(host).directory(&self.cache).join("disk")).arg(host.disk_path())
             })?;
         }
 
         let needs_skein = is_new && !self.is_bare;
-        let binary = if needs_skein { Some(self.bed.skein().ok_or(ClusterError::NoSkein)?) } else { None };
+        let binary =
+            if needs_skein { Some(self.testbed.skein().ok_or(ClusterError::NoSkein)?) } else { None };
 
         self.report(host, &format!("booting {}", self.system(host).name()));
         let machine = Machine { qemu: self.launch(host, binary)?, ssh: None };
@@ -278,7 +279,7 @@ impl Driver for Qemu {
         let machines = self.machines.lock();
         let Some(machine) = machines.get(host.name()) else { return Ok(()) };
         let signal = if paused { Signal::SIGSTOP } else { Signal::SIGCONT };
-        machine.qemu.signal(signal).map_err(doing("signal QEMU"))
+        machine.qemu.signal(signal).map_err(io_error("signal QEMU"))
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
@@ -309,7 +310,7 @@ impl Driver for Qemu {
             }
         };
 
-        exchange().map_err(doing("throttle a disk"))
+        exchange().map_err(io_error("throttle a disk"))
     }
 
     fn run(
@@ -319,7 +320,7 @@ impl Driver for Qemu {
         stdin: &[u8],
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
-        let failed = doing("run ssh");
+        let failed = io_error("run ssh");
         let timeout = slowdown::stretch(timeout);
 
         // Killing ssh does not end the command in the guest.
@@ -327,12 +328,12 @@ impl Driver for Qemu {
         let mut ssh = Command::new("ssh");
         ssh.current_dir(host.directory()).args(self.ssh_arguments(host));
         ssh.arg(quote(&[&["timeout", "-s", "KILL", &seconds], argv].concat()));
-        self.bed.outside().enter(&mut ssh).map_err(&failed)?;
+        self.testbed.outside().enter(&mut ssh).map_err(&failed)?;
         process::run(ssh, argv.join(" "), stdin, timeout).map_err(failed)
     }
 
     fn shell(&self, host: &Host, command: &[String]) -> Result<Vec<String>, ClusterError> {
-        let enter = ["nsenter".to_owned(), format!("--net={}", self.bed.outside().path())];
+        let enter = ["nsenter".to_owned(), format!("--net={}", self.testbed.outside().path())];
         let ssh = [format!("--wd={}", host.directory().display()), "ssh".to_owned()];
         let remote = (!command.is_empty()).then(|| quote(command));
         Ok(enter.into_iter().chain(ssh).chain(self.ssh_arguments(host)).chain(remote).collect())
@@ -355,7 +356,7 @@ impl Driver for Qemu {
 impl Drop for Qemu {
     fn drop(&mut self) {
         self.machines.lock().clear();
-        for host in self.bed.hosts() {
+        for host in self.testbed.hosts() {
             let _ = fs::remove_file(host.disk_path());
         }
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::DriverKind;
-use crate::bed::OUTSIDE;
+use crate::bed::OUTSIDE_ADDRESS;
 
 /// Without the features that are slow to emulate. With the first two, the kernel and libc copy memory byte by byte.
 const X86_CPU: &str = "max,-erms,-fsrm,-la57,-pku";
@@ -128,13 +128,13 @@ impl System {
             // Boot messages and the calibration of timers are slow to emulate.
             let shortcuts = "quiet no_timer_check tsc=reliable";
             return format!(
-                "{KERNEL_SHORTCUTS} {shortcuts} ip={address}::{OUTSIDE}:255.255.255.0:{name}:eth0:off"
+                "{KERNEL_SHORTCUTS} {shortcuts} ip={address}::{OUTSIDE_ADDRESS}:255.255.255.0:{name}:eth0:off"
             );
         }
 
         format!(
             "{KERNEL_SHORTCUTS} root=LABEL=root rw net.ifnames=0 systemd.hostname={name} \
-             ip={address}::{OUTSIDE}:255.255.255.0::eth0:off:{OUTSIDE} systemd.wants=systemd-network-generator.service"
+             ip={address}::{OUTSIDE_ADDRESS}:255.255.255.0::eth0:off:{OUTSIDE_ADDRESS} systemd.wants=systemd-network-generator.service"
         )
     }
 

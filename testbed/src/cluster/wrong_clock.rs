@@ -7,7 +7,7 @@ use std::process::Command;
 use scenario::fault::{OFFSET_LINK, Offset};
 
 use super::driver::TIMEOUT;
-use super::error::{ClusterError, doing};
+use super::error::{ClusterError, io_error};
 use super::nodes::Nodes;
 use crate::host::Host;
 
@@ -28,7 +28,7 @@ impl Nodes {
         self.require_clock_support()?;
 
         let seconds = offset.seconds(agent::clock::wall().as_second());
-        self.change(host, |node| node.clock = (seconds != 0).then_some(WrongClock { offset, seconds }));
+        self.with_record(host, |node| node.clock = (seconds != 0).then_some(WrongClock { offset, seconds }));
         self.apply_clock_fault(host)
     }
 
@@ -38,7 +38,7 @@ impl Nodes {
             return Ok(());
         }
 
-        let seconds = self.change(host, |node| node.clock.map_or(0, |clock| clock.seconds));
+        let seconds = self.with_record(host, |node| node.clock.map_or(0, |clock| clock.seconds));
         let argv = ["sh", "-c", SET_LINK, &OFFSET_LINK.to_string_lossy(), &seconds.to_string()];
         self.driver.ok(host, &argv, &[], self.scaled(TIMEOUT)).map(drop)
     }
@@ -51,11 +51,11 @@ impl Nodes {
             ));
         }
 
-        let skein = self.bed.skein().ok_or(ClusterError::NoSkein)?;
+        let skein = self.testbed.skein().ok_or(ClusterError::NoSkein)?;
         let mut grep = Command::new("grep");
         grep.args(["-qF", &OFFSET_LINK.to_string_lossy()]).arg(skein).env("LC_ALL", "C");
 
-        if !grep.status().map_err(doing("run grep"))?.success() {
+        if !grep.status().map_err(io_error("run grep"))?.success() {
             let message = format!(
                 "{} is too old for 'clock': use the skein of this testbed's release",
                 skein.display()

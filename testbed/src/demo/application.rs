@@ -13,9 +13,9 @@ use super::manifests::{self, KEYS, NODE_PORT, STORE_HOST, WEB_REPLICAS};
 use crate::images::Flavor;
 use crate::scenario::session::OnNodes;
 
-const ROLLOUT: Duration = Duration::from_secs(60);
-const ANSWER: Duration = Duration::from_secs(3);
-const SETTLED: Duration = Duration::from_secs(5);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUESTS_PER_HOST: usize = 8;
 
 /// The pods and Service address before any failure.
@@ -36,17 +36,17 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
 
     for name in ["web", store_name] {
         transcript.step(&format!("skein rollout status deployment/{name}"), || {
-            let seconds = cluster.cluster.scaled(ROLLOUT).as_secs().to_string();
+            let seconds = cluster.cluster.scaled(ROLLOUT_TIMEOUT).as_secs().to_string();
             let argv = ["skein", "rollout", "status", &format!("deployment/{name}"), "--timeout", &seconds];
-            let output = cluster.cluster.run("host1", &argv, b"", ROLLOUT * 2)?.ok()?;
+            let output = cluster.cluster.run("host1", &argv, b"", ROLLOUT_TIMEOUT * 2)?.ok()?;
             Ok((output.trim().lines().last().unwrap_or("").to_owned(), ()))
         })?;
     }
 
-    let (web, store) = transcript.step("pods spread over the hosts", || spread(cluster))?;
-    show(cluster, web.iter().chain([&store]));
-    node_ports(cluster, &web)?;
-    fill(cluster)?;
+    let (web, store) = transcript.step("pods spread over the hosts", || check_spread(cluster))?;
+    print_pods(cluster, web.iter().chain([&store]));
+    check_node_ports(cluster, &web)?;
+    fill_store(cluster)?;
 
     let service = cluster.json("host1", &["get", "service", store_name])?;
     let address = service["spec"]["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
@@ -59,13 +59,13 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
 }
 
 /// Prints pods with their nodes and addresses.
-pub fn show<'p>(cluster: &Cluster<'_>, pods: impl Iterator<Item = &'p Pod>) {
+pub fn print_pods<'p>(cluster: &Cluster<'_>, pods: impl Iterator<Item = &'p Pod>) {
     for pod in pods {
         cluster.transcript.line(&format!("{:32} {:8} {}", pod.name, pod.node, pod.address));
     }
 }
 
-fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError> {
+fn check_spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError> {
     let web = cluster.pods("host1", "web")?;
     let nodes: BTreeSet<&str> = web.iter().map(|pod| pod.node.as_str()).collect();
     if web.len() != WEB_REPLICAS || nodes.len() != WEB_REPLICAS || !web.iter().all(|pod| pod.ready) {
@@ -84,13 +84,13 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
 }
 
 /// Checks that the node port responds on every host, and reaches the pods of all hosts.
-fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
+fn check_node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
     cluster.transcript.step("NodePort on each host, from outside", || {
         // Without a readiness probe, a pod is ready once its process runs, shortly before the process listens.
-        let responded = cluster.wait("responses from all pods on all hosts", SETTLED, || {
+        let responded = cluster.wait("responses from all pods on all hosts", SETTLE_TIMEOUT, || {
             let mut names = BTreeSet::new();
             for host in cluster.names() {
-                names.extend(answers_of(cluster, &host, web)?);
+                names.extend(responding_pods(cluster, &host, web)?);
             }
             Ok(if names.len() == web.len() {
                 Ok(names.len())
@@ -108,11 +108,15 @@ fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
 
 /// Requests the node port of each host in turn.
 pub fn web_probe(cluster: &Cluster<'_>) -> Probe {
-    Probe::http("web", ANY_NODE, NODE_PORT, "/", cluster.cluster.scaled(ANSWER))
+    Probe::http("web", ANY_NODE, NODE_PORT, "/", cluster.cluster.scaled(RESPONSE_TIMEOUT))
 }
 
 /// The names of the pods that respond at one host's node port. Every request must succeed.
-pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTreeSet<String>, DemoError> {
+pub fn responding_pods(
+    cluster: &Cluster<'_>,
+    host: &str,
+    web: &[Pod],
+) -> Result<BTreeSet<String>, DemoError> {
     let mut names = BTreeSet::new();
     for _ in 0..REQUESTS_PER_HOST {
         let response = web_probe(cluster).attempt(&cluster.session, host);
@@ -128,11 +132,11 @@ pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTre
     Ok(names)
 }
 
-fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
+fn fill_store(cluster: &Cluster<'_>) -> Result<(), DemoError> {
     let store_name = cluster.flavor.store_name();
     cluster.transcript.step(&format!("a job fills {store_name} by its DNS name"), || {
         cluster.apply("host1", manifests::fill(cluster.flavor))?;
-        cluster.wait("the job fill to complete", ROLLOUT, || {
+        cluster.wait("the job fill to complete", ROLLOUT_TIMEOUT, || {
             let job = cluster.json("host1", &["get", "job", "fill"])?;
             Ok(if job["status"]["succeeded"] == 1 { Ok(()) } else { Err(job["status"].to_string()) })
         })?;
@@ -155,7 +159,7 @@ pub fn stored_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Resu
         }
         Flavor::BusyBox => format!("curl --silent --show-error --noproxy '*' http://{service}/cgi-bin/keys"),
     };
-    let text = cluster.cluster.run(from, &["bash", "-c", &script], b"", ANSWER)?.ok()?;
+    let text = cluster.cluster.run(from, &["bash", "-c", &script], b"", RESPONSE_TIMEOUT)?.ok()?;
 
     // Redis puts a colon before a number.
     let keys = text.trim().trim_start_matches(':').parse().ok();

@@ -10,7 +10,7 @@ use super::transcript::Transcript;
 use crate::images::{Flavor, Images};
 use crate::scenario::session::{COMMAND_LIMIT, OnNodes, Session, items};
 
-const JOIN: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Cluster<'t> {
     pub session: Session,
@@ -40,7 +40,7 @@ pub struct Pod {
 impl Cluster<'_> {
     /// Verifies that the cluster has formed, and loads the images on the first node.
     pub fn prepare(&self, images: &Images) -> Result<(), DemoError> {
-        self.transcript.step("three nodes, three voters", || Ok((self.three_voters()?, ())))?;
+        self.transcript.step("three nodes, three voters", || Ok((self.wait_for_three_voters()?, ())))?;
         self.transcript.step("skein image load, on host1 only", || Ok((self.load_images(images)?, ())))
     }
 
@@ -59,7 +59,7 @@ impl Cluster<'_> {
     pub fn pods(&self, from: &str, app: &str) -> Result<Vec<Pod>, DemoError> {
         let list = self.json(from, &["get", "pods", "-l", &format!("app={app}")])?;
         let items = list["items"].as_array().into_iter().flatten();
-        Ok(items.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).map(Pod::of).collect())
+        Ok(items.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).map(Pod::from_json).collect())
     }
 
     /// The leader, according to the node `from`.
@@ -68,10 +68,10 @@ impl Cluster<'_> {
         Ok(status["leader"].as_str().filter(|name| !name.is_empty()).map(str::to_owned))
     }
 
-    fn three_voters(&self) -> Result<String, DemoError> {
+    fn wait_for_three_voters(&self) -> Result<String, DemoError> {
         let hosts = self.names();
         let leaders = hosts.iter().map(|host| {
-            self.wait(&format!("three nodes alive and three voters, seen by {host}"), JOIN, || {
+            self.wait(&format!("three nodes alive and three voters, seen by {host}"), JOIN_TIMEOUT, || {
                 let status = self.json(host, &["cluster", "status"])?;
                 let voters = status["voters"].as_array().map_or(0, Vec::len);
                 let members = items(&status["members"]);
@@ -105,7 +105,7 @@ impl Cluster<'_> {
 }
 
 impl Pod {
-    fn of(pod: &Value) -> Pod {
+    fn from_json(pod: &Value) -> Pod {
         let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_owned();
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
 

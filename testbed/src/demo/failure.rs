@@ -10,31 +10,31 @@ use rand::rngs::StdRng;
 use scenario::probe::Prober;
 
 use super::DemoError;
-use super::application::{Applications, answers_of, show, stored_keys, web_probe};
+use super::application::{Applications, print_pods, responding_pods, stored_keys, web_probe};
 use super::cluster::{Cluster, Pod};
 use super::manifests::{KEYS, STORE_HOST, WEB_REPLICAS};
-use super::timeline::{self, Moment, Timeline, Victim};
+use super::timeline::{self, Milestone, Timeline, Victim};
 use crate::clock;
 use crate::cluster::{Fault, Target};
 use crate::report::{ProbeResult, Sample, span};
 use crate::scenario::session::{OnNodes, StopOnDrop};
 
-const AGENT_BACK: Duration = Duration::from_secs(10);
-const LEADER_MOVES: Duration = Duration::from_secs(60);
-const REPLACED: Duration = Duration::from_secs(20);
-const RETURN: Duration = Duration::from_secs(30);
+const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests are sent before the kill and after the replacement.
-const QUIET: Duration = Duration::from_secs(1);
-const LONGEST_WAIT: Duration = Duration::from_millis(1500);
-/// Prints the pid of the agent, which is the only process named skein with the argument `agent`.
-const AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
+const PROBE_MARGIN: Duration = Duration::from_secs(1);
+const MAX_LATENCY: Duration = Duration::from_millis(1500);
+/// Prints the pid of the agent, which is the only process named skein with the argument `crash_agent`.
+const FIND_AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
                      grep -qzx agent $p/cmdline && echo ${p#/proc/}; done 2>/dev/null; true";
 /// Prints pid and start time of each process of a name.
-const PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
+const FIND_PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
                          echo ${p#/proc/} $(cut -d' ' -f22 $p/stat); done 2>/dev/null; true";
 
 /// Kills the agent on the store's node, and checks that the store is unaffected.
-pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
+pub fn crash_agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
     let store = cluster.flavor.store_name();
     let before = store_process(cluster)?;
 
@@ -48,12 +48,13 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
         })?;
 
     cluster.transcript.step("the agent restarts automatically", || {
-        await_agent(cluster, &old)?;
-        let pod = cluster.wait("the store to be ready, seen by its own agent", AGENT_BACK, || {
-            let pods = cluster.pods(STORE_HOST, store)?;
-            let pod = pods.iter().find(|pod| pod.ready && pod.name == applications.store.name).cloned();
-            Ok(pod.ok_or_else(|| format!("{pods:?}")))
-        })?;
+        wait_for_new_agent(cluster, &old)?;
+        let pod =
+            cluster.wait("the store to be ready, seen by its own agent", AGENT_RESTART_TIMEOUT, || {
+                let pods = cluster.pods(STORE_HOST, store)?;
+                let pod = pods.iter().find(|pod| pod.ready && pod.name == applications.store.name).cloned();
+                Ok(pod.ok_or_else(|| format!("{pods:?}")))
+            })?;
 
         let after = store_process(cluster)?;
         if before != after || before.is_none() || pod.container != applications.store.container {
@@ -72,14 +73,14 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
 
 /// Kills the agent on the store's node, and returns its pid.
 fn kill_agent(cluster: &Cluster<'_>) -> Result<String, DemoError> {
-    let pid = cluster.ok(STORE_HOST, &["sh", "-c", AGENT])?;
+    let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT])?;
     cluster.ok(STORE_HOST, &["sh", "-c", "kill -9 $0", &pid])?;
     Ok(pid)
 }
 
-fn await_agent(cluster: &Cluster<'_>, old: &str) -> Result<(), DemoError> {
-    cluster.wait("a new agent that responds", AGENT_BACK, || {
-        let pid = cluster.ok(STORE_HOST, &["sh", "-c", AGENT])?;
+fn wait_for_new_agent(cluster: &Cluster<'_>, old: &str) -> Result<(), DemoError> {
+    cluster.wait("a new agent that responds", AGENT_RESTART_TIMEOUT, || {
+        let pid = cluster.ok(STORE_HOST, &["sh", "-c", FIND_AGENT])?;
         cluster.leader(STORE_HOST)?;
         Ok(if pid.is_empty() || pid == old { Err(format!("pid {pid:?}")) } else { Ok(()) })
     })
@@ -97,9 +98,9 @@ pub struct Killed {
 }
 
 /// Powers off the leader's node without notice, while requests are sent to the other nodes.
-pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
+pub fn kill_leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
     let name = cluster.transcript.step(&format!("{STORE_HOST} is not the leader"), || {
-        let name = leader_elsewhere(cluster)?;
+        let name = move_leader_off_store_host(cluster)?;
         Ok((format!("{name} is the leader"), name))
     })?;
     let names = cluster.names();
@@ -115,24 +116,28 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     let (mut milestones, killed) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| prober.run(&cluster.session, &stop));
-        cluster.sleep(QUIET)?;
+        cluster.sleep(PROBE_MARGIN)?;
 
-        let (milestones, killed) = kill(cluster, applications, &name, &survivors, &prober)?;
+        let (milestones, killed) = kill_and_watch(cluster, applications, &name, &survivors, &prober)?;
         let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
 
         // Each request goes to a random pod, so no fixed number of them is sure to reach the replacement.
-        clock::poll(REPLACED, QUIET / 10, || serving(&prober.samples(), &web, applications, killed));
-        cluster.sleep(QUIET).map(|()| (milestones, killed))
+        clock::poll(REPLACEMENT_TIMEOUT, PROBE_MARGIN / 10, || {
+            time_to_first_response(&prober.samples(), &web, applications, killed)
+        });
+        cluster.sleep(PROBE_MARGIN).map(|()| (milestones, killed))
     })?;
 
     let samples = prober.samples();
     let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
-    milestones.extend(serving(&samples, &web, applications, killed).map(|after| (Moment::Serving, after)));
-    tell(cluster, &milestones)?;
+    milestones.extend(
+        time_to_first_response(&samples, &web, applications, killed).map(|after| (Milestone::Serving, after)),
+    );
+    report_timeline(cluster, &milestones)?;
 
-    judge(cluster, &samples, killed)?;
-    cluster.transcript.step("pods spread over the survivors", || new_spread(&name, &web))?;
-    show(cluster, web.iter());
+    check_requests(cluster, &samples, killed)?;
+    cluster.transcript.step("pods spread over the survivors", || check_spread_over_survivors(&name, &web))?;
+    print_pods(cluster, web.iter());
     cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
         survivors.iter().try_for_each(|host| expect_keys(cluster, host, applications))?;
         Ok((format!("{KEYS} keys"), ()))
@@ -142,7 +147,7 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
 }
 
 /// Boots the node again. It must rejoin automatically, and must not run stale pods.
-pub fn comes_back(
+pub fn restart_node(
     cluster: &Cluster<'_>,
     applications: &Applications,
     killed: &Killed,
@@ -154,14 +159,18 @@ pub fn comes_back(
     })?;
 
     cluster.transcript.step("it rejoins the cluster", || {
-        cluster.wait(&format!("{name} alive, a voter and Ready, as seen by all nodes"), RETURN, || {
-            for from in cluster.names() {
-                if let Err(seen) = took_part(cluster, &from, name)? {
-                    return Ok(Err(format!("{from}: {seen}")));
+        cluster.wait(
+            &format!("{name} alive, a voter and Ready, as seen by all nodes"),
+            REJOIN_TIMEOUT,
+            || {
+                for from in cluster.names() {
+                    if let Err(seen) = check_membership(cluster, &from, name)? {
+                        return Ok(Err(format!("{from}: {seen}")));
+                    }
                 }
-            }
-            Ok(Ok(()))
-        })?;
+                Ok(Ok(()))
+            },
+        )?;
 
         Ok(("alive, voter, node Ready".to_owned(), ()))
     })?;
@@ -169,7 +178,7 @@ pub fn comes_back(
     cluster.transcript.step("it runs none of the replaced pods", || {
         let expected_count = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         let server = cluster.flavor.web_process();
-        cluster.wait(&format!("{expected_count} {server} on {name}"), RETURN, || {
+        cluster.wait(&format!("{expected_count} {server} on {name}"), REJOIN_TIMEOUT, || {
             let running = processes(cluster, name, server)?.len();
             // A server may have child processes.
             let matches = if expected_count == 0 { running == 0 } else { running >= expected_count };
@@ -181,8 +190,8 @@ pub fn comes_back(
 
     cluster.transcript.step("its NodePort responds", || {
         let web = cluster.pods(name, "web")?;
-        let responders = cluster.wait("answers", RETURN, || {
-            Ok(answers_of(cluster, name, &web).map_err(|error| error.to_string()))
+        let responders = cluster.wait("answers", REJOIN_TIMEOUT, || {
+            Ok(responding_pods(cluster, name, &web).map_err(|error| error.to_string()))
         })?;
         let is_same_pod = cluster
             .pods(name, cluster.flavor.store_name())?
@@ -194,7 +203,7 @@ pub fn comes_back(
     })
 }
 
-fn took_part(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(), String>, DemoError> {
+fn check_membership(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(), String>, DemoError> {
     let status = cluster.json(from, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
     let member =
@@ -224,7 +233,7 @@ fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -
 
 /// The PID and start time of each process with this name on a host.
 fn processes(cluster: &Cluster<'_>, host: &str, name: &str) -> Result<BTreeSet<String>, DemoError> {
-    Ok(cluster.ok(host, &["sh", "-c", PROCESSES, name])?.lines().map(str::to_owned).collect())
+    Ok(cluster.ok(host, &["sh", "-c", FIND_PROCESSES, name])?.lines().map(str::to_owned).collect())
 }
 
 /// The PID and start time of the store's oldest process. Its children handle single requests.
@@ -237,14 +246,14 @@ fn store_process(cluster: &Cluster<'_>) -> Result<Option<String>, DemoError> {
 }
 
 /// Returns a leader other than the store's node. While that node leads, kills its agent to force an election.
-fn leader_elsewhere(cluster: &Cluster<'_>) -> Result<String, DemoError> {
-    cluster.wait(&format!("a leader that is not {STORE_HOST}"), LEADER_MOVES, || {
+fn move_leader_off_store_host(cluster: &Cluster<'_>) -> Result<String, DemoError> {
+    cluster.wait(&format!("a leader that is not {STORE_HOST}"), ELECTION_TIMEOUT, || {
         let seen = BTreeSet::from([cluster.leader("host1")?, cluster.leader("host3")?]);
         let leader = seen.iter().flatten().next().cloned();
         match leader {
             Some(name) if seen.len() == 1 && name != STORE_HOST => Ok(Ok(name)),
             Some(name) if seen.len() == 1 => {
-                await_agent(cluster, &kill_agent(cluster)?)?;
+                wait_for_new_agent(cluster, &kill_agent(cluster)?)?;
                 Ok(Err(format!("{name} is the leader")))
             }
             _ => Ok(Err(format!("the nodes disagree: {seen:?}"))),
@@ -252,7 +261,7 @@ fn leader_elsewhere(cluster: &Cluster<'_>) -> Result<String, DemoError> {
     })
 }
 
-fn kill(
+fn kill_and_watch(
     cluster: &Cluster<'_>,
     applications: &Applications,
     name: &str,
@@ -266,7 +275,7 @@ fn kill(
 
         let victim = Victim { name, pods, killed: clock::now() };
         let milestones = clock::threads(|scope| {
-            let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACED));
+            let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACEMENT_TIMEOUT));
             let done = inject(cluster, &Fault::Kill { target: Target::Name(name.to_owned()) });
             let milestones = watch.join().unwrap_or_default();
             done.map(|()| milestones)
@@ -287,7 +296,12 @@ fn replacements(web: &[Pod], applications: &Applications) -> BTreeSet<String> {
 }
 
 /// The time from the kill to the first response of a replacement pod.
-fn serving(samples: &[Sample], web: &[Pod], applications: &Applications, killed_ms: u64) -> Option<Duration> {
+fn time_to_first_response(
+    samples: &[Sample],
+    web: &[Pod],
+    applications: &Applications,
+    killed_ms: u64,
+) -> Option<Duration> {
     let new = replacements(web, applications);
     let responses =
         samples.iter().filter(|sample| sample.result.as_ref().is_ok_and(|name| new.contains(name)));
@@ -296,7 +310,7 @@ fn serving(samples: &[Sample], web: &[Pod], applications: &Applications, killed_
         .min()
 }
 
-fn tell(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), DemoError> {
+fn report_timeline(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), DemoError> {
     let mut moments: Vec<_> = milestones.iter().collect();
     moments.sort_by_key(|(_, after)| **after);
 
@@ -305,22 +319,22 @@ fn tell(cluster: &Cluster<'_>, milestones: &Timeline) -> Result<(), DemoError> {
     }
 
     let missing: Vec<&str> =
-        Moment::ALL.iter().filter(|m| !milestones.contains_key(m)).map(|m| m.name()).collect();
+        Milestone::ALL.iter().filter(|m| !milestones.contains_key(m)).map(|m| m.name()).collect();
     if missing.is_empty() {
         return Ok(());
     }
 
-    let expected = format!("after the kill, within {REPLACED:?}: {}", missing.join("; "));
+    let expected = format!("after the kill, within {REPLACEMENT_TIMEOUT:?}: {}", missing.join("; "));
     Err(DemoError::Expected { expected, found: "it was not seen".to_owned() })
 }
 
-fn judge(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> Result<(), DemoError> {
+fn check_requests(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> Result<(), DemoError> {
     cluster.transcript.step("requests to the survivors meanwhile", || {
         let ProbeResult { requests, failed, slowest_ms, .. } =
             ProbeResult::of("web", samples, cluster.now_ms());
         let longest = span(slowest_ms);
 
-        let limit_ms = cluster.cluster.scaled(LONGEST_WAIT).as_millis() as u64;
+        let limit_ms = cluster.cluster.scaled(MAX_LATENCY).as_millis() as u64;
         if failed == 0 && slowest_ms <= limit_ms && requests > 0 {
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }
@@ -340,7 +354,7 @@ fn judge(cluster: &Cluster<'_>, samples: &[Sample], killed_ms: u64) -> Result<()
     })
 }
 
-fn new_spread(dead: &str, web: &[Pod]) -> Result<(String, ()), DemoError> {
+fn check_spread_over_survivors(dead: &str, web: &[Pod]) -> Result<(String, ()), DemoError> {
     let nodes: BTreeSet<&str> = web.iter().map(|pod| pod.node.as_str()).collect();
     let is_spread = web.len() == WEB_REPLICAS && nodes.len() == 2 && !nodes.contains(dead);
     let expected = || format!("{WEB_REPLICAS} web pods across both survivors");

@@ -9,42 +9,42 @@ use super::manifests::WEB_REPLICAS;
 use crate::clock;
 use crate::scenario::session::OnNodes;
 
-const PAUSE: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The milestones of a failover, in the expected order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Moment {
+pub enum Milestone {
     Suspected,
-    EndpointsOut,
+    EndpointsRemoved,
     NewLeader,
     Dead,
     Replaced,
     Serving,
 }
 
-impl Moment {
-    pub const ALL: [Moment; 6] = [
-        Moment::Suspected,
-        Moment::EndpointsOut,
-        Moment::NewLeader,
-        Moment::Dead,
-        Moment::Replaced,
-        Moment::Serving,
+impl Milestone {
+    pub const ALL: [Milestone; 6] = [
+        Milestone::Suspected,
+        Milestone::EndpointsRemoved,
+        Milestone::NewLeader,
+        Milestone::Dead,
+        Milestone::Replaced,
+        Milestone::Serving,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Moment::Suspected => "suspected by both survivors",
-            Moment::EndpointsOut => "its endpoints removed on both survivors",
-            Moment::NewLeader => "new leader",
-            Moment::Dead => "declared dead",
-            Moment::Replaced => "its pods running elsewhere",
-            Moment::Serving => "the replacement responds from outside",
+            Milestone::Suspected => "suspected by both survivors",
+            Milestone::EndpointsRemoved => "its endpoints removed on both survivors",
+            Milestone::NewLeader => "new leader",
+            Milestone::Dead => "declared dead",
+            Milestone::Replaced => "its pods running elsewhere",
+            Milestone::Serving => "the replacement responds from outside",
         }
     }
 }
 
-pub type Timeline = BTreeMap<Moment, Duration>;
+pub type Timeline = BTreeMap<Milestone, Duration>;
 
 /// The killed node and its pods.
 pub struct Victim<'v> {
@@ -58,8 +58,8 @@ pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], tim
     let timelines: Vec<Timeline> = clock::threads(|scope| {
         let watchers: Vec<_> = survivors
             .iter()
-            .flat_map(|host| [Look::Status, Look::Endpoints, Look::Pods].map(|query| (*host, query)))
-            .map(|(host, query)| scope.spawn(move || follow(cluster, victim, host, query, timeout)))
+            .flat_map(|host| [Query::Status, Query::Endpoints, Query::Pods].map(|query| (*host, query)))
+            .map(|(host, query)| scope.spawn(move || poll_host(cluster, victim, host, query, timeout)))
             .collect();
         watchers.into_iter().filter_map(|watcher| watcher.join().ok()).collect()
     });
@@ -68,18 +68,18 @@ pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], tim
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Look {
+enum Query {
     Status,
     Endpoints,
     Pods,
 }
 
-impl Look {
-    fn moments(self) -> &'static [Moment] {
+impl Query {
+    fn milestones(self) -> &'static [Milestone] {
         match self {
-            Look::Status => &[Moment::Suspected, Moment::NewLeader, Moment::Dead],
-            Look::Endpoints => &[Moment::EndpointsOut],
-            Look::Pods => &[Moment::Replaced],
+            Query::Status => &[Milestone::Suspected, Milestone::NewLeader, Milestone::Dead],
+            Query::Endpoints => &[Milestone::EndpointsRemoved],
+            Query::Pods => &[Milestone::Replaced],
         }
     }
 }
@@ -87,7 +87,7 @@ impl Look {
 /// A milestone is reached when the last survivor has seen it.
 fn merge(timelines: &[Timeline], survivors: usize) -> Timeline {
     let mut merged = Timeline::new();
-    for milestone in Moment::ALL {
+    for milestone in Milestone::ALL {
         let seen: Vec<Duration> =
             timelines.iter().filter_map(|timeline| timeline.get(&milestone).copied()).collect();
         if let Some(last) = seen.iter().max().filter(|_| seen.len() == survivors) {
@@ -98,62 +98,62 @@ fn merge(timelines: &[Timeline], survivors: usize) -> Timeline {
     merged
 }
 
-fn follow(
+fn poll_host(
     cluster: &Cluster<'_>,
     victim: &Victim<'_>,
     host: &str,
-    query: Look,
+    query: Query,
     timeout: Duration,
 ) -> Timeline {
     let mut timeline = Timeline::new();
-    clock::poll(timeout, PAUSE, || {
+    clock::poll(timeout, POLL_INTERVAL, || {
         // A query that fails temporarily counts as no progress.
         let seen = match query {
-            Look::Status => status(cluster, victim.name, host),
-            Look::Endpoints => endpoints(cluster, victim, host),
-            Look::Pods => pods(cluster, victim.name, host),
+            Query::Status => status(cluster, victim.name, host),
+            Query::Endpoints => endpoints(cluster, victim, host),
+            Query::Pods => pods(cluster, victim.name, host),
         };
 
         for milestone in seen.unwrap_or_default() {
             timeline.entry(milestone).or_insert_with(|| victim.killed.elapsed());
         }
 
-        let all = query.moments().iter().all(|milestone| timeline.contains_key(milestone));
+        let all = query.milestones().iter().all(|milestone| timeline.contains_key(milestone));
         (all || cluster.is_interrupted()).then_some(())
     });
 
     timeline
 }
 
-fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>, DemoError> {
+fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let status = cluster.json(host, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
     let state = members.filter(|m| m["name"] == victim).find_map(|m| m["state"].as_str()).unwrap_or("");
 
     let mut seen = Vec::new();
     if matches!(state, "suspected" | "dead") {
-        seen.push(Moment::Suspected);
+        seen.push(Milestone::Suspected);
     }
     if state == "dead" {
-        seen.push(Moment::Dead);
+        seen.push(Milestone::Dead);
     }
     if status["leader"].as_str().is_some_and(|leader| !leader.is_empty() && leader != victim) {
-        seen.push(Moment::NewLeader);
+        seen.push(Milestone::NewLeader);
     }
 
     Ok(seen)
 }
 
 /// Checks whether the victim's pods have left the kernel's map of node port endpoints.
-fn endpoints(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str) -> Result<Vec<Moment>, DemoError> {
+fn endpoints(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_slots"])?;
     let addresses: BTreeSet<&str> = table.split(|c: char| !c.is_ascii_digit() && c != '.').collect();
     let gone = !victim.pods.iter().any(|pod| addresses.contains(pod.address.as_str()));
-    Ok(if gone { vec![Moment::EndpointsOut] } else { Vec::new() })
+    Ok(if gone { vec![Milestone::EndpointsRemoved] } else { Vec::new() })
 }
 
-fn pods(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>, DemoError> {
+fn pods(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Milestone>, DemoError> {
     let pods = cluster.pods(host, "web")?;
     let elsewhere = pods.iter().filter(|pod| pod.ready && pod.node != victim).count();
-    Ok(if elsewhere >= WEB_REPLICAS { vec![Moment::Replaced] } else { Vec::new() })
+    Ok(if elsewhere >= WEB_REPLICAS { vec![Milestone::Replaced] } else { Vec::new() })
 }

@@ -12,12 +12,12 @@ const WIDTH: usize = 46;
 /// Prints to standard output.
 #[derive(Debug)]
 pub struct Transcript {
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl Transcript {
     pub fn on_stdout(started_at: Instant) -> Transcript {
-        Transcript { begun: started_at }
+        Transcript { started_at }
     }
 
     /// Runs a step and prints its result. The caller that ends the demo prints the details of a failure.
@@ -33,13 +33,13 @@ impl Transcript {
             }
         })?;
 
-        let time = paint(DIM, &format!("{:>7}", short(started_at.elapsed())));
+        let time = paint(DIM, &format!("{:>7}", format_duration(started_at.elapsed())));
         print(&format!("  {} {what:WIDTH$} {time}  {outcome}", paint(GREEN, "✓")));
         Ok(value)
     }
 
     pub fn title(&self, text: &str) {
-        let at = paint(DIM, &format!("[{:.1} s]", self.begun.elapsed().as_secs_f64()));
+        let at = paint(DIM, &format!("[{:.1} s]", self.started_at.elapsed().as_secs_f64()));
         print(&format!("\n{} {at}", paint(BOLD, text)));
     }
 
@@ -68,6 +68,6 @@ impl Transcript {
     }
 }
 
-pub fn short(time: Duration) -> String {
+pub fn format_duration(time: Duration) -> String {
     span(time.as_millis() as u64)
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::link::{AgentState, Link};
+use super::link::{AgentState, InitConnection};
 use super::{Host, HostError, SKEIN};
 use crate::wire::End;
 
-const AGENT_LIMIT: Duration = Duration::from_secs(10);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Host {
     /// Starts the agent. If it dies, it is restarted after 0.2 s, as systemd would do.
@@ -33,10 +33,10 @@ impl Host {
     /// Starts an arbitrary program in place of the agent.
     pub fn start_program_as_agent(&self, argv: Vec<String>, restart: bool) -> Result<i32, HostError> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log_path());
-        let log = log.map_err(|source| self.io("opening the agent's log", source))?;
+        let log = log.map_err(|source| self.io_error("opening the agent's log", source))?;
         let link = self.link()?;
         let started =
-            link.start_agent(argv, self.shared.config.env.clone(), restart, log.as_fd(), AGENT_LIMIT);
+            link.start_agent(argv, self.shared.config.env.clone(), restart, log.as_fd(), AGENT_TIMEOUT);
         started.map_err(|reason| HostError::Agent { host: self.name.clone(), reason })
     }
 
@@ -44,24 +44,24 @@ impl Host {
     pub fn stop_agent(&self, signal: Signal) -> Result<Option<End>, HostError> {
         let link = self.link()?;
         let pid = link.agent().pid;
-        link.signal_agent(signal, true).map_err(|source| self.io("signalling the agent", source))?;
+        link.signal_agent(signal, true).map_err(|source| self.io_error("signalling the agent", source))?;
         let Some(pid) = pid else { return Ok(None) };
-        self.agent_ended(&link, pid).map(Some)
+        self.wait_for_agent_exit(&link, pid).map(Some)
     }
 
     /// Kills the agent as a crash would: the init restarts it if it was started with `restart`.
     pub fn kill_agent(&self, signal: Signal) -> Result<(), HostError> {
         let link = self.link()?;
         let Some(pid) = link.agent().pid else { return Ok(()) };
-        link.signal_agent(signal, false).map_err(|source| self.io("signalling the agent", source))?;
-        self.agent_ended(&link, pid).map(drop)
+        link.signal_agent(signal, false).map_err(|source| self.io_error("signalling the agent", source))?;
+        self.wait_for_agent_exit(&link, pid).map(drop)
     }
 
     /// Waits until an agent other than `previous` runs.
-    pub fn agent_after(&self, previous: Option<i32>, timeout: Duration) -> Result<i32, HostError> {
+    pub fn wait_for_new_agent(&self, previous: Option<i32>, timeout: Duration) -> Result<i32, HostError> {
         let link = self.link()?;
         let found = link.wait_agent(timeout, |agent| agent.pid.filter(|pid| Some(*pid) != previous));
-        found.ok_or_else(|| HostError::Late {
+        found.ok_or_else(|| HostError::Timeout {
             host: self.name.clone(),
             what: "restart its agent",
             limit: timeout,
@@ -78,10 +78,14 @@ impl Host {
         Ok(self.link()?.agent())
     }
 
-    fn agent_ended(&self, link: &Link, pid: i32) -> Result<End, HostError> {
-        let ended = link.wait_agent(AGENT_LIMIT, |agent| agent.last.filter(|(ended, _)| *ended == pid));
-        let timed_out =
-            || HostError::Late { host: self.name.clone(), what: "see its agent exit", limit: AGENT_LIMIT };
+    fn wait_for_agent_exit(&self, link: &InitConnection, pid: i32) -> Result<End, HostError> {
+        let ended =
+            link.wait_agent(AGENT_TIMEOUT, |agent| agent.last_exit.filter(|(ended, _)| *ended == pid));
+        let timed_out = || HostError::Timeout {
+            host: self.name.clone(),
+            what: "see its agent exit",
+            limit: AGENT_TIMEOUT,
+        };
         ended.map(|(_, end)| end).ok_or_else(timed_out)
     }
 }

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::link::Link;
+use super::link::InitConnection;
 use super::{Host, HostError};
 use crate::clock;
 use crate::process::{Collector, Output, feed};
 
-const DEFAULT_LIMIT: Duration = Duration::from_secs(30);
-const START_LIMIT: Duration = Duration::from_secs(10);
-const KILL_LIMIT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A command that has not been started.
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub struct Command<'h> {
     argv: Vec<String>,
     env: Vec<(String, String)>,
     input: Option<Vec<u8>>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 impl<'h> Command<'h> {
     pub(super) fn new(host: &'h Host, argv: Vec<String>) -> Command<'h> {
-        Command { host, argv, env: host.environment().to_vec(), input: None, limit: DEFAULT_LIMIT }
+        Command { host, argv, env: host.environment().to_vec(), input: None, timeout: DEFAULT_TIMEOUT }
     }
 
     pub fn stdin(mut self, input: impl Into<Vec<u8>>) -> Self {
@@ -43,13 +43,13 @@ impl<'h> Command<'h> {
     }
 
     /// Sets the timeout, after which the command and its process group are killed.
-    pub fn limit(mut self, timeout: Duration) -> Self {
-        self.limit = timeout;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
     pub fn run(self) -> Result<Output, HostError> {
-        let timeout = self.limit;
+        let timeout = self.timeout;
         self.spawn()?.wait(timeout)
     }
 
@@ -61,7 +61,7 @@ impl<'h> Command<'h> {
 
     pub fn spawn(self) -> Result<Process, HostError> {
         let host = self.host;
-        let io = |source| host.io("creating pipes", source);
+        let io = |source| host.io_error("creating pipes", source);
         let input = input(self.input).map_err(io)?;
         let (output, stdout) = Collector::pipe().map_err(io)?;
         let (error, stderr) = Collector::pipe().map_err(io)?;
@@ -70,7 +70,7 @@ impl<'h> Command<'h> {
         let command = self.argv.join(" ");
         let started_at = clock::now();
         let started =
-            link.start(self.argv, self.env, [input.as_fd(), output.as_fd(), error.as_fd()], START_LIMIT);
+            link.start(self.argv, self.env, [input.as_fd(), output.as_fd(), error.as_fd()], START_TIMEOUT);
         let refused =
             |reason| HostError::NotStarted { host: host.name().to_owned(), command: command.clone(), reason };
         let (id, pid) = started.map_err(refused)?;
@@ -100,7 +100,7 @@ fn input(bytes: Option<Vec<u8>>) -> io::Result<OwnedFd> {
 pub struct Process {
     host: String,
     command: String,
-    link: Arc<Link>,
+    link: Arc<InitConnection>,
     id: u64,
     pid: i32,
     begun: Instant,
@@ -132,15 +132,18 @@ impl Process {
 
     /// Waits for the command to exit, and kills it on timeout.
     pub fn wait(self, timeout: Duration) -> Result<Output, HostError> {
-        let ended = self.link.ended(self.id, timeout);
+        let ended = self.link.wait_for_exit(self.id, timeout);
         let timed_out = ended.is_none();
         if timed_out {
             self.signal(Signal::SIGKILL)?;
         }
 
-        let not_reaped =
-            || HostError::Late { host: self.host.clone(), what: "reap a killed command", limit: KILL_LIMIT };
-        let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(not_reaped)?;
+        let not_reaped = || HostError::Timeout {
+            host: self.host.clone(),
+            what: "reap a killed command",
+            limit: KILL_TIMEOUT,
+        };
+        let end = ended.or_else(|| self.link.wait_for_exit(self.id, KILL_TIMEOUT)).ok_or_else(not_reaped)?;
         let took = self.begun.elapsed();
         let stdout = self.stdout.finish();
         let stderr = self.stderr.finish();
@@ -151,7 +154,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.link.ended(self.id, Duration::ZERO).is_none() {
+        if self.link.wait_for_exit(self.id, Duration::ZERO).is_none() {
             let _ = self.link.signal(self.id, Signal::SIGKILL);
         }
         self.link.forget(self.id);

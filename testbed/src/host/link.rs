@@ -10,10 +10,10 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::wire::{self, End, Order, Report};
+use crate::wire::{self, End, Report, Request};
 use crate::{clock, slowdown};
 
-const GONE: &str = "the host is gone";
+const HOST_GONE: &str = "the host is gone";
 
 /// The last reported state of a host's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,39 +22,39 @@ pub struct AgentState {
     pub pid: Option<i32>,
     pub starts: u64,
     /// The PID and exit status of the last agent process that exited.
-    pub last: Option<(i32, End)>,
-    refused: Option<String>,
+    pub last_exit: Option<(i32, End)>,
+    start_error: Option<String>,
 }
 
 #[derive(Debug, Clone)]
 pub enum CommandState {
-    Asked,
+    Requested,
     Running(i32),
-    Refused(String),
-    Ended(End),
+    FailedToStart(String),
+    Exited(End),
 }
 
 #[derive(Debug, Default)]
 struct State {
-    next: u64,
+    last_id: u64,
     commands: BTreeMap<u64, CommandState>,
     agent: AgentState,
     ready: Option<Result<(), String>>,
-    gone: bool,
+    is_closed: bool,
 }
 
 /// The connection to a host's init. It lives as long as the host.
 #[derive(Debug)]
-pub struct Link {
+pub struct InitConnection {
     socket: OwnedFd,
     state: Mutex<State>,
     changed: Condvar,
 }
 
-impl Link {
-    pub fn over(socket: OwnedFd) -> io::Result<Arc<Link>> {
+impl InitConnection {
+    pub fn new(socket: OwnedFd) -> io::Result<Arc<InitConnection>> {
         let reader = socket.try_clone()?;
-        let link = Arc::new(Link { socket, state: Mutex::default(), changed: Condvar::new() });
+        let link = Arc::new(InitConnection { socket, state: Mutex::default(), changed: Condvar::new() });
 
         let weak = Arc::downgrade(&link);
         clock::thread("testbed-link", move || {
@@ -63,12 +63,12 @@ impl Link {
                 let Some(link) = weak.upgrade() else { return };
 
                 match report {
-                    Ok(Some((report, _))) => link.lock().take(report),
-                    Ok(None) | Err(_) => link.lock().gone = true,
+                    Ok(Some((report, _))) => link.lock().apply(report),
+                    Ok(None) | Err(_) => link.lock().is_closed = true,
                 }
 
                 link.changed.notify_all();
-                if link.lock().gone {
+                if link.lock().is_closed {
                     return;
                 }
             }
@@ -78,9 +78,10 @@ impl Link {
     }
 
     /// Waits until the init has built the root filesystem.
-    pub fn ready(&self, timeout: Duration) -> Result<(), String> {
-        let ready =
-            self.wait(timeout, |state| state.ready.clone().or(state.gone.then(|| Err(GONE.to_owned()))));
+    pub fn wait_until_ready(&self, timeout: Duration) -> Result<(), String> {
+        let ready = self.wait(timeout, |state| {
+            state.ready.clone().or(state.is_closed.then(|| Err(HOST_GONE.to_owned())))
+        });
         ready.unwrap_or_else(|| Err(format!("its init was not ready within {timeout:?}")))
     }
 
@@ -92,27 +93,27 @@ impl Link {
         fds: [BorrowedFd<'_>; 3],
         timeout: Duration,
     ) -> Result<(u64, i32), String> {
-        let id = self.lock().asked();
-        wire::send(self.socket.as_fd(), &Order::Run { id, argv, env }, &fds)
+        let id = self.lock().register_command();
+        wire::send(self.socket.as_fd(), &Request::Run { id, argv, env }, &fds)
             .map_err(|error| error.to_string())?;
 
         let known = self.wait(timeout, |state| match state.commands.get(&id) {
-            Some(CommandState::Asked) if !state.gone => None,
+            Some(CommandState::Requested) if !state.is_closed => None,
             Some(CommandState::Running(pid)) => Some(Ok((id, *pid))),
             // It exited before we saw it running.
-            Some(CommandState::Ended(_)) => Some(Ok((id, 0))),
-            Some(CommandState::Refused(reason)) => Some(Err(reason.clone())),
-            Some(CommandState::Asked) | None => Some(Err(GONE.to_owned())),
+            Some(CommandState::Exited(_)) => Some(Ok((id, 0))),
+            Some(CommandState::FailedToStart(reason)) => Some(Err(reason.clone())),
+            Some(CommandState::Requested) | None => Some(Err(HOST_GONE.to_owned())),
         });
 
         known.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
     /// Waits for a command to exit; `None` on timeout. If the host died, the command is reported as killed by SIGKILL.
-    pub fn ended(&self, id: u64, timeout: Duration) -> Option<End> {
+    pub fn wait_for_exit(&self, id: u64, timeout: Duration) -> Option<End> {
         self.wait(timeout, |state| match state.commands.get(&id) {
-            Some(CommandState::Ended(end)) => Some(*end),
-            _ => state.gone.then_some(End::Signal(Signal::SIGKILL as i32)),
+            Some(CommandState::Exited(end)) => Some(*end),
+            _ => state.is_closed.then_some(End::Signal(Signal::SIGKILL as i32)),
         })
     }
 
@@ -121,7 +122,7 @@ impl Link {
     }
 
     pub fn signal(&self, id: u64, signal: Signal) -> io::Result<()> {
-        wire::send(self.socket.as_fd(), &Order::Signal { id, signal: signal as i32 }, &[])
+        wire::send(self.socket.as_fd(), &Request::Signal { id, signal: signal as i32 }, &[])
     }
 
     pub fn start_agent(
@@ -134,27 +135,27 @@ impl Link {
     ) -> Result<i32, String> {
         let before = {
             let mut state = self.lock();
-            state.agent.refused = None;
+            state.agent.start_error = None;
             state.agent.starts
         };
 
-        wire::send(self.socket.as_fd(), &Order::StartAgent { argv, env, restart }, &[log])
+        wire::send(self.socket.as_fd(), &Request::StartAgent { argv, env, restart }, &[log])
             .map_err(|error| error.to_string())?;
 
-        let started = self.wait(timeout, |state| match (&state.agent.refused, state.agent.pid) {
+        let started = self.wait(timeout, |state| match (&state.agent.start_error, state.agent.pid) {
             (Some(reason), _) => Some(Err(reason.clone())),
             (None, Some(pid)) if state.agent.starts > before => Some(Ok(pid)),
             (None, None) if state.agent.starts > before => {
                 Some(Err("it exited immediately: see its log".to_owned()))
             }
-            _ => state.gone.then(|| Err(GONE.to_owned())),
+            _ => state.is_closed.then(|| Err(HOST_GONE.to_owned())),
         });
 
         started.unwrap_or_else(|| Err(format!("its init did not respond within {timeout:?}")))
     }
 
     pub fn signal_agent(&self, signal: Signal, disable_restart: bool) -> io::Result<()> {
-        wire::send(self.socket.as_fd(), &Order::SignalAgent { signal: signal as i32, disable_restart }, &[])
+        wire::send(self.socket.as_fd(), &Request::SignalAgent { signal: signal as i32, disable_restart }, &[])
     }
 
     pub fn agent(&self) -> AgentState {
@@ -188,33 +189,33 @@ impl Link {
 }
 
 impl State {
-    fn asked(&mut self) -> u64 {
-        self.next += 1;
-        self.commands.insert(self.next, CommandState::Asked);
-        self.next
+    fn register_command(&mut self) -> u64 {
+        self.last_id += 1;
+        self.commands.insert(self.last_id, CommandState::Requested);
+        self.last_id
     }
 
-    fn take(&mut self, report: Report) {
+    fn apply(&mut self, report: Report) {
         match report {
             Report::Ready => self.ready = Some(Ok(())),
             Report::Failed { reason } => self.ready = Some(Err(reason)),
-            Report::Started { id, pid } => self.command(id, CommandState::Running(pid)),
-            Report::NotStarted { id, reason } => self.command(id, CommandState::Refused(reason)),
-            Report::Exited { id, end } => self.command(id, CommandState::Ended(end)),
+            Report::Started { id, pid } => self.update_command(id, CommandState::Running(pid)),
+            Report::NotStarted { id, reason } => self.update_command(id, CommandState::FailedToStart(reason)),
+            Report::Exited { id, end } => self.update_command(id, CommandState::Exited(end)),
             Report::AgentStarted { pid } => {
                 self.agent.pid = Some(pid);
                 self.agent.starts += 1;
             }
-            Report::AgentNotStarted { reason } => self.agent.refused = Some(reason),
+            Report::AgentNotStarted { reason } => self.agent.start_error = Some(reason),
             Report::AgentExited { pid, end } => {
                 self.agent.pid = None;
-                self.agent.last = Some((pid, end));
+                self.agent.last_exit = Some((pid, end));
             }
         }
     }
 
     /// Updates a command's state. Reports for commands that are no longer tracked are ignored.
-    fn command(&mut self, id: u64, new_state: CommandState) {
+    fn update_command(&mut self, id: u64, new_state: CommandState) {
         self.commands.entry(id).and_modify(|state| *state = new_state);
     }
 }

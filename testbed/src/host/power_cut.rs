@@ -12,23 +12,24 @@ use super::{DATA_DIRECTORY, Host, HostError, Kind};
 use crate::init::PATH;
 use crate::{clock, sys};
 
-const RELEASE_LIMIT: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Host {
     /// Kills a host that has a disk image. Peers get no FIN, RST or ICMP error, and unsynced data is lost.
     pub fn cut_power(&self) -> Result<(), HostError> {
         let init = self.init_pid()?;
-        let open = |path: String| File::open(path).map_err(|source| self.io("holding its mounts", source));
+        let open =
+            |path: String| File::open(path).map_err(|source| self.io_error("holding its mounts", source));
         // Holding only the disk is not enough: unmounting an overlay also syncs the file system below it.
         let mounts = open(format!("/proc/{init}/ns/mnt"))?;
         let data = open(format!("/proc/{init}/root{DATA_DIRECTORY}"))?;
 
         self.kill(Kind::Silent)?;
-        sys::shut_down_filesystem(&data).map_err(|source| self.io("shutting down its disk", source))?;
+        sys::shut_down_filesystem(&data).map_err(|source| self.io_error("shutting down its disk", source))?;
 
         // Closing the files unmounts everything, which can block, for example on an NFS volume.
         let unmount = clock::thread("testbed-unmount", move || drop((data, mounts)));
-        unmount.map(drop).map_err(|source| self.io("unmounting its disk", source))
+        unmount.map(drop).map_err(|source| self.io_error("unmounting its disk", source))
     }
 
     /// Waits until the previous boot's file system is gone. Until then, `mount` would reuse its loop device, and
@@ -37,10 +38,8 @@ impl Host {
         let image = self.disk_path();
         let is_released = || (!has_loop_device(&image)).then_some(());
 
-        clock::poll(RELEASE_LIMIT, Duration::from_millis(5), is_released).ok_or_else(|| HostError::Late {
-            host: self.name.clone(),
-            what: "release its disk",
-            limit: RELEASE_LIMIT,
+        clock::poll(RELEASE_TIMEOUT, Duration::from_millis(5), is_released).ok_or_else(|| {
+            HostError::Timeout { host: self.name.clone(), what: "release its disk", limit: RELEASE_TIMEOUT }
         })
     }
 }

@@ -25,7 +25,7 @@ pub struct Image {
 }
 
 pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()> {
-    let diffs: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", layer.diff)).collect();
+    let diffs: Vec<String> = layers.iter().map(|layer| format!("sha256:{}", layer.diff_id)).collect();
     let configuration = json!({
         "architecture": api::ARCHITECTURE,
         "os": "linux",
@@ -51,15 +51,20 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
 
     let temporary = archive.with_extension("new");
     let mut tar = Builder::new(BufWriter::new(File::create(&temporary)?));
-    file(&mut tar, "oci-layout", layout.len() as u64, &layout[..])?;
-    file(&mut tar, "index.json", index.len() as u64, index.as_slice())?;
+    append_file(&mut tar, "oci-layout", layout.len() as u64, &layout[..])?;
+    append_file(&mut tar, "index.json", index.len() as u64, index.as_slice())?;
 
     for blob in [&manifest, &config] {
-        file(&mut tar, &format!("blobs/sha256/{}", digest(blob)), blob.len() as u64, blob.as_slice())?;
+        append_file(&mut tar, &format!("blobs/sha256/{}", digest(blob)), blob.len() as u64, blob.as_slice())?;
     }
 
     for layer in layers {
-        file(&mut tar, &format!("blobs/sha256/{}", layer.digest), layer.size, File::open(&layer.file)?)?;
+        append_file(
+            &mut tar,
+            &format!("blobs/sha256/{}", layer.digest),
+            layer.size,
+            File::open(&layer.file)?,
+        )?;
     }
 
     tar.into_inner()?.flush()?;
@@ -74,7 +79,7 @@ fn digest(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-fn file(tar: &mut Builder<impl Write>, path: &str, size: u64, bytes: impl Read) -> io::Result<()> {
+fn append_file(tar: &mut Builder<impl Write>, path: &str, size: u64, bytes: impl Read) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);
     header.set_mode(0o644);

@@ -5,7 +5,7 @@ use std::{env, fs, io};
 
 use super::archive::{self, Image};
 use super::layer::{Entry, Layer};
-use super::{Flavor, ImageError, Images, at, cache, config, lock};
+use super::{Flavor, ImageError, Images, cache, config, file_error, lock};
 use crate::clock;
 
 const APPLETS: [&str; 8] = ["sh", "cat", "echo", "hostname", "ls", "seq", "wc", "wget"];
@@ -54,7 +54,7 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     let directory = cache.join("images/busybox");
     let _lock = lock(&directory)?;
 
-    let busybox = static_busybox().map_err(|error| at(Path::new("/bin/busybox"), error))?;
+    let busybox = static_busybox().map_err(|error| file_error(Path::new("/bin/busybox"), error))?;
     let mut base = vec![Entry::directory("bin"), Entry::program("bin/busybox", busybox)];
     // BusyBox runs under any name that starts with its own, which tells the two servers' processes apart.
     for name in APPLETS.into_iter().chain([flavor.web_process(), flavor.store_process()]) {
@@ -64,13 +64,13 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     base.push(Entry::program("www/cgi-bin/keys", STORE.into()));
 
     let layer_file = directory.join("base.layer");
-    let layer = Layer::write(&layer_file, &base).map_err(|error| at(&layer_file, error))?;
+    let layer = Layer::write(&layer_file, &base).map_err(|error| file_error(&layer_file, error))?;
     let write = |file: &str, name: &'static str, line: String| {
         let path = directory.join(file);
         let config = config(&["sh", "-c", &line], "80/tcp", "SIGTERM");
         let image = Image { name, files: Vec::new(), config };
 
-        archive::write(&path, &image, &[&layer]).map_err(|error| at(&path, error))?;
+        archive::write(&path, &image, &[&layer]).map_err(|error| file_error(&path, error))?;
         Ok::<_, ImageError>(path)
     };
 
@@ -79,8 +79,8 @@ pub fn build(cache: &Path) -> Result<Images, ImageError> {
     let web = write("web.tar", flavor.web_image(), web_line)?;
     let store = write("store.tar", flavor.store_image(), serve(flavor.store_process()))?;
 
-    fs::remove_file(&layer_file).map_err(|error| at(&layer_file, error))?;
-    Ok(Images { flavor, directory, web, store, built: Some(started_at.elapsed()) })
+    fs::remove_file(&layer_file).map_err(|error| file_error(&layer_file, error))?;
+    Ok(Images { flavor, directory, web, store, build_time: Some(started_at.elapsed()) })
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_names_a_loader_is_not_static() {
+    fn elf_with_interpreter_is_not_static() {
         assert_eq!(is_static(&elf(&[1, 1, 4])), Some(true));
         assert_eq!(is_static(&elf(&[6, 3, 1])), Some(false));
         assert_eq!(is_static(b"#!/bin/sh\n"), None);

@@ -13,7 +13,7 @@ use tar::{Builder, EntryType, Header};
 /// Omitted from images: documentation, files that only apt and dpkg need, and what the container runtime provides. The
 /// `EMPTY` directories are kept without their content.
 const EMPTY: [&str; 6] = ["dev", "proc", "sys", "tmp", "var/cache/apt", "var/lib/apt/lists"];
-const LEFT_OUT: [&str; 14] = [
+const EXCLUDED: [&str; 14] = [
     "usr/share/doc",
     "usr/share/man",
     "usr/share/info",
@@ -29,7 +29,7 @@ const LEFT_OUT: [&str; 14] = [
     "var/log/bootstrap.log",
     "var/log/dpkg.log",
 ];
-const LEVEL: i32 = 3;
+const ZSTD_LEVEL: i32 = 3;
 
 /// One file, directory or link in a layer.
 #[derive(Debug, Clone)]
@@ -77,24 +77,24 @@ pub struct Layer {
     /// The hash of the compressed bytes, in hex.
     pub digest: String,
     /// The hash of the uncompressed tar, in hex.
-    pub diff: String,
+    pub diff_id: String,
 }
 
 impl Layer {
     pub fn write(file: &Path, entries: &[Entry]) -> io::Result<Layer> {
-        let stored = Hashing::new(BufWriter::new(File::create(file)?));
-        let compressed = zstd::Encoder::new(stored, LEVEL)?;
+        let stored = HashingWriter::new(BufWriter::new(File::create(file)?));
+        let compressed = zstd::Encoder::new(stored, ZSTD_LEVEL)?;
 
-        let mut tar = Builder::new(Hashing::new(compressed));
+        let mut tar = Builder::new(HashingWriter::new(compressed));
         for entry in entries {
             append(&mut tar, entry)?;
         }
 
-        let (compressed, diff, _) = tar.into_inner()?.end();
-        let (mut stored, digest, size) = compressed.finish()?.end();
+        let (compressed, diff, _) = tar.into_inner()?.into_parts();
+        let (mut stored, digest, size) = compressed.finish()?.into_parts();
         stored.flush()?;
 
-        Ok(Layer { file: file.to_owned(), size, digest, diff })
+        Ok(Layer { file: file.to_owned(), size, digest, diff_id: diff })
     }
 }
 
@@ -117,7 +117,7 @@ fn walk(
     names.sort();
 
     for path in names.iter().map(|name| relative.join(name)) {
-        if LEFT_OUT.iter().any(|excluded| path == Path::new(excluded)) {
+        if EXCLUDED.iter().any(|excluded| path == Path::new(excluded)) {
             continue;
         }
 
@@ -193,23 +193,23 @@ fn file(
 }
 
 /// A writer that counts and hashes the bytes that it forwards.
-struct Hashing<W> {
+struct HashingWriter<W> {
     inner: W,
     hash: Sha256,
     count: u64,
 }
 
-impl<W: Write> Hashing<W> {
-    fn new(inner: W) -> Hashing<W> {
-        Hashing { inner, hash: Sha256::new(), count: 0 }
+impl<W: Write> HashingWriter<W> {
+    fn new(inner: W) -> HashingWriter<W> {
+        HashingWriter { inner, hash: Sha256::new(), count: 0 }
     }
 
-    fn end(self) -> (W, String, u64) {
+    fn into_parts(self) -> (W, String, u64) {
         (self.inner, hex::encode(self.hash.finalize()), self.count)
     }
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_tree_gives_the_same_bytes() {
+    fn layer_is_reproducible() {
         let scratch = tempfile::tempdir().unwrap();
         let mut digests = Vec::new();
         for (name, order) in [("a", ["one", "two"]), ("b", ["two", "one"])] {

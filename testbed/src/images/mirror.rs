@@ -120,14 +120,14 @@ fn sources(path: &Path) -> Vec<Source> {
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
 
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("sources") => lines.split(|line| line.trim().is_empty()).filter_map(stanza).collect(),
-        Some("list") => lines.into_iter().filter_map(one_line).collect(),
+        Some("sources") => lines.split(|line| line.trim().is_empty()).filter_map(parse_stanza).collect(),
+        Some("list") => lines.into_iter().filter_map(parse_one_line).collect(),
         _ => Vec::new(),
     }
 }
 
 /// `deb [options] URI SUITE COMPONENT…`
-fn one_line(line: &str) -> Option<Source> {
+fn parse_one_line(line: &str) -> Option<Source> {
     let (kind, rest) = line.trim().split_once(char::is_whitespace)?;
     if kind != "deb" {
         return None;
@@ -139,7 +139,7 @@ fn one_line(line: &str) -> Option<Source> {
 }
 
 /// `Types: deb`, `URIs: …`, `Suites: …`, `Components: …`
-fn stanza(lines: &[&str]) -> Option<Source> {
+fn parse_stanza(lines: &[&str]) -> Option<Source> {
     let is_enabled = field(lines, "Enabled").is_none_or(|words| words != ["no"]);
     if !is_enabled || !field(lines, "Types")?.iter().any(|kind| kind == "deb") {
         return None;

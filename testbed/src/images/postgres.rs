@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::archive::{self, Image};
 use super::layer::{self, Layer};
-use super::{ImageError, SUITE, at, lock, mirror, root};
+use super::{ImageError, SUITE, file_error, lock, mirror, root};
 
 /// The image's archive in the cache, which is built first if it is missing.
 pub fn postgres(cache: &Path) -> Result<PathBuf, ImageError> {
@@ -33,14 +33,14 @@ fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Resu
 
     let mirror = mirror::of_this_machine(SUITE)?;
     let base = root::with_debian(&directory.join("root"), SUITE, packages, &mirror, |root| {
-        let entries = layer::entries(root).map_err(|error| at(root, error))?;
-        Layer::write(&layer_file, &entries).map_err(|error| at(&layer_file, error))
+        let entries = layer::entries(root).map_err(|error| file_error(root, error))?;
+        Layer::write(&layer_file, &entries).map_err(|error| file_error(&layer_file, error))
     })?;
 
     let config = json!({"Env": ["PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGINT"});
     let image = Image { name, files: Vec::new(), config };
-    archive::write(&file, &image, &[&base]).map_err(|error| at(&file, error))?;
-    fs::remove_file(&layer_file).map_err(|error| at(&layer_file, error))?;
+    archive::write(&file, &image, &[&base]).map_err(|error| file_error(&file, error))?;
+    fs::remove_file(&layer_file).map_err(|error| file_error(&layer_file, error))?;
 
     Ok(file)
 }

@@ -9,8 +9,8 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
 use super::mirror::Mirror;
-use super::{ImageError, at};
-use crate::namespace::on_own_thread;
+use super::{ImageError, file_error};
+use crate::namespace::on_new_thread;
 
 /// Builds the root in `directory`, passes it to `action`, and then discards it.
 pub fn with_debian<T: Send>(
@@ -20,16 +20,16 @@ pub fn with_debian<T: Send>(
     mirror: &Mirror,
     action: impl FnOnce(&Path) -> Result<T, ImageError> + Send,
 ) -> Result<T, ImageError> {
-    fs::create_dir_all(directory).map_err(|error| at(directory, error))?;
+    fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
     let log = directory.with_extension("log");
-    let result = on_own_thread(|| {
-        private_tmpfs(directory).map_err(|error| at(directory, error.into()))?;
+    let result = on_new_thread(|| {
+        private_tmpfs(directory).map_err(|error| file_error(directory, error.into()))?;
         debootstrap(directory, suite, packages, mirror, &log)?;
         action(directory)
     });
 
-    fs::remove_dir(directory).map_err(|error| at(directory, error))?;
-    result.map_err(|error| at(directory, error))?
+    fs::remove_dir(directory).map_err(|error| file_error(directory, error))?;
+    result.map_err(|error| file_error(directory, error))?
 }
 
 fn private_tmpfs(directory: &Path) -> nix::Result<()> {
@@ -46,7 +46,7 @@ fn debootstrap(
     mirror: &Mirror,
     log: &Path,
 ) -> Result<(), ImageError> {
-    let output = fs::File::create(log).map_err(|error| at(log, error))?;
+    let output = fs::File::create(log).map_err(|error| file_error(log, error))?;
     let mut command = Command::new("debootstrap");
     command
         .args(["--variant=minbase", &format!("--include={packages}"), suite])
@@ -58,7 +58,10 @@ fn debootstrap(
         command.env("http_proxy", proxy).env("https_proxy", proxy);
     }
 
-    command.stdin(Stdio::null()).stderr(output.try_clone().map_err(|error| at(log, error))?).stdout(output);
+    command
+        .stdin(Stdio::null())
+        .stderr(output.try_clone().map_err(|error| file_error(log, error))?)
+        .stdout(output);
     let status = command.status().map_err(ImageError::NoDebootstrap)?;
     if status.success() {
         return Ok(());

@@ -10,7 +10,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::{chdir, pivot_root, sethostname};
 
-use crate::wire::{Bind, Setup};
+use crate::wire::{Bind, HostSetup};
 
 /// A step of building a host's root failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,30 +38,30 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 ];
 
 /// Builds the root filesystem and switches to it. None of this machine's mounts stays reachable.
-pub fn build(setup: &Setup) -> Result<(), RootError> {
+pub fn build(setup: &HostSetup) -> Result<(), RootError> {
     let none = None::<&str>;
     let all = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     step("making mounts private", "/", mount(none, "/", none, all, none))?;
 
-    let root = overlay(&setup.stage)?;
-    pseudo(&root)?;
-    devices(&root.join("dev"))?;
+    let root = mount_overlay(&setup.stage)?;
+    mount_pseudo_filesystems(&root)?;
+    create_devices(&root.join("dev"))?;
 
     for bind in &setup.binds {
-        attach(&root, bind)?;
+        attach_bind(&root, bind)?;
     }
 
     if let Some(disk) = &setup.disk {
         step("mounting", disk, mount_image(disk, &root.join("var/lib/skein")))?;
     }
 
-    files(&root, setup)?;
+    write_etc_files(&root, setup)?;
     step("setting the hostname", &setup.hostname, sethostname(&setup.hostname))?;
     enter(&root)
 }
 
-fn overlay(stage: &Path) -> Result<PathBuf, RootError> {
-    tmpfs(stage, "mode=755")?;
+fn mount_overlay(stage: &Path) -> Result<PathBuf, RootError> {
+    mount_tmpfs(stage, "mode=755")?;
     let [upper, work, root] = ["upper", "work", "root"].map(|name| stage.join(name));
     for directory in [&upper, &work, &root] {
         step("creating", directory, fs::create_dir(directory))?;
@@ -75,7 +75,7 @@ fn overlay(stage: &Path) -> Result<PathBuf, RootError> {
 }
 
 /// Mounts /proc for the PID namespace, and /sys for the network namespace with this machine's cgroups in it.
-fn pseudo(root: &Path) -> Result<(), RootError> {
+fn mount_pseudo_filesystems(root: &Path) -> Result<(), RootError> {
     let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     for kind in ["proc", "sysfs"] {
         let target = root.join(if kind == "proc" { "proc" } else { "sys" });
@@ -86,14 +86,14 @@ fn pseudo(root: &Path) -> Result<(), RootError> {
     bind("/sys/fs/cgroup".as_ref(), &cgroups, MsFlags::MS_REC)?;
 
     for (directory, options) in [("run", "mode=755"), ("tmp", "mode=1777"), ("dev", "mode=755")] {
-        tmpfs(&root.join(directory), options)?;
+        mount_tmpfs(&root.join(directory), options)?;
     }
 
     let run = root.join("run/skein");
     step("creating", &run, fs::create_dir(&run))
 }
 
-fn devices(dev: &Path) -> Result<(), RootError> {
+fn create_devices(dev: &Path) -> Result<(), RootError> {
     for directory in ["net", "pts", "shm"].map(|name| dev.join(name)) {
         step("creating", &directory, fs::create_dir(&directory))?;
     }
@@ -115,10 +115,10 @@ fn devices(dev: &Path) -> Result<(), RootError> {
     let options = Some("newinstance,ptmxmode=0666,mode=620,gid=5");
     step("mounting", &pts, mount(Some("devpts"), &pts, Some("devpts"), MsFlags::empty(), options))?;
 
-    tmpfs(&dev.join("shm"), "mode=1777")
+    mount_tmpfs(&dev.join("shm"), "mode=1777")
 }
 
-fn attach(root: &Path, request: &Bind) -> Result<(), RootError> {
+fn attach_bind(root: &Path, request: &Bind) -> Result<(), RootError> {
     let target = root.join(request.target.strip_prefix("/").unwrap_or(&request.target));
     let (directory, file) =
         if request.source.is_dir() { (Some(&*target), None) } else { (target.parent(), Some(&target)) };
@@ -154,7 +154,7 @@ fn mount_image(image: &Path, target: &Path) -> io::Result<()> {
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
-fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
+fn write_etc_files(root: &Path, setup: &HostSetup) -> Result<(), RootError> {
     let mut hosts = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
     for (name, address) in &setup.names {
         hosts += &format!("{address} {name}\n");
@@ -191,7 +191,7 @@ fn enter(root: &Path) -> Result<(), RootError> {
     step("entering", "/", chdir("/"))
 }
 
-fn tmpfs(target: &Path, options: &str) -> Result<(), RootError> {
+fn mount_tmpfs(target: &Path, options: &str) -> Result<(), RootError> {
     step(
         "mounting a tmpfs at",
         target,

@@ -9,16 +9,16 @@ use super::protocol::Endpoint;
 use crate::cluster::forward::Forward;
 use crate::cluster::{API_PORT, Cluster};
 
-const SERVICE: &str = "service ";
+const SERVICE_PREFIX: &str = "service ";
 
 /// A forward before it has a local port.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ForwardSpec {
     pub name: String,
     pub address: Option<Ipv4Addr>,
     pub port: u16,
     /// The local port, unless it is in use.
-    pub preferred: u16,
+    pub preferred_port: u16,
 }
 
 #[derive(Default)]
@@ -29,13 +29,17 @@ impl Forwards {
     pub fn open_standard(&mut self, cluster: &Cluster) -> io::Result<()> {
         let standard = [("api", API_PORT, 16443), ("ingress http", 80, 8080), ("ingress https", 443, 8443)];
         for (name, port, preferred) in standard {
-            self.open(cluster, Wanted { name: name.to_owned(), address: None, port, preferred }, None)?;
+            self.open(
+                cluster,
+                ForwardSpec { name: name.to_owned(), address: None, port, preferred_port: preferred },
+                None,
+            )?;
         }
 
         Ok(())
     }
 
-    pub fn open(&mut self, cluster: &Cluster, spec: Wanted, local: Option<u16>) -> io::Result<Endpoint> {
+    pub fn open(&mut self, cluster: &Cluster, spec: ForwardSpec, local: Option<u16>) -> io::Result<Endpoint> {
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let listener = match local {
             Some(port) => bind(port).map_err(|error| {
@@ -43,10 +47,10 @@ impl Forwards {
                     "cannot listen on 127.0.0.1:{port}: {error}; choose another --local port"
                 ))
             })?,
-            None => bind(spec.preferred).or_else(|_| bind(0))?,
+            None => bind(spec.preferred_port).or_else(|_| bind(0))?,
         };
 
-        let Wanted { name, address, port, .. } = spec;
+        let ForwardSpec { name, address, port, .. } = spec;
         let endpoint = Endpoint { name, local: listener.local_addr()?, address, port };
         self.0.push((endpoint.clone(), cluster.forward(listener, address, port).map_err(io::Error::other)?));
 
@@ -54,14 +58,14 @@ impl Forwards {
     }
 
     /// Opens and closes forwards to match a list of Services.
-    pub fn follow(&mut self, cluster: &Cluster, services: &Value) {
-        let mut missing: Vec<Wanted> = items(&services["items"]).flat_map(of_service).collect();
+    pub fn sync_with_services(&mut self, cluster: &Cluster, services: &Value) {
+        let mut missing: Vec<ForwardSpec> = items(&services["items"]).flat_map(of_service).collect();
         self.0.retain(|(open, _)| {
-            let same = |spec: &Wanted| {
+            let same = |spec: &ForwardSpec| {
                 (&spec.name, spec.address, spec.port) == (&open.name, open.address, open.port)
             };
             let found = missing.iter().position(same).map(|index| missing.remove(index));
-            found.is_some() || !open.name.starts_with(SERVICE)
+            found.is_some() || !open.name.starts_with(SERVICE_PREFIX)
         });
 
         for spec in missing {
@@ -84,7 +88,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// One forward for each TCP port: to the load balancer's address if there is one, otherwise to the NodePort.
-fn of_service(service: &Value) -> impl Iterator<Item = Wanted> {
+fn of_service(service: &Value) -> impl Iterator<Item = ForwardSpec> {
     let text = |pointer| service.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let address: Option<Ipv4Addr> = text("/status/loadBalancer/ingress/0/ip").parse().ok();
     let tcp =
@@ -93,11 +97,15 @@ fn of_service(service: &Value) -> impl Iterator<Item = Wanted> {
         let number = |field: &str| u16::try_from(entry[field].as_u64()?).ok();
         let port = number("port")?;
         let node_port = number("nodePort");
-        Some(Wanted {
-            name: format!("{SERVICE}{}/{}:{port}", text("/metadata/namespace"), text("/metadata/name")),
+        Some(ForwardSpec {
+            name: format!(
+                "{SERVICE_PREFIX}{}/{}:{port}",
+                text("/metadata/namespace"),
+                text("/metadata/name")
+            ),
             address,
             port: if address.is_some() { port } else { node_port? },
-            preferred: node_port.unwrap_or(0),
+            preferred_port: node_port.unwrap_or(0),
         })
     })
 }

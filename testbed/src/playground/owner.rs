@@ -14,7 +14,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
-use super::forwards::{Forwards, Wanted};
+use super::forwards::{ForwardSpec, Forwards};
 use super::protocol::{self, CONTROL_SOCKET, Launch, Request, Status};
 use crate::clock;
 use crate::cluster::forward::Forward;
@@ -54,7 +54,7 @@ pub fn serve(launch: &str) -> io::Result<()> {
     let is_qemu = owner.launch.config.driver == DriverKind::Qemu;
     let interval = Duration::from_secs(if is_qemu { 20 } else { 2 });
     while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-        owner.follow_services();
+        owner.sync_service_forwards();
     }
 
     drop(control);
@@ -68,7 +68,7 @@ pub fn serve(launch: &str) -> io::Result<()> {
 
 impl Owner {
     fn start(launch: Launch, stop: mpsc::Sender<()>) -> io::Result<(Arc<Owner>, Forward)> {
-        let start = if launch.bare { Cluster::bare } else { Cluster::start };
+        let start = if launch.bare { Cluster::create_bare } else { Cluster::start };
         let cluster = start(&launch.config).map_err(io::Error::other)?;
         let directory = cluster.directory().to_owned();
 
@@ -76,7 +76,7 @@ impl Owner {
         if !launch.bare {
             forwards.open_standard(&cluster)?;
             match cluster.load_busybox() {
-                Ok(()) | Err(ClusterError::Missing { .. }) => {}
+                Ok(()) | Err(ClusterError::MissingProgram { .. }) => {}
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
@@ -87,16 +87,16 @@ impl Owner {
         let weak = Arc::downgrade(&owner);
         let control = Forward::unix(&directory.join(CONTROL_SOCKET), move |client| {
             if let Some(owner) = weak.upgrade() {
-                let _ = owner.converse(&client);
+                let _ = owner.serve_client(&client);
             }
         })?;
 
         Ok((owner, control))
     }
 
-    fn converse(&self, client: &UnixStream) -> io::Result<()> {
+    fn serve_client(&self, client: &UnixStream) -> io::Result<()> {
         let request: Request = protocol::receive(&mut BufReader::new(client))?;
-        let response = self.answer(&request).map_err(|error| error.to_string());
+        let response = self.handle(&request).map_err(|error| error.to_string());
 
         if let Request::Inject(fault) = &request {
             eprintln!("{fault}: {}", json!(response));
@@ -110,14 +110,14 @@ impl Owner {
         sent
     }
 
-    fn answer(&self, request: &Request) -> Result<Value, Box<dyn std::error::Error>> {
+    fn handle(&self, request: &Request) -> Result<Value, Box<dyn std::error::Error>> {
         Ok(match request {
             Request::Status => json!(self.status()),
             Request::Kubeconfig => json!(self.kubeconfig.as_ref().ok_or("--bare machines have no cluster")?),
             Request::Shell { node, command } if node == "outside" => json!(self.outside_shell(command)),
             Request::Shell { node, command } => json!(self.cluster.shell(node, command)?),
             &Request::Forward { port, address, local } => {
-                let spec = Wanted { name: format!("port {port}"), address, port, preferred: port };
+                let spec = ForwardSpec { name: format!("port {port}"), address, port, preferred_port: port };
                 json!(self.forwards.lock().open(&self.cluster, spec, local)?)
             }
             Request::Inject(fault) => json!(self.cluster.inject(fault, &mut SmallRng::from_os_rng())?),
@@ -126,7 +126,7 @@ impl Owner {
     }
 
     fn status(&self) -> Status {
-        self.follow_services();
+        self.sync_service_forwards();
         let leader = if self.launch.bare { None } else { self.cluster.leader() };
         Status {
             directory: self.cluster.directory().to_owned(),
@@ -140,11 +140,11 @@ impl Owner {
         }
     }
 
-    fn follow_services(&self) {
+    fn sync_service_forwards(&self) {
         if !self.launch.bare
             && let Ok(services) = self.cluster.query(&["get", "services", "--all-namespaces"])
         {
-            self.forwards.lock().follow(&self.cluster, &services);
+            self.forwards.lock().sync_with_services(&self.cluster, &services);
         }
     }
 

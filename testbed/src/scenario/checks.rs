@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::report::{Check, span, timestamp};
 
-const FEWEST_WRITES: usize = 10;
-const FEWEST_PUSHES: usize = 2;
-const FEWEST_CONTROLS: usize = 5;
+const MIN_WRITES: usize = 10;
+const MIN_PUSHES: usize = 2;
+const MIN_CONTROLS: usize = 5;
 /// The longest gap between successful control requests that still counts as continuous probing.
-const LONGEST_BLIND_MS: u64 = 300_000;
+const MAX_CONTROL_GAP_MS: u64 = 300_000;
 
 /// Everything that the built-in workloads recorded.
 #[derive(Debug, Default, Serialize)]
@@ -21,10 +21,10 @@ pub struct Histories {
     pub pushes: Durability,
     /// By pod UID.
     pub instances: BTreeMap<String, Instance>,
-    pub holders: Vec<Holders>,
-    pub isolation: Vec<Crossing>,
+    pub holders: Vec<AddressHolders>,
+    pub isolation: Vec<IsolationAttempt>,
     pub changes: Vec<Change>,
-    pub settlings: Vec<Settling>,
+    pub settlings: Vec<ConvergenceWait>,
     /// By node: lines of its agent's log that must never appear.
     pub alarms: BTreeMap<String, BTreeSet<String>>,
     /// By node: its resources before any pod ran, and after all pods were deleted.
@@ -52,7 +52,7 @@ pub struct Instance {
 
 /// The hardware addresses that answered ARP for an address in a settled cluster.
 #[derive(Debug, Clone, Serialize)]
-pub struct Holders {
+pub struct AddressHolders {
     pub at_ms: u64,
     pub address: String,
     pub answers: BTreeSet<String>,
@@ -66,7 +66,7 @@ pub enum Barrier {
 
 /// An attempt to cross a barrier. `control` says that the prober worked and the target was up at that time.
 #[derive(Debug, Clone, Serialize)]
-pub struct Crossing {
+pub struct IsolationAttempt {
     pub at_ms: u64,
     pub barrier: Barrier,
     pub node: String,
@@ -95,7 +95,7 @@ impl fmt::Display for Change {
 
 /// A wait for convergence after healing, and what was still wrong at its end.
 #[derive(Debug, Clone, Serialize)]
-pub struct Settling {
+pub struct ConvergenceWait {
     pub at_ms: u64,
     pub took_ms: u64,
     pub problems: Vec<String>,
@@ -104,8 +104,8 @@ pub struct Settling {
 /// `skew_ms` is how far the nodes' clocks may differ.
 pub fn all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
     vec![
-        durability("writes", &histories.writes, FEWEST_WRITES),
-        durability("images", &histories.pushes, FEWEST_PUSHES),
+        durability("writes", &histories.writes, MIN_WRITES),
+        durability("images", &histories.pushes, MIN_PUSHES),
         fencing(&histories.instances, skew_ms),
         addresses(&histories.holders),
         isolation("policy", Barrier::Policy, &histories.isolation, end_ms),
@@ -162,9 +162,9 @@ fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
     Check::new("fencing", summary, overlaps, replacements > 0)
 }
 
-fn addresses(samples: &[Holders]) -> Check {
+fn addresses(samples: &[AddressHolders]) -> Check {
     let violations = samples.iter().filter(|sample| sample.answers.len() != 1).map(|sample| {
-        let Holders { at_ms, address, answers } = sample;
+        let AddressHolders { at_ms, address, answers } = sample;
         format!("{address} had {} holders at {}: {answers:?}", answers.len(), timestamp(*at_ms))
     });
     let violations: Vec<String> = violations.collect();
@@ -177,7 +177,7 @@ fn addresses(samples: &[Holders]) -> Check {
     Check::new("addresses", summary, violations, !samples.is_empty())
 }
 
-fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -> Check {
+fn isolation(name: &str, barrier: Barrier, attempts: &[IsolationAttempt], end_ms: u64) -> Check {
     let attempts = || attempts.iter().filter(|attempt| attempt.barrier == barrier);
     let breaches: Vec<String> = attempts()
         .filter(|attempt| attempt.crossed)
@@ -199,7 +199,7 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -
         name,
         summary,
         breaches,
-        controls.len() >= FEWEST_CONTROLS && longest_gap_ms <= LONGEST_BLIND_MS,
+        controls.len() >= MIN_CONTROLS && longest_gap_ms <= MAX_CONTROL_GAP_MS,
     )
 }
 
@@ -221,7 +221,7 @@ pub fn freshness(changes: &[Change]) -> Check {
     Check::new("freshness", summary, stale, served > 0)
 }
 
-fn convergence(settlings: &[Settling]) -> Check {
+fn convergence(settlings: &[ConvergenceWait]) -> Check {
     let problems = settlings.iter().flat_map(|settling| {
         let healed = timestamp(settling.at_ms);
         settling.problems.iter().map(move |problem| format!("after healing at {healed}: {problem}"))

@@ -14,8 +14,8 @@ use crate::cluster::NodeState;
 const PROBER: &str = include_str!("prober.yaml");
 const BUILD: &str =
     "dir=$(mktemp -d) && tar -xC $dir && skein build -t \"$0\" $dir; code=$?; rm -rf $dir; exit $code";
-const BUILD_LIMIT: Duration = Duration::from_secs(1800);
-const QUERY_LIMIT: Duration = Duration::from_secs(10);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn install(
     session: &Session,
@@ -40,7 +40,7 @@ pub fn install(
                 let argv = ["sh", "-c", BUILD, tag];
                 session
                     .cluster
-                    .run(&session.api_node()?, &argv, &context.into_inner()?, BUILD_LIMIT)?
+                    .run(&session.api_node()?, &argv, &context.into_inner()?, BUILD_TIMEOUT)?
                     .ok()?;
             }
         }
@@ -67,16 +67,19 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
     let nodes = session.nodes_in(&[NodeState::Running]);
     let mut problems = Vec::new();
     for node in &nodes {
-        let status = session.json_within(node, &["cluster", "status"], QUERY_LIMIT)?;
+        let status = session.json_within(node, &["cluster", "status"], QUERY_TIMEOUT)?;
         problems.extend(
-            membership(&status, &nodes).into_iter().map(|problem| format!("{node} reports {problem}")),
+            membership_problems(&status, &nodes)
+                .into_iter()
+                .map(|problem| format!("{node} reports {problem}")),
         );
     }
 
     let node = session.api_node()?;
     if problems.is_empty() {
         let args = ["get", "nodes,deployments,statefulsets,daemonsets,pods", "-A"];
-        problems.extend(items(&session.json_within(&node, &args, QUERY_LIMIT)?["items"]).filter_map(unready));
+        problems
+            .extend(items(&session.json_within(&node, &args, QUERY_TIMEOUT)?["items"]).filter_map(unready));
     }
 
     if problems.is_empty() {
@@ -91,7 +94,7 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
     Ok(problems)
 }
 
-fn membership(status: &Value, nodes: &[String]) -> Vec<String> {
+fn membership_problems(status: &Value, nodes: &[String]) -> Vec<String> {
     let members = || items(&status["members"]);
     let unhealthy = members().filter(|member| member["state"] != "alive");
     let mut problems: Vec<String> =

@@ -24,9 +24,9 @@ const FIRST_TARGET: u16 = 8080;
 /// The first of the witness's ports that the policy allows in turn. Each has a fixed node port.
 const FIRST_GATE: u16 = 9080;
 /// How long a node may be both Ready and out of date.
-const STALE_LIMIT: Duration = Duration::from_secs(30);
-const REQUEST_LIMIT: Duration = Duration::from_secs(3);
-const SHORTEST_DENIAL: Duration = Duration::from_millis(300);
+const STALE_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const MIN_DENIAL_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub struct Freshness {
     /// By the name of the Service's port.
@@ -59,7 +59,7 @@ impl Freshness {
             .wait("a change of endpoints and policy", COMMAND_LIMIT, || apply(session, &objects).map(Ok))?;
 
         let mut change = Change { at_ms: session.now_ms(), ..Change::default() };
-        let waited = session.wait("every Ready node to serve the change", STALE_LIMIT, || {
+        let waited = session.wait("every Ready node to serve the change", STALE_TIMEOUT, || {
             self.observe(session, setting, &mut change)?;
             Ok(if change.stale.is_empty() { Ok(()) } else { Err(String::new()) })
         });
@@ -108,7 +108,7 @@ impl Freshness {
         let mut problems = Vec::new();
 
         let target = (FIRST_TARGET + setting).to_string();
-        match get("endpoint", REQUEST_LIMIT) {
+        match get("endpoint", REQUEST_TIMEOUT) {
             Ok(reached) if reached.trim() == target => {}
             Ok(reached) => {
                 problems.push(format!("its Service leads to port {} instead of {target}", reached.trim()))
@@ -117,12 +117,12 @@ impl Freshness {
         }
 
         let started_at = clock::now();
-        if let Err(error) = get(&gate(setting), REQUEST_LIMIT) {
+        if let Err(error) = get(&gate(setting), REQUEST_TIMEOUT) {
             problems.push(format!("a request that the policy allows fails: {error}"));
         }
 
         // A denial is a timeout, which means something only if an allowed request is much faster.
-        let denial_timeout = (started_at.elapsed() * 3).clamp(SHORTEST_DENIAL, REQUEST_LIMIT);
+        let denial_timeout = (started_at.elapsed() * 3).clamp(MIN_DENIAL_TIMEOUT, REQUEST_TIMEOUT);
         let previous = (setting + SETTINGS - 1) % SETTINGS;
         if get(&gate(previous), denial_timeout).is_ok() {
             problems.push("a request that the policy denies gets through".to_owned());

@@ -7,17 +7,17 @@ use scenario::observer::{Observer, Pod};
 use scenario::probe::Prober;
 use scenario::step::{self, Action};
 
-use super::checks::Settling;
+use super::checks::ConvergenceWait;
 use super::deploy;
 use super::plan::{self, Episode, Step, Victim};
 use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, lock, text};
 use super::workloads::Workloads;
-use crate::bed::MOST_HOSTS;
+use crate::bed::MAX_HOSTS;
 use crate::cluster::NodeState;
 
-const FENCING_LIMIT: Duration = Duration::from_secs(90);
+const FENCING_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longer than the five minutes for which eviction pauses and restarts back off.
-const SETTLE_LIMIT: Duration = Duration::from_secs(330);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(330);
 
 pub struct Nemesis<'r> {
     pub session: &'r Session,
@@ -37,13 +37,13 @@ impl Nemesis<'_> {
     /// Plays an episode and heals. Returns whether the cluster converged.
     pub fn play(&mut self, episode: &Episode) -> Result<bool, RunError> {
         let played = self
-            .roles(episode)
+            .assign_roles(episode)
             .and_then(|nodes| episode.steps.iter().try_for_each(|step| self.step(step, &nodes)));
         self.tolerate(played)?;
 
         let healed = self.heal();
         self.tolerate(healed)?;
-        self.settle(SETTLE_LIMIT)
+        self.settle(SETTLE_TIMEOUT)
     }
 
     /// Records a failure and continues, unless it is an interrupt.
@@ -60,7 +60,7 @@ impl Nemesis<'_> {
         Ok(Pod::list(&self.session.json(&self.session.api_node()?, &["get", "pods", "-A"])?))
     }
 
-    fn roles(&self, episode: &Episode) -> Result<Vec<String>, RunError> {
+    fn assign_roles(&self, episode: &Episode) -> Result<Vec<String>, RunError> {
         let running = self.session.nodes_in(&[NodeState::Running]);
         let mut nodes: Vec<String> =
             episode.order.iter().filter_map(|&at| running.get(at).cloned()).collect();
@@ -87,13 +87,15 @@ impl Nemesis<'_> {
         match step {
             Step::Do(text) => self.execute(&plan::bind(text, nodes)).map(drop),
             Step::Wait(duration) => self.session.sleep(*duration),
-            Step::AwaitFencing => self.session.wait("the fenced pods to be replaced", FENCING_LIMIT, || {
-                let mut pods = self.observer.pods();
-                pods.retain(is_fenced);
-                let moved =
-                    pods.len() == 2 && pods.iter().all(|pod| pod.ready && Some(&pod.node) != nodes.first());
-                Ok(if moved { Ok(()) } else { Err(format!("{pods:?}")) })
-            }),
+            Step::AwaitFencing => {
+                self.session.wait("the fenced pods to be replaced", FENCING_TIMEOUT, || {
+                    let mut pods = self.observer.pods();
+                    pods.retain(is_fenced);
+                    let moved = pods.len() == 2
+                        && pods.iter().all(|pod| pod.ready && Some(&pod.node) != nodes.first());
+                    Ok(if moved { Ok(()) } else { Err(format!("{pods:?}")) })
+                })
+            }
             Step::Rollout(choice) => {
                 let args = ["get", "deployments,statefulsets", "-A"];
                 let list = self.session.json(&self.session.api_node()?, &args)?;
@@ -108,7 +110,7 @@ impl Nemesis<'_> {
     }
 
     /// Whether removing the node would destroy data, or strand a pod that cannot move.
-    fn irreplaceable(&self) -> Result<impl Fn(&String) -> bool + use<>, RunError> {
+    fn irreplaceable_nodes(&self) -> Result<impl Fn(&String) -> bool + use<>, RunError> {
         let list = self.session.json(&self.session.api_node()?, &["get", "persistentvolumes,pods", "-A"])?;
         Ok(move |node: &String| {
             let mentions_node =
@@ -130,12 +132,12 @@ impl Nemesis<'_> {
     }
 
     fn replace(&mut self, nodes: &[String]) -> Result<(), RunError> {
-        if self.session.cluster.nodes().len() >= usize::from(MOST_HOSTS) {
-            self.session.note(format!("no node is replaced, because all {MOST_HOSTS} names are used"));
+        if self.session.cluster.nodes().len() >= usize::from(MAX_HOSTS) {
+            self.session.note(format!("no node is replaced, because all {MAX_HOSTS} names are used"));
             return Ok(());
         }
 
-        let irreplaceable = self.irreplaceable()?;
+        let irreplaceable = self.irreplaceable_nodes()?;
         let Some(old) = nodes.iter().find(|node| !irreplaceable(node)) else {
             self.session.note("no node is replaced, because each holds a volume or a pinned pod".to_owned());
             return Ok(());
@@ -191,7 +193,7 @@ impl Nemesis<'_> {
             format!("not converged: {}", problems.join("; "))
         });
 
-        lock(&self.workloads.histories).settlings.push(Settling { at_ms, took_ms, problems });
+        lock(&self.workloads.histories).settlings.push(ConvergenceWait { at_ms, took_ms, problems });
         self.tolerate(self.workloads.collect(session))?;
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;

@@ -12,9 +12,9 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-const LONGEST_PAUSE_MS: u64 = 6000;
+const MAX_PAUSE_MS: u64 = 6000;
 /// The largest offset of a clock that has merely drifted.
-const LONGEST_DRIFT_S: i64 = 30;
+const MAX_DRIFT_SECONDS: i64 = 30;
 const WRONG_DATES: [&str; 3] = ["+400d", "-400d", "1970"];
 
 /// How the first node of an episode is chosen.
@@ -62,7 +62,7 @@ enum Theme {
     Change,
     Overlap,
     /// A bad disk or clock, and then a power cut of that node or another.
-    UnfitAndKill,
+    LocalFaultAndKill,
     /// Syncs that outlast an election timeout on every node, and then a power cut of one.
     SlowDisksAndKill,
     QuorumLoss,
@@ -76,7 +76,7 @@ enum Theme {
 pub struct Plan {
     rng: StdRng,
     nodes: usize,
-    opened: bool,
+    has_started: bool,
     themes: Vec<Theme>,
     faults: Vec<String>,
     /// Faults that leave a node alive and connected.
@@ -88,7 +88,7 @@ impl Plan {
         Plan {
             rng: StdRng::seed_from_u64(seed),
             nodes,
-            opened: false,
+            has_started: false,
             themes: Vec::new(),
             faults: Vec::new(),
             local_faults: Vec::new(),
@@ -104,8 +104,8 @@ impl Plan {
             self.themes.extend([
                 Change,
                 Change,
-                Theme::UnfitAndKill,
-                Theme::UnfitAndKill,
+                Theme::LocalFaultAndKill,
+                Theme::LocalFaultAndKill,
                 Theme::SlowDisksAndKill,
             ]);
             self.themes.shuffle(&mut self.rng);
@@ -147,7 +147,7 @@ impl Plan {
         vec![
             format!("slow-disk A {}ms", self.rng.random_range(20..=300)),
             "fill-disk A".into(),
-            format!("clock A {sign}{}s", self.rng.random_range(2..=LONGEST_DRIFT_S)),
+            format!("clock A {sign}{}s", self.rng.random_range(2..=MAX_DRIFT_SECONDS)),
             format!("clock A {}", WRONG_DATES[self.rng.random_range(0..WRONG_DATES.len())]),
         ]
     }
@@ -184,7 +184,7 @@ impl Plan {
             Theme::Single => vec![self.fault(0), self.wait(3000, 18_000)],
             Theme::Overlap => self.overlap(),
             Theme::Change => vec![self.local_fault(), self.wait(1000, 6000), Step::CheckFreshness],
-            Theme::UnfitAndKill => {
+            Theme::LocalFaultAndKill => {
                 let cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
                 vec![self.local_fault(), self.wait(0, 4000), step(cut), self.wait(3000, 16_000)]
             }
@@ -199,7 +199,7 @@ impl Plan {
                 let stops = (0..count).map(|role| Step::Do(format!("{verb} {{{role}}}")));
                 stops.chain([self.wait(3000, 16_000)]).collect()
             }
-            Theme::Pause => vec![step("pause {0}"), self.wait(1000, LONGEST_PAUSE_MS), step("resume")],
+            Theme::Pause => vec![step("pause {0}"), self.wait(1000, MAX_PAUSE_MS), step("resume")],
             Theme::Drain => vec![step("drain {0}"), step("reboot {0}"), self.wait(1000, 4000)],
             Theme::Rollout => vec![rollout, self.wait(0, 1500), self.fault(0), self.wait(3000, 10_000)],
             Theme::Replace => vec![Step::Replace],
@@ -211,8 +211,8 @@ impl Plan {
         order.shuffle(&mut self.rng);
 
         // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
-        if !self.opened {
-            self.opened = true;
+        if !self.has_started {
+            self.has_started = true;
             let isolate = Step::Do("partition {0} {rest}".to_owned());
             let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];
             return Episode { victim: Victim::Fenced, order, steps };
@@ -267,14 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seed_decides_the_plan() {
+    fn plan_depends_only_on_the_seed() {
         let plan = |seed| Plan::new(seed, 5).take(100).collect::<Vec<_>>();
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(2));
     }
 
     #[test]
-    fn plans_use_every_fault_in_valid_steps_and_keep_risky_steps_alone() {
+    fn plan_uses_every_fault_and_isolates_risky_ones() {
         for (seed, count) in (0..12).zip([3, 4, 5].into_iter().cycle()) {
             let nodes: Vec<String> = (1..=count).map(|number| format!("host{number}")).collect();
             let mut verbs = BTreeSet::new();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_check_a_change_on_a_full_store_and_use_every_wrong_date() {
+    fn plan_covers_full_store_and_every_wrong_date() {
         let plan: Vec<String> = Plan::new(1, 3).take(500).map(|episode| episode.to_string()).collect();
 
         assert!(plan.iter().any(|line| line.starts_with("fill-disk") && line.contains("check-freshness")));

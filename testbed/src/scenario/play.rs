@@ -23,7 +23,7 @@ use super::session::{RunError, Session, StopOnDrop, lock};
 use super::workloads::{self, Workloads};
 use crate::clock;
 
-const SABOTAGE_SETTLE_LIMIT: Duration = Duration::from_secs(10);
+const SABOTAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Chaos<'a> {
     pub seed: u64,
@@ -127,7 +127,7 @@ fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Resul
     let workloads = nemesis.workloads;
     let sabotage = |first: bool| {
         let mut due = chaos.sabotage.iter().filter(|sabotage| sabotage.comes_first() == first);
-        due.try_for_each(|sabotage| sabotage.commit(session, workloads))
+        due.try_for_each(|sabotage| sabotage.apply(session, workloads))
     };
     nemesis.tolerate(sabotage(true))?;
 
@@ -140,7 +140,7 @@ fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Resul
 
     if !chaos.sabotage.is_empty() {
         nemesis.tolerate(sabotage(false))?;
-        nemesis.settle(SABOTAGE_SETTLE_LIMIT)?;
+        nemesis.settle(SABOTAGE_SETTLE_TIMEOUT)?;
     }
 
     Ok(())

@@ -18,7 +18,7 @@ const PASSWORD: &str = "chaos-testing";
 const REPOSITORY: &str = "https://registry.skein:5000/v2/chaos/image";
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 /// How long an image may stay unavailable in a converged cluster before it counts as lost.
-const RETRY_LIMIT: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Registry {
     /// Holds the CA certificate and curl's input.
@@ -136,7 +136,7 @@ impl Registry {
             }
 
             missing.retain(|number| !found.contains(number));
-            if missing.is_empty() || clock::now() > *deadline.get_or_insert(clock::now() + RETRY_LIMIT) {
+            if missing.is_empty() || clock::now() > *deadline.get_or_insert(clock::now() + RETRY_TIMEOUT) {
                 break;
             }
 

@@ -35,7 +35,7 @@ impl Sabotage {
         self == Sabotage::Fencing
     }
 
-    pub fn commit(self, session: &Session, workloads: &Workloads) -> Result<(), RunError> {
+    pub fn apply(self, session: &Session, workloads: &Workloads) -> Result<(), RunError> {
         session.note(format!("sabotage: {self:?}"));
         let skein = |line: &str| {
             let args: Vec<&str> = ["-n", "chaos"].into_iter().chain(line.split(' ')).collect();

@@ -141,7 +141,7 @@ pub trait OnNodes {
     fn skein(&self, args: &[&str], stdin: &[u8], timeout: Duration) -> Result<String, RunError>;
 
     /// Saves the agents' logs and the state that routes requests, because the nodes are about to be destroyed.
-    fn keep_evidence(&self, directory: &Path) -> io::Result<()>;
+    fn save_diagnostics(&self, directory: &Path) -> io::Result<()>;
 }
 
 impl OnNodes for Session {
@@ -161,7 +161,7 @@ impl OnNodes for Session {
         skein(&self.cluster, args, stdin, timeout)
     }
 
-    fn keep_evidence(&self, directory: &Path) -> io::Result<()> {
+    fn save_diagnostics(&self, directory: &Path) -> io::Result<()> {
         const EVIDENCE: [&str; 9] = [
             "skein cluster status",
             "skein get pods -A -o wide",

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use scenario::observer::{Observer, Pod};
 use scenario::probe::Probe;
 
-use super::checks::{self, Barrier, Crossing, Histories, Holders, Instance};
+use super::checks::{self, AddressHolders, Barrier, Histories, Instance, IsolationAttempt};
 use super::freshness::Freshness;
 use super::pushes::Registry;
 use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, lock, repeat, text};
@@ -18,14 +18,14 @@ use crate::cluster::NodeState;
 const MANIFESTS: &str = include_str!("workloads.yaml");
 const POOL: &str = "10.77.0.240-10.77.0.249";
 pub const PROGRESS: &str = "/srv/chaos/log";
-const REQUEST_LIMIT: Duration = Duration::from_secs(3);
-const READ_LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a second holder, or none, may remain after everything else has converged.
-const HOLDERS_LIMIT: Duration = Duration::from_secs(15);
+const HOLDERS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Agents repair differences within 30 seconds.
-const LEAKS_LIMIT: Duration = Duration::from_secs(45);
+const LEAKS_TIMEOUT: Duration = Duration::from_secs(45);
 /// Prints a word for each request that gets through. `$0` is the guarded pod, `$1` the private one.
-const CROSS: &str = r#"
+const ISOLATION_SCRIPT: &str = r#"
 get() { name=$1 body=$2 url=$3; shift 3; [ "$("$@" curl -s --noproxy '*' -m 1 $url)" = $body ] && echo $name; }
 pod="nsenter -t $pid -n"
 get allowed guarded $0:8080 $pod & get policy guarded $0:8081 $pod &
@@ -95,7 +95,7 @@ impl Workloads {
         clock::threads(|scope| {
             scope.spawn(|| counted(200, &|number| self.write(session, number)));
             scope.spawn(|| counted(3000, &|number| self.push(session, number)));
-            counted(200, &|turn| self.cross(session, &observer.pods(), turn));
+            counted(200, &|turn| self.probe_isolation(session, &observer.pods(), turn));
         });
     }
 
@@ -112,7 +112,7 @@ impl Workloads {
 
     fn write(&self, session: &Session, number: u64) {
         if self
-            .query(session, &format!("write?{number}"), &format!("stored {number};"), REQUEST_LIMIT)
+            .query(session, &format!("write?{number}"), &format!("stored {number};"), REQUEST_TIMEOUT)
             .is_ok()
         {
             lock(&self.histories).writes.acknowledged.insert(number, session.now_ms());
@@ -125,7 +125,7 @@ impl Workloads {
         }
     }
 
-    fn cross(&self, session: &Session, pods: &[Pod], turn: u64) {
+    fn probe_isolation(&self, session: &Session, pods: &[Pod], turn: u64) {
         let nodes = session.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         let address = |workload: &str| {
             let candidates = pods.iter().filter(|pod| pod.workload == workload && !pod.address.is_empty());
@@ -139,15 +139,15 @@ impl Workloads {
         };
 
         let at_ms = session.now_ms();
-        let script = format!("{FIND_PROBER}{CROSS}");
+        let script = format!("{FIND_PROBER}{ISOLATION_SCRIPT}");
         let Ok(output) =
-            session.cluster.run(node, &["sh", "-c", &script, guarded, private], b"", REQUEST_LIMIT * 2)
+            session.cluster.run(node, &["sh", "-c", &script, guarded, private], b"", REQUEST_TIMEOUT * 2)
         else {
             return;
         };
 
         let got = |word: &str| output.stdout.lines().any(|line| line == word);
-        let attempt = |barrier, target: &str, control, crossed| Crossing {
+        let attempt = |barrier, target: &str, control, crossed| IsolationAttempt {
             at_ms,
             barrier,
             node: node.clone(),
@@ -194,7 +194,7 @@ impl Workloads {
 
     /// Records which hardware addresses answer ARP for each load balancer address.
     pub fn record_holders(&self, session: &Session) -> Result<(), RunError> {
-        let query_holders = |address: &String| -> Result<Holders, RunError> {
+        let query_holders = |address: &String| -> Result<AddressHolders, RunError> {
             let started_at = clock::now();
             loop {
                 let output = session.cluster.outside().run(["sh", "-c", ARP, address])?;
@@ -205,8 +205,8 @@ impl Workloads {
                 let replies = output.stdout.lines().filter(|line| line.contains("reply from"));
                 let answers: BTreeSet<String> =
                     replies.filter_map(|line| line.split(['[', ']']).nth(1).map(str::to_owned)).collect();
-                if answers.len() == 1 || started_at.elapsed() > HOLDERS_LIMIT {
-                    return Ok(Holders { at_ms: session.now_ms(), address: address.clone(), answers });
+                if answers.len() == 1 || started_at.elapsed() > HOLDERS_TIMEOUT {
+                    return Ok(AddressHolders { at_ms: session.now_ms(), address: address.clone(), answers });
                 }
             }
         };
@@ -224,8 +224,8 @@ impl Workloads {
 
     /// Reads back every write and every push.
     pub fn read_back(&self, session: &Session) {
-        let log = session.wait("the database's contents", READ_LIMIT, || {
-            Ok(self.query(session, "read", "end", READ_LIMIT))
+        let log = session.wait("the database's contents", READ_TIMEOUT, || {
+            Ok(self.query(session, "read", "end", READ_TIMEOUT))
         });
         let numbers =
             |log: String| log.lines().filter_map(|line| line.strip_suffix(';')?.parse().ok()).collect();
@@ -261,7 +261,7 @@ impl Workloads {
                 let is_clean = found
                     .as_ref()
                     .is_ok_and(|now| checks::leaked(&lock(&self.histories).before, now).is_empty());
-                if is_clean || started_at.elapsed() > LEAKS_LIMIT {
+                if is_clean || started_at.elapsed() > LEAKS_TIMEOUT {
                     break found;
                 }
 

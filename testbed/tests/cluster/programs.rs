@@ -31,7 +31,7 @@ fn load_python(world: &World, index: usize) {
     let archive = images::postgres_with_python(&images::cache()).unwrap();
     std::fs::copy(archive, world.host(index).srv_path().join("python.tar")).unwrap();
     let load = world.host(index).command(["skein", "load", "/srv/python.tar"]);
-    load.limit(std::time::Duration::from_secs(180)).ok().unwrap();
+    load.timeout(std::time::Duration::from_secs(180)).ok().unwrap();
 }
 
 fn curl(world: &World, words: &[&str]) -> String {

@@ -101,7 +101,7 @@ fn until_version_is_raised(world: &World) {
 fn upgrade_by_own_command(world: &World) {
     world.run(0, &["strip", "-o", "/srv/new", NEW]);
     let upgrade = world.host(0).command([INSTALLED, "upgrade", "/srv/new"]);
-    let output = upgrade.limit(Duration::from_secs(400)).ok().unwrap();
+    let output = upgrade.timeout(Duration::from_secs(400)).ok().unwrap();
     assert_eq!(output.matches(": upgraded\n").count(), HOSTS, "{output}");
 }
 
@@ -510,7 +510,7 @@ fn from_ab0409d_server_side_apply_works_afterwards() {
 
     let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"k": "2"}}).to_string();
     let apply = || {
-        world.api(0).ask(
+        world.api(0).request(
             "PATCH",
             &format!("{maps}/mixed?fieldManager=a"),
             "application/apply-patch+yaml",
@@ -584,7 +584,7 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
 
 /// Whether the pod or its shim has a cgroup in any hierarchy.
 fn has_cgroups(world: &World, pod: &Value) -> bool {
-    let roots = cgroups::of_run(world.bed.run_id());
+    let roots = cgroups::directories_of_run(world.bed.run_id());
     assert!(!roots.is_empty());
     let pattern = format!("*{}*", pod["uid"].as_str().unwrap());
     let found = Command::new("find").args(roots).args(["-type", "d", "-name", &pattern]).output().unwrap();

@@ -3,17 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use testbed::{Bed, BedConfig, Host};
+use testbed::{Host, Testbed, TestbedConfig};
 
 /// A bed and its directory, removed in this order.
 pub struct TestBed {
-    bed: Bed,
+    bed: Testbed,
     _directory: tempfile::TempDir,
 }
 
 impl std::ops::Deref for TestBed {
-    type Target = Bed;
-    fn deref(&self) -> &Bed {
+    type Target = Testbed;
+    fn deref(&self) -> &Testbed {
         &self.bed
     }
 }
@@ -23,15 +23,15 @@ pub fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-pub fn config(directory: &Path, hosts: usize) -> BedConfig {
-    let mut config = BedConfig::new("test", hosts, directory);
+pub fn config(directory: &Path, hosts: usize) -> TestbedConfig {
+    let mut config = TestbedConfig::new("test", hosts, directory);
     config.skein = Some(PathBuf::from("/bin/true"));
     config
 }
 
 pub fn bed(hosts: usize) -> TestBed {
     let directory = scratch();
-    TestBed { bed: Bed::create(config(directory.path(), hosts)).unwrap(), _directory: directory }
+    TestBed { bed: Testbed::create(config(directory.path(), hosts)).unwrap(), _directory: directory }
 }
 
 #[track_caller]

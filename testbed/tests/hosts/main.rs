@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use testbed::bed::{cgroups, process_start};
 use testbed::slowdown::stretch;
 use testbed::wire::End;
-use testbed::{Bed, BedError, Host, HostError, Kind};
+use testbed::{Host, HostError, Kind, Testbed, TestbedError};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -56,7 +56,7 @@ fn commands_return_code_and_output_and_take_input() {
     let large = "x".repeat(3_000_000);
     assert_eq!(host.command(["cat"]).stdin(large.clone()).ok().unwrap(), large);
 
-    let slow = host.command(["sleep", "60"]).limit(SECOND / 10).run().unwrap();
+    let slow = host.command(["sleep", "60"]).timeout(SECOND / 10).run().unwrap();
     assert!(slow.timed_out && slow.end == End::Signal(9) && slow.took < stretch(SECOND));
 
     let missing = host.run(["/no/such/program"]).unwrap_err().to_string();
@@ -64,7 +64,7 @@ fn commands_return_code_and_output_and_take_input() {
 
     let failed = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
     assert_eq!(failed, "host1: `sh -c echo why >&2; exit 3` exited with code 3:\nwhy");
-    assert!(matches!(bed.host("host9"), Err(BedError::NoHost(_))));
+    assert!(matches!(bed.host("host9"), Err(TestbedError::NoHost(_))));
 
     let blocked = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
     assert!(blocked.trim().ends_with("0000000000000000"), "init's signal mask is not inherited: {blocked}");
@@ -167,7 +167,7 @@ fn agent_restarts_unless_it_was_stopped() {
     common::eventually(|| bed.logs("host1").unwrap().contains("started"));
     let started = testbed::clock::now();
     host.kill_agent(Signal::SIGKILL).unwrap();
-    let second = host.agent_after(Some(first), SECOND).unwrap();
+    let second = host.wait_for_new_agent(Some(first), SECOND).unwrap();
     assert!(
         started.elapsed() >= Duration::from_millis(190),
         "as systemd, after a pause: {:?}",
@@ -209,7 +209,7 @@ fn killed_host_leaves_no_process_zombie_or_cgroup() {
 
     host.kill(Kind::Silent).unwrap();
     assert!(pids.iter().all(|pid| process_start(*pid).is_none()));
-    assert!(cgroups::of_run(bed.run_id()).iter().all(|d| !d.join("host1").exists()));
+    assert!(cgroups::directories_of_run(bed.run_id()).iter().all(|d| !d.join("host1").exists()));
 }
 
 #[test]
@@ -224,8 +224,8 @@ fn concurrent_beds_are_isolated() {
     let refused = other.hosts()[1].connect(address, SECOND).unwrap().unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused, "its own 10.77.0.11 answers");
 
-    let busy = Bed::create(common::config(bed.directory(), 1)).unwrap_err();
-    assert!(matches!(busy, BedError::InUse(..)), "{busy}");
+    let busy = Testbed::create(common::config(bed.directory(), 1)).unwrap_err();
+    assert!(matches!(busy, TestbedError::InUse(..)), "{busy}");
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn killed_bed_process_leaves_nothing() {
 
     let pids: Vec<i32> = pids.iter().map(|pid| pid.parse().unwrap()).collect();
     assert!(pids.len() == 2 && pids.iter().all(|pid| process_start(*pid).is_some()), "{line}");
-    assert!(!cgroups::of_run(run).is_empty());
+    assert!(!cgroups::directories_of_run(run).is_empty());
 
     child.kill().unwrap();
     child.wait().unwrap();
@@ -264,11 +264,11 @@ fn killed_bed_process_leaves_nothing() {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(scratch.path().to_str().unwrap()), "{mounts}");
 
-    let next = Bed::create(common::config(scratch.path(), 1)).unwrap();
-    assert!(cgroups::of_run(run).is_empty());
+    let next = Testbed::create(common::config(scratch.path(), 1)).unwrap();
+    assert!(cgroups::directories_of_run(run).is_empty());
     assert!(next.host("host1").unwrap().run(["true"]).unwrap().success());
 
     let run = next.run_id().to_owned();
     drop(next);
-    assert!(cgroups::of_run(&run).is_empty());
+    assert!(cgroups::directories_of_run(&run).is_empty());
 }

@@ -12,7 +12,7 @@ use super::super::store::{System, load, ours};
 use super::client::{self, Client, Endpoint};
 use crate::host::Process;
 use crate::wire::Bind;
-use crate::{BedConfig, Host, clock, images};
+use crate::{Host, TestbedConfig, clock, images};
 
 pub const NAME: &str = "kube-apiserver";
 /// Where the hosts see the installation.
@@ -37,7 +37,7 @@ impl Peer {
         }
 
         let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
-        let settings = BedConfig { binds, ..BedConfig::new("bench-apiserver", 3, directory) };
+        let settings = TestbedConfig { binds, ..TestbedConfig::new("bench-apiserver", 3, directory) };
         let etcd = Etcd::start_in(settings, &format!("{PREFIX}/bin/etcd"), &[])?;
         let host = etcd.host(etcd.leader()?);
         let process = host.spawn(command(host))?;
@@ -55,7 +55,7 @@ impl Peer {
         }
 
         std::fs::write(directory.join("apiserver.log"), peer.process.stderr())?;
-        Err(BenchError::Late {
+        Err(BenchError::Timeout {
             what: format!("{NAME} is ready"),
             limit: START_TIMEOUT,
             logs: directory.into(),
@@ -64,7 +64,7 @@ impl Peer {
 
     fn probe(&self) -> Result<(), BenchError> {
         let endpoint = &self.endpoint;
-        load::outside(&self.etcd, async || {
+        load::run_outside(&self.etcd, async || {
             let request = async { Client::connect(endpoint).await?.get("/readyz").await };
             let response = tokio::time::timeout(PROBE_TIMEOUT, request).await.map_err(io::Error::from)?;
             response.map(drop).map_err(|source| BenchError::Request { server: NAME, source })

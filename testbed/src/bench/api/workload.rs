@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::super::store::load::Figures;
+use super::super::store::load::RoundResult;
 use super::client::{Body, Client, Endpoint, RequestError};
 use crate::clock;
 
@@ -21,7 +21,7 @@ const WATCHERS: usize = 100;
 /// ConfigMaps are named `PREFIX`, client, `-`, sequence number.
 const PREFIX: &str = "bench-";
 /// The ConfigMap that is created after all others, and ends the watches.
-const LAST: &str = "bench-last";
+const LAST_OBJECT: &str = "bench-last";
 /// The ConfigMap that a cluster's controllers add to every namespace. The checks skip it.
 const ROOT_CA: &str = "kube-root-ca.crt";
 /// For populating a server, or for one round.
@@ -40,7 +40,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub fn writes(self) -> bool {
+    pub fn is_write(self) -> bool {
         matches!(self, Operation::Create | Operation::WatchedCreate)
     }
 }
@@ -100,11 +100,11 @@ pub async fn round(
     operation: Operation,
     clients: usize,
     length: Duration,
-) -> Result<Figures, RequestError> {
+) -> Result<RoundResult, RequestError> {
     with_timeout(async {
         let control = Client::connect(endpoint).await?;
         let mut namespace = READ_NAMESPACE.to_owned();
-        if operation.writes() {
+        if operation.is_write() {
             namespace = format!("bench-{}", NAMESPACES.fetch_add(1, Ordering::Relaxed));
             create_namespace(&control, &namespace).await?;
         }
@@ -130,7 +130,7 @@ pub async fn round(
         let start = clock::now();
         let mut tasks = JoinSet::new();
         for (number, client) in connections.into_iter().enumerate() {
-            clock::spawn_in(&mut tasks, repeat(client, number, operation, path.clone(), start + length));
+            clock::spawn_in(&mut tasks, run_client(client, number, operation, path.clone(), start + length));
         }
 
         let mut latencies = Vec::new();
@@ -142,16 +142,16 @@ pub async fn round(
         }
 
         if !watchers.is_empty() {
-            create(&control, &path, LAST).await?;
+            create(&control, &path, LAST_OBJECT).await?;
         }
 
         while let Some(received) = watchers.join_next().await {
-            expect("events per client", &completed, &received??)?;
+            expect_equal("events per client", &completed, &received??)?;
         }
 
         let elapsed = start.elapsed();
         latencies.sort_unstable();
-        Ok(Figures::of(&latencies, 0, elapsed))
+        Ok(RoundResult::from_latencies(&latencies, 0, elapsed))
     })
     .await
 }
@@ -161,7 +161,7 @@ async fn with_timeout<T>(work: impl Future<Output = Result<T, RequestError>>) ->
 }
 
 /// One client's loop. Returns its number, and the latency of each request in microseconds.
-async fn repeat(
+async fn run_client(
     client: Client,
     number: usize,
     operation: Operation,
@@ -209,7 +209,7 @@ async fn create(client: &Client, path: &str, name: &str) -> Result<(), RequestEr
     check_object(&client.create(path, object.to_string()).await?, name)
 }
 
-fn expect<T: PartialEq + Debug>(what: &str, expected: T, received: T) -> Result<(), RequestError> {
+fn expect_equal<T: PartialEq + Debug>(what: &str, expected: T, received: T) -> Result<(), RequestError> {
     if expected == received {
         return Ok(());
     }
@@ -222,14 +222,18 @@ fn expect<T: PartialEq + Debug>(what: &str, expected: T, received: T) -> Result<
 
 fn check_object(body: &[u8], name: &str) -> Result<(), RequestError> {
     let object: ConfigMap = serde_json::from_slice(body)?;
-    expect("name and value length", (name, VALUE_BYTES), (object.metadata.name, object.data.value.len()))
+    expect_equal(
+        "name and value length",
+        (name, VALUE_BYTES),
+        (object.metadata.name, object.data.value.len()),
+    )
 }
 
 fn check_list(body: &[u8]) -> Result<(), RequestError> {
     let mut list: List = serde_json::from_slice(body)?;
     list.items.retain(|item| item.metadata.name != ROOT_CA);
     let complete = list.items.iter().filter(|item| item.data.value.len() == VALUE_BYTES).count();
-    expect("items and complete items", (READ_OBJECTS, READ_OBJECTS), (list.items.len(), complete))
+    expect_equal("items and complete items", (READ_OBJECTS, READ_OBJECTS), (list.items.len(), complete))
 }
 
 async fn open_watch(client: &Client, path: &str, version: &str) -> Result<Body, RequestError> {
@@ -292,13 +296,13 @@ impl Progress {
             return Ok(());
         }
 
-        expect(
+        expect_equal(
             "event type and value length",
             ("ADDED", VALUE_BYTES),
             (event.r#type, event.object.data.value.len()),
         )?;
 
-        if name == LAST {
+        if name == LAST_OBJECT {
             self.finished = true;
             return Ok(());
         }
@@ -335,7 +339,7 @@ mod tests {
     fn events_are_counted_across_chunk_boundaries() {
         let mut progress = Progress::new(2, "1");
         let mut buffer = Vec::new();
-        for chunk in added(&["bench-0-0", ROOT_CA, "bench-1-0", "bench-0-1", LAST]).chunks(100) {
+        for chunk in added(&["bench-0-0", ROOT_CA, "bench-1-0", "bench-0-1", LAST_OBJECT]).chunks(100) {
             assert!(!progress.finished);
             buffer.extend(chunk);
             progress.consume(&mut buffer).unwrap();
@@ -345,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_repeated_foreign_and_error_events_are_rejected() {
+    fn watch_rejects_unexpected_events() {
         let expired = b"{\"type\":\"ERROR\",\"object\":{\"code\":410}}\n".to_vec();
         for mut events in [added(&["bench-0-1"]), added(&["bench-0-0"; 2]), added(&["bench-1-0"]), expired] {
             assert!(matches!(Progress::new(1, "1").consume(&mut events), Err(RequestError::Mismatch { .. })));
@@ -353,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_list_and_a_wrong_object_are_rejected() {
+    fn checks_reject_short_list_and_wrong_object() {
         let list = |count| json!({"metadata": {"resourceVersion": "7"}, "items": vec![object("a"); count]});
         assert!(check_list(list(READ_OBJECTS).to_string().as_bytes()).is_ok());
         assert!(check_list(list(READ_OBJECTS - 1).to_string().as_bytes()).is_err());

@@ -14,9 +14,9 @@ const DELAY_MS: u64 = 1;
 const LOSS: f64 = 0.001;
 const DEATHS: usize = 3;
 /// The time before the first death.
-const QUIET_MS: u64 = 1_000;
+const WARM_UP_MS: u64 = 1_000;
 /// The time within which every node must know of a death.
-const LIMIT_MS: u64 = 30_000;
+const SPREAD_TIMEOUT_MS: u64 = 30_000;
 
 /// What the gossip driver passes to its core.
 enum Event {
@@ -26,7 +26,7 @@ enum Event {
     Exchange,
 }
 
-struct World {
+struct Simulation {
     ids: Vec<u64>,
     /// `None` before its start and after its death.
     cores: Vec<Option<Membership>>,
@@ -34,20 +34,20 @@ struct World {
     /// Every node that any other has ever suspected.
     suspected: BTreeSet<NodeId>,
     events: BTreeMap<u64, Vec<(usize, Event)>>,
-    random: SmallRng,
+    rng: SmallRng,
     now: u64,
     packets: usize,
     bytes: usize,
 }
 
 pub fn run(nodes: usize) -> Result<(), String> {
-    let mut simulation = World {
+    let mut simulation = Simulation {
         ids: (1..=nodes as u64).collect(),
         cores: (0..nodes).map(|_| None).collect(),
         suspects: vec![BTreeSet::new(); nodes],
         suspected: BTreeSet::new(),
         events: BTreeMap::new(),
-        random: SmallRng::seed_from_u64(1),
+        rng: SmallRng::seed_from_u64(1),
         now: 0,
         packets: 0,
         bytes: 0,
@@ -61,8 +61,8 @@ pub fn run(nodes: usize) -> Result<(), String> {
             (Event::Exchange, GOSSIP_EXCHANGE),
         ] {
             let offset = if matches!(event, Event::Start) { 0 } else { period };
-            let after = offset + simulation.random.random_range(0..within.as_millis() as u64);
-            simulation.at(after, node, event);
+            let after = offset + simulation.rng.random_range(0..within.as_millis() as u64);
+            simulation.schedule(after, node, event);
         }
     }
 
@@ -73,7 +73,7 @@ pub fn run(nodes: usize) -> Result<(), String> {
     let cpu_before = cpu_time();
     let measured_from = simulation.now;
 
-    for _ in 0..QUIET_MS {
+    for _ in 0..WARM_UP_MS {
         simulation.tick();
     }
 
@@ -84,8 +84,8 @@ pub fn run(nodes: usize) -> Result<(), String> {
         let start = simulation.now;
 
         while !simulation.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
-            if simulation.now - start > LIMIT_MS {
-                return Err(format!("a death was not known everywhere after {LIMIT_MS} ms"));
+            if simulation.now - start > SPREAD_TIMEOUT_MS {
+                return Err(format!("a death was not known everywhere after {SPREAD_TIMEOUT_MS} ms"));
             }
             simulation.tick();
         }
@@ -110,8 +110,8 @@ pub fn run(nodes: usize) -> Result<(), String> {
     Ok(())
 }
 
-impl World {
-    fn at(&mut self, after: u64, node: usize, event: Event) {
+impl Simulation {
+    fn schedule(&mut self, after: u64, node: usize, event: Event) {
         self.events.entry(self.now + after).or_default().push((node, event));
     }
 
@@ -130,21 +130,21 @@ impl World {
             Event::Start => {
                 let (core, effects) = Membership::settled(NodeId(self.ids[node]), &self.ids, node as u64);
                 self.cores[node] = Some(core);
-                return self.act(node, effects);
+                return self.apply_effects(node, effects);
             }
             Event::Input(input) => input,
             Event::Members => {
-                self.at(GOSSIP_MEMBERS.as_millis() as u64, node, Event::Members);
+                self.schedule(GOSSIP_MEMBERS.as_millis() as u64, node, Event::Members);
                 Input::Members(self.ids.clone())
             }
             Event::Exchange => {
-                self.at(GOSSIP_EXCHANGE.as_millis() as u64, node, Event::Exchange);
-                let other = (node + self.random.random_range(1..self.ids.len())) % self.ids.len();
+                self.schedule(GOSSIP_EXCHANGE.as_millis() as u64, node, Event::Exchange);
+                let other = (node + self.rng.random_range(1..self.ids.len())) % self.ids.len();
                 let (Some(ours), Some(theirs)) = (&self.cores[node], &self.cores[other]) else { return };
 
                 for (to, state) in [(other, ours.state()), (node, theirs.state())] {
                     self.bytes += state.len();
-                    self.at(DELAY_MS, to, Event::Input(Input::Exchange(state)));
+                    self.schedule(DELAY_MS, to, Event::Input(Input::Exchange(state)));
                 }
 
                 return;
@@ -152,21 +152,21 @@ impl World {
         };
 
         let effects = self.cores[node].as_mut().map(|core| core.handle(input));
-        self.act(node, effects.unwrap_or_default());
+        self.apply_effects(node, effects.unwrap_or_default());
     }
 
-    fn act(&mut self, node: usize, effects: Vec<Effect>) {
+    fn apply_effects(&mut self, node: usize, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Send { to, bytes } => {
                     self.packets += 1;
                     self.bytes += bytes.len();
-                    if !self.random.random_bool(LOSS) {
-                        self.at(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
+                    if !self.rng.random_bool(LOSS) {
+                        self.schedule(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
                     }
                 }
                 Effect::Wake { after, timer } => {
-                    self.at(after.as_millis() as u64, node, Event::Input(Input::Timer(timer)))
+                    self.schedule(after.as_millis() as u64, node, Event::Input(Input::Timer(timer)))
                 }
                 Effect::Suspects(suspects) => {
                     self.suspected.extend(&suspects);

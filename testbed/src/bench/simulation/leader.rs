@@ -21,19 +21,19 @@ const DEPLOYMENTS_PER_NAMESPACE: usize = 30;
 /// The writes of clients and nodes that arrive between two rounds of planning.
 const WRITES_PER_ROUND: usize = 500;
 /// Timers up to this far ahead are waited for, which covers throttled work.
-const PATIENCE_MS: u64 = 3_000;
+const TIMER_HORIZON_MS: u64 = 3_000;
 const SESSION: SessionId = SessionId(1);
 const START: &str = "2027-01-01T00:00:00Z";
 
 struct Leader {
     replica: Replica<MemDisk>,
     control: Control,
-    seen: Revision,
+    observed_revision: Revision,
     sequence: u64,
     millis: u64,
     /// The CPU time of the controllers and the scheduler, and their longest round.
     planning: Duration,
-    longest: Duration,
+    longest_round: Duration,
     storing: Duration,
 }
 
@@ -62,7 +62,7 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     leader.check_placement(pods, nodes, None)?;
 
     let view = leader.replica.view();
-    leader.write(objects(&view, Pod::KIND).enumerate().map(running))?;
+    leader.write(objects(&view, Pod::KIND).enumerate().map(with_running_status))?;
     drop(view);
     leader.report("every pod becomes ready");
 
@@ -98,7 +98,7 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
     let started_at = cpu_time();
     leader.control = Control::new(&view, 2, "", Default::default());
     leader.planning = cpu_time() - started_at;
-    leader.longest = cpu_time() - started_at;
+    leader.longest_round = cpu_time() - started_at;
     leader.settle()?;
     leader.report("a new leader loads and checks everything");
     Ok(())
@@ -117,11 +117,11 @@ impl Leader {
         Ok(Leader {
             replica,
             control,
-            seen,
+            observed_revision: seen,
             sequence: 0,
             millis: 0,
             planning: zero,
-            longest: zero,
+            longest_round: zero,
             storing: zero,
         })
     }
@@ -178,7 +178,7 @@ impl Leader {
         let view = self.replica.view();
         let started_at = cpu_time();
 
-        let changes = view.changes(std::mem::replace(&mut self.seen, view.revision()));
+        let changes = view.changes(std::mem::replace(&mut self.observed_revision, view.revision()));
         for change in changes.map_err(|_| "the history was compacted")? {
             self.control.observe(change);
         }
@@ -189,7 +189,7 @@ impl Leader {
         let took = cpu_time() - started_at;
         let has_writes = !batches.is_empty();
         self.planning += took;
-        self.longest = self.longest.max(took);
+        self.longest_round = self.longest_round.max(took);
 
         for batch in batches {
             let revision = self.transact(batch.transaction, Some(view.epoch()))?;
@@ -200,7 +200,7 @@ impl Leader {
     }
 
     fn settle(&mut self) -> Result<(), String> {
-        let end = self.millis + PATIENCE_MS;
+        let end = self.millis + TIMER_HORIZON_MS;
         loop {
             while self.round()? {}
             match self.control.next_wake().filter(|at| *at <= end) {
@@ -213,7 +213,7 @@ impl Leader {
     /// Prints the CPU time since the last report, and returns it.
     fn report(&mut self, what: &str) -> Duration {
         let [planning, longest, storing] =
-            [&mut self.planning, &mut self.longest, &mut self.storing].map(std::mem::take);
+            [&mut self.planning, &mut self.longest_round, &mut self.storing].map(std::mem::take);
         println!("  {what}: {planning:.1?} (longest round {longest:.1?}), and {storing:.1?} in the store");
         planning + storing
     }
@@ -300,7 +300,7 @@ fn application(number: usize) -> [Object; 2] {
 }
 
 /// A pod with the status that its node reports.
-fn running((number, mut pod): (usize, Object)) -> Object {
+fn with_running_status((number, mut pod): (usize, Object)) -> Object {
     let conditions = ["PodScheduled", "Initialized", "ContainersReady", "Ready"]
         .map(|name| json!({"type": name, "status": "True", "lastTransitionTime": START}));
     let container =

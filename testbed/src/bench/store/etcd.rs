@@ -10,8 +10,8 @@ use agent::keyring::pki::Authority;
 
 use super::super::BenchError;
 use super::load::{self, Client};
-use super::{Access, System, grpc, ours};
-use crate::{Bed, BedConfig, Host, clock};
+use super::{ClientSettings, System, grpc, ours};
+use crate::{Host, Testbed, TestbedConfig, clock};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -21,12 +21,12 @@ pub const DATA: &str = "/var/lib/skein";
 const PRIORITY: &str = "-10";
 
 pub struct Etcd {
-    bed: Bed,
+    testbed: Testbed,
     /// Signed each host's `own.pem` in [`DATA`], and is its `ca.pem`.
     pub authority: Authority,
     /// The command line of each host's etcd.
     arguments: Vec<Vec<String>>,
-    access: Access,
+    access: ClientSettings,
     written: AtomicU64,
 }
 
@@ -38,33 +38,33 @@ impl Etcd {
                 "/usr/bin/etcd is missing: run scripts/setup.sh bench",
             )));
         }
-        Etcd::start_in(BedConfig::new("bench-etcd", 3, directory), "/usr/bin/etcd", flags)
+        Etcd::start_in(TestbedConfig::new("bench-etcd", 3, directory), "/usr/bin/etcd", flags)
     }
 
     /// Starts `program`, a path in the hosts, in a testbed of three hosts.
-    pub fn start_in(settings: BedConfig, program: &str, flags: &[&str]) -> Result<Etcd, BenchError> {
-        let bed = Bed::create(settings)?;
+    pub fn start_in(settings: TestbedConfig, program: &str, flags: &[&str]) -> Result<Etcd, BenchError> {
+        let testbed = Testbed::create(settings)?;
         let failed =
             |error: agent::keyring::pki::PkiError| BenchError::Io(std::io::Error::other(error.to_string()));
         let now = agent::clock::wall();
         let authority = Authority::create("etcd").map_err(failed)?;
 
-        for host in bed.hosts() {
-            certify(&authority, host, now).map_err(failed)??;
+        for host in testbed.hosts() {
+            write_certificates(&authority, host, now).map_err(failed)??;
         }
 
         let members: Vec<String> =
-            bed.hosts().iter().map(|host| format!("{}={}", host.name(), peer(host))).collect();
+            testbed.hosts().iter().map(|host| format!("{}={}", host.name(), peer_url(host))).collect();
         let arguments =
-            bed.hosts().iter().map(|host| arguments(program, host, &members.join(","), flags)).collect();
+            testbed.hosts().iter().map(|host| arguments(program, host, &members.join(","), flags)).collect();
         let client = authority.sign_client("bench", &[], now).map_err(failed)?;
         let tls = ours::client_tls(&authority.certificate, &client.certificate, &client.key, b"h2")?;
 
         let etcd = Etcd {
-            bed,
+            testbed,
             authority,
             arguments,
-            access: Access { tls, server_name: None, port: CLIENT_PORT },
+            access: ClientSettings { tls, server_name: None, port: CLIENT_PORT },
             written: AtomicU64::new(0),
         };
 
@@ -74,17 +74,17 @@ impl Etcd {
 
         let timeout = std::time::Duration::from_secs(30);
         let interval = std::time::Duration::from_millis(100);
-        clock::poll(timeout, interval, || etcd.leader().ok()).ok_or_else(|| BenchError::Late {
+        clock::poll(timeout, interval, || etcd.leader().ok()).ok_or_else(|| BenchError::Timeout {
             what: "etcd has a leader".into(),
             limit: timeout,
-            logs: etcd.bed.directory().to_owned(),
+            logs: etcd.testbed.directory().to_owned(),
         })?;
 
         Ok(etcd)
     }
 }
 
-fn certify(
+fn write_certificates(
     authority: &Authority,
     host: &Host,
     now: jiff::Timestamp,
@@ -105,7 +105,7 @@ fn certify(
         .and_then(|()| write("own.key", &key)))
 }
 
-fn peer(host: &Host) -> String {
+fn peer_url(host: &Host) -> String {
     format!("https://{}:{PEER_PORT}", host.address())
 }
 
@@ -120,8 +120,8 @@ fn arguments(program: &str, host: &Host, cluster: &str, extra_flags: &[&str]) ->
         ("data-dir", format!("{DATA}/etcd")),
         ("listen-client-urls", client.clone()),
         ("advertise-client-urls", client),
-        ("listen-peer-urls", peer(host)),
-        ("initial-advertise-peer-urls", peer(host)),
+        ("listen-peer-urls", peer_url(host)),
+        ("initial-advertise-peer-urls", peer_url(host)),
         ("initial-cluster", cluster.to_owned()),
         ("cert-file", format!("{DATA}/own.pem")),
         ("key-file", format!("{DATA}/own.key")),
@@ -143,11 +143,11 @@ impl System for Etcd {
         "etcd"
     }
 
-    fn bed(&self) -> &Bed {
-        &self.bed
+    fn testbed(&self) -> &Testbed {
+        &self.testbed
     }
 
-    fn written(&self) -> &AtomicU64 {
+    fn written_keys(&self) -> &AtomicU64 {
         &self.written
     }
 
@@ -163,10 +163,10 @@ impl System for Etcd {
     }
 
     fn leader(&self) -> Result<usize, BenchError> {
-        load::outside(self, async || {
+        load::run_outside(self, async || {
             for index in 0..3 {
                 if let Ok(Client::Etcd(client)) = self.connect(index).await
-                    && client.leads().await.unwrap_or(false)
+                    && client.is_leader().await.unwrap_or(false)
                 {
                     return Ok(index);
                 }

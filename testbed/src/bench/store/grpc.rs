@@ -10,12 +10,12 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::Access;
+use super::ClientSettings;
 use crate::clock;
 
 const WINDOW: u32 = 4 << 20;
 /// etcd's default limit on operations per transaction.
-const TRANSACTION: usize = 128;
+const MAX_TRANSACTION_OPERATIONS: usize = 128;
 
 /// A connection; clones share it.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn connect(access: &Access, address: SocketAddr) -> Result<Client, String> {
+    pub async fn connect(access: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let tcp = TcpStream::connect(address).await.map_err(|error| text(&error))?;
         tcp.set_nodelay(true).map_err(|error| text(&error))?;
@@ -57,15 +57,15 @@ impl Client {
     }
 
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), String> {
-        let mut message = head();
+        let mut message = new_message();
         put_object(&mut message, key, value);
         self.call(&self.put, message).await.map(drop)
     }
 
     /// Writes the objects in as many transactions as needed.
     pub async fn put_all(&self, objects: &[(Vec<u8>, Vec<u8>)]) -> Result<(), String> {
-        for objects in objects.chunks(TRANSACTION) {
-            let mut message = head();
+        for objects in objects.chunks(MAX_TRANSACTION_OPERATIONS) {
+            let mut message = new_message();
             for (key, value) in objects {
                 let mut put = BytesMut::new();
                 let mut operation = BytesMut::new();
@@ -84,7 +84,7 @@ impl Client {
 
     /// Reads a key and returns the size of the response in bytes.
     pub async fn get(&self, key: &[u8], serializable: bool) -> Result<usize, String> {
-        let mut message = head();
+        let mut message = new_message();
         put_bytes(&mut message, 1, key);
 
         if serializable {
@@ -94,8 +94,8 @@ impl Client {
     }
 
     /// Whether this member is the leader.
-    pub async fn leads(&self) -> Result<bool, String> {
-        let response = self.call(&self.status, head()).await?;
+    pub async fn is_leader(&self) -> Result<bool, String> {
+        let response = self.call(&self.status, new_message()).await?;
         let status = response.get(5..).unwrap_or_default();
         let header = field(status, 1).and_then(|found| found.err()).unwrap_or_default();
         let member_id = field(header, 2).and_then(Result::ok);
@@ -115,7 +115,7 @@ impl Client {
         body.send_data(message.freeze(), true).map_err(text)?;
 
         let response = response.await.map_err(text)?;
-        check(response.headers(), false)?;
+        check_status(response.headers(), false)?;
 
         let mut body = response.into_body();
         let mut payload = Bytes::new();
@@ -125,19 +125,19 @@ impl Client {
             payload = if payload.is_empty() { chunk } else { [payload, chunk].concat().into() };
         }
 
-        check(&body.trailers().await.map_err(text)?.unwrap_or_default(), true)?;
+        check_status(&body.trailers().await.map_err(text)?.unwrap_or_default(), true)?;
         Ok(payload)
     }
 }
 
 /// A message buffer with space for gRPC's five-byte prefix.
-fn head() -> BytesMut {
+fn new_message() -> BytesMut {
     let mut bytes = BytesMut::with_capacity(512);
     bytes.put_slice(&[0; 5]);
     bytes
 }
 
-fn check(headers: &HeaderMap, is_trailers: bool) -> Result<(), String> {
+fn check_status(headers: &HeaderMap, is_trailers: bool) -> Result<(), String> {
     match headers.get("grpc-status") {
         Some(status) if status == "0" => Ok(()),
         None if !is_trailers => Ok(()),
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_a_message_are_found_by_number() {
+    fn protobuf_fields_are_found_by_number() {
         let mut message = BytesMut::new();
         put_bytes(&mut message, 1, &[7; 200]);
         message.put_slice(&[4 << 3, 0x96, 1]);

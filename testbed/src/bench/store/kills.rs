@@ -11,17 +11,17 @@ use crate::clock;
 
 const KILLS: usize = 30;
 /// The interval between new writes to each survivor. A write sent during the outage may block until its own timeout.
-const EVERY: Duration = Duration::from_millis(10);
-const LIMIT: Duration = Duration::from_secs(30);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two kills.
-const REST: Duration = Duration::from_secs(2);
+const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for number in 0..KILLS {
         let leader = system.leader()?;
-        times.push(load::outside(system, async move || gap(system, leader, number).await)?);
-        std::thread::sleep(REST);
+        times.push(load::run_outside(system, async move || measure_outage(system, leader, number).await)?);
+        std::thread::sleep(KILL_INTERVAL);
     }
 
     times.sort_unstable();
@@ -37,7 +37,7 @@ pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Duration, BenchError> {
+async fn measure_outage<S: System>(system: &S, leader: usize, number: usize) -> Result<Duration, BenchError> {
     let mut survivors = Vec::new();
     for index in (0..3).filter(|index| *index != leader) {
         survivors.push(system.connect(index).await?);
@@ -55,21 +55,21 @@ async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Dura
             clock::spawn_in(&mut writes, put);
         }
 
-        if let Some(at) = first(&mut writes).await {
+        if let Some(at) = first_success(&mut writes).await {
             break at - started_at;
         }
-        if started_at.elapsed() > LIMIT {
-            return Err(late("a write", system));
+        if started_at.elapsed() > TIMEOUT {
+            return Err(timeout_error("a write", system));
         }
     };
 
     writes.shutdown().await;
-    back(system, leader).await?;
+    wait_for_recovery(system, leader).await?;
     Ok(took)
 }
 
 /// Waits briefly for the first successful write, and returns its completion time.
-async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant> {
+async fn first_success(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant> {
     let success = async {
         while let Some(ended) = writes.join_next().await {
             if let Ok(Ok(at)) = ended {
@@ -79,13 +79,13 @@ async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant>
         std::future::pending().await
     };
 
-    tokio::time::timeout(EVERY, success).await.ok()
+    tokio::time::timeout(WRITE_INTERVAL, success).await.ok()
 }
 
 /// Waits until the killed member accepts writes again.
-async fn back<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
+async fn wait_for_recovery<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
     let started_at = clock::now();
-    while started_at.elapsed() < LIMIT {
+    while started_at.elapsed() < TIMEOUT {
         if let Ok(client) = system.connect(killed).await
             && client.put(b"stream/back", b"").await.is_ok()
         {
@@ -94,9 +94,9 @@ async fn back<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
-    Err(late("the killed member", system))
+    Err(timeout_error("the killed member", system))
 }
 
-fn late<S: System>(what: &str, system: &S) -> BenchError {
-    BenchError::Late { what: what.into(), limit: LIMIT, logs: system.bed().directory().to_owned() }
+fn timeout_error<S: System>(what: &str, system: &S) -> BenchError {
+    BenchError::Timeout { what: what.into(), limit: TIMEOUT, logs: system.testbed().directory().to_owned() }
 }

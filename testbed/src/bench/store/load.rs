@@ -16,14 +16,14 @@ const VALUE_BYTES: usize = 256;
 /// The number of distinct keys that are read.
 const READ_KEYS: u64 = 1000;
 
-static ROUND: AtomicU64 = AtomicU64::new(0);
+static NEXT_ROUND: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub enum Workload {
     /// Writes a new key each time.
     Put,
     /// Rewrites the same hundred keys per client, so the state stays small.
-    PutAgain,
+    Overwrite,
     /// A linearizable read.
     Read,
     /// A read of local state, which etcd calls serializable.
@@ -34,14 +34,14 @@ pub enum Work {
 #[derive(Clone)]
 pub enum Client {
     Etcd(Box<grpc::Client>),
-    Ours(stream::Client),
+    Skein(stream::Client),
 }
 
 impl Client {
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), String> {
         match self {
             Client::Etcd(client) => client.put(key, value).await,
-            Client::Ours(client) => client.put(key, value).await,
+            Client::Skein(client) => client.put(key, value).await,
         }
     }
 
@@ -49,7 +49,7 @@ impl Client {
     pub async fn put_all(&self, objects: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), String> {
         match self {
             Client::Etcd(client) => client.put_all(&objects).await,
-            Client::Ours(client) => client.put_all(objects).await,
+            Client::Skein(client) => client.put_all(objects).await,
         }
     }
 
@@ -57,7 +57,7 @@ impl Client {
     pub async fn get(&self, key: &[u8], local: bool) -> Result<(), String> {
         let length = match self {
             Client::Etcd(client) => client.get(key, local).await?,
-            Client::Ours(client) => client.get(key, local).await?,
+            Client::Skein(client) => client.get(key, local).await?,
         };
         if length >= VALUE_BYTES { Ok(()) } else { Err("the key was not found".into()) }
     }
@@ -72,19 +72,19 @@ pub struct Rounds {
 
 /// The results of one round. Latencies are in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub struct Figures {
+pub struct RoundResult {
     pub rate: f64,
     pub p50: f64,
     pub p99: f64,
     pub failed: usize,
 }
 
-impl Figures {
+impl RoundResult {
     /// Computes the results from sorted latencies in microseconds.
-    pub fn of(times: &[u32], failed: usize, length: Duration) -> Figures {
+    pub fn from_latencies(times: &[u32], failed: usize, length: Duration) -> RoundResult {
         let percentile =
             |share: usize| times.get(times.len() * share / 100).map_or(0.0, |us| f64::from(*us) / 1000.0);
-        Figures {
+        RoundResult {
             rate: times.len() as f64 / length.as_secs_f64(),
             p50: percentile(50),
             p99: percentile(99),
@@ -93,7 +93,7 @@ impl Figures {
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for RoundResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failed = if self.failed > 0 { format!(", {} FAILED", self.failed) } else { String::new() };
         f.pad(&format!("{:.0}/s p50 {:.2} p99 {:.2} ms{failed}", self.rate, self.p50, self.p99))
@@ -101,16 +101,16 @@ impl fmt::Display for Figures {
 }
 
 /// The round with the median rate, with the failures of all rounds.
-pub fn median(mut rounds: Vec<Figures>) -> Figures {
+pub fn median(mut rounds: Vec<RoundResult>) -> RoundResult {
     rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
     let failed = rounds.iter().map(|round| round.failed).sum();
-    rounds
-        .get(rounds.len() / 2)
-        .map_or(Figures { rate: 0.0, p50: 0.0, p99: 0.0, failed }, |middle| Figures { failed, ..*middle })
+    rounds.get(rounds.len() / 2).map_or(RoundResult { rate: 0.0, p50: 0.0, p99: 0.0, failed }, |middle| {
+        RoundResult { failed, ..*middle }
+    })
 }
 
 /// Runs an async block on a thread in the external network's namespace.
-pub fn outside<S: System, T: Send>(
+pub fn run_outside<S: System, T: Send>(
     system: &S,
     action: impl AsyncFnOnce() -> Result<T, BenchError> + Send,
 ) -> Result<T, BenchError> {
@@ -118,34 +118,34 @@ pub fn outside<S: System, T: Send>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(action())
     };
-    system.bed().outside().within(run)?
+    system.testbed().outside().within(run)?
 }
 
 /// Runs one round. Clients are assigned to hosts round-robin, starting with the leader.
 pub fn round<S: System + Sync>(
     system: &S,
-    workload: Work,
+    workload: Workload,
     clients: usize,
     length: Duration,
-) -> Result<Figures, BenchError> {
+) -> Result<RoundResult, BenchError> {
     let leader = system.leader()?;
-    outside(system, async move || {
+    run_outside(system, async move || {
         let mut connections = Vec::new();
         for step in 0..clients.min(3) {
             connections.push(system.connect((leader + step) % 3).await?);
         }
 
-        if matches!(workload, Work::Read | Work::Local) {
-            fill(&connections[0]).await?;
+        if matches!(workload, Workload::Read | Workload::Local) {
+            write_read_keys(&connections[0]).await?;
         }
 
-        let round = ROUND.fetch_add(1, Ordering::Relaxed);
+        let round = NEXT_ROUND.fetch_add(1, Ordering::Relaxed);
         let started_at = clock::now();
         let warm_up = length / 5;
         let mut tasks = JoinSet::new();
         for number in 0..clients {
             let client = connections[number % connections.len()].clone();
-            let requests = ask(
+            let requests = run_client(
                 client,
                 workload,
                 (round, number as u64),
@@ -159,33 +159,33 @@ pub fn round<S: System + Sync>(
         let mut failed = 0;
         while let Some(outcome) = tasks.join_next().await {
             let result = outcome.map_err(std::io::Error::other)?;
-            times.extend(result.times);
+            times.extend(result.latencies);
             failed += result.failed;
 
-            if workload == Work::Put {
-                system.written().fetch_add(result.succeeded, Ordering::Relaxed);
+            if workload == Workload::Put {
+                system.written_keys().fetch_add(result.succeeded, Ordering::Relaxed);
             }
         }
 
         times.sort_unstable();
-        Ok(Figures::of(&times, failed, length))
+        Ok(RoundResult::from_latencies(&times, failed, length))
     })
 }
 
 /// Measures one client's linearizable reads at `host` while other clients write through the leader.
-pub fn reads_beside_writes<S: System + Sync>(
+pub fn reads_under_write_load<S: System + Sync>(
     system: &S,
     host: usize,
     writers: usize,
     length: Duration,
-) -> Result<Figures, BenchError> {
+) -> Result<RoundResult, BenchError> {
     let leader = system.leader()?;
-    outside(system, async move || {
+    run_outside(system, async move || {
         let writer = system.connect(leader).await?;
         let reader = system.connect(host).await?;
-        fill(&writer).await?;
+        write_read_keys(&writer).await?;
 
-        let round = ROUND.fetch_add(1, Ordering::Relaxed);
+        let round = NEXT_ROUND.fetch_add(1, Ordering::Relaxed);
         let started_at = clock::now();
         let warm_up = length / 5;
         let from = started_at + warm_up;
@@ -193,18 +193,22 @@ pub fn reads_beside_writes<S: System + Sync>(
 
         let mut tasks = JoinSet::new();
         for number in 0..writers {
-            clock::spawn_in(&mut tasks, ask(writer.clone(), Work::Put, (round, number as u64), from, until));
+            clock::spawn_in(
+                &mut tasks,
+                run_client(writer.clone(), Workload::Put, (round, number as u64), from, until),
+            );
         }
 
-        let Asked { mut times, failed, .. } = ask(reader, Work::Read, (round, 0), from, until).await;
+        let ClientResult { latencies: mut times, failed, .. } =
+            run_client(reader, Workload::Read, (round, 0), from, until).await;
         while tasks.join_next().await.is_some() {}
         times.sort_unstable();
 
-        Ok(Figures::of(&times, failed, length))
+        Ok(RoundResult::from_latencies(&times, failed, length))
     })
 }
 
-async fn fill(client: &Client) -> Result<(), BenchError> {
+async fn write_read_keys(client: &Client) -> Result<(), BenchError> {
     for number in 0..READ_KEYS {
         client.put(&read_key(number), &[7; VALUE_BYTES]).await.map_err(std::io::Error::other)?;
     }
@@ -217,37 +221,37 @@ fn read_key(number: u64) -> Vec<u8> {
 
 /// The results of one client.
 #[derive(Default)]
-struct Asked {
+struct ClientResult {
     /// Latencies in microseconds of the requests that completed in the measured period.
-    times: Vec<u32>,
+    latencies: Vec<u32>,
     failed: usize,
     /// Successful requests, including those during the warm-up.
     succeeded: u64,
 }
 
 /// One client's loop until `until`, measured from `from`.
-async fn ask(
+async fn run_client(
     client: Client,
-    workload: Work,
+    workload: Workload,
     (round, number): (u64, u64),
     from: Instant,
     until: Instant,
-) -> Asked {
-    let mut result = Asked::default();
+) -> ClientResult {
+    let mut result = ClientResult::default();
     let value: Arc<[u8]> = (0..VALUE_BYTES).map(|at| (at as u64 ^ number) as u8).collect();
     for counter in 0.. {
         let started_at = clock::now();
         let outcome = match workload {
-            Work::Put => {
+            Workload::Put => {
                 let key = format!("stream/{round:04}/{number:03}/{counter:08}");
                 client.put(key.as_bytes(), &value).await
             }
-            Work::PutAgain => {
+            Workload::Overwrite => {
                 let key = format!("stream/again/{number:03}/{:02}", counter % 100);
                 client.put(key.as_bytes(), &value).await
             }
-            Work::Read | Work::Local => {
-                client.get(&read_key(counter * 37 + number * 101), workload == Work::Local).await
+            Workload::Read | Workload::Local => {
+                client.get(&read_key(counter * 37 + number * 101), workload == Workload::Local).await
             }
         };
 
@@ -259,7 +263,7 @@ async fn ask(
         }
 
         match outcome {
-            Ok(()) if ended >= from => result.times.push((ended - started_at).as_micros() as u32),
+            Ok(()) if ended >= from => result.latencies.push((ended - started_at).as_micros() as u32),
             Ok(()) => {}
             Err(error) => {
                 tracing::debug!(why = %error, "a request failed");

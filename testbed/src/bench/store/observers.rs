@@ -21,32 +21,32 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::super::{BenchError, Cluster, idle};
-use super::load::{self, Figures, Rounds, Work};
-use super::{ROUND, System, ours};
+use super::load::{self, RoundResult, Rounds, Workload};
+use super::{ROUND_LENGTH, System, ours};
 use crate::{Host, clock};
 
 const VOTERS: usize = 3;
 const OBSERVERS: usize = 20;
-const ALL: usize = VOTERS + OBSERVERS;
-const NEIGHBOURS: usize = VOTERS + 12;
+const OBSERVED_HOSTS: usize = VOTERS + OBSERVERS;
+const NEIGHBOUR_HOSTS: usize = VOTERS + 12;
 const CLIENTS: [usize; 3] = [1, 16, 64];
 /// The number of observers that keep running while reads are measured.
 const READERS: usize = 3;
 /// The default number of rounds of each kind, and their duration.
-const ROUNDS: Rounds = Rounds { count: 5, length: ROUND };
+const ROUNDS: Rounds = Rounds { count: 5, length: ROUND_LENGTH };
 /// The same for explicit client counts. Rounds are short, because the machine's speed varies by a third within half a
 /// minute.
-const ROUNDS_NAMED: Rounds = Rounds { count: 40, length: Duration::from_secs(2) };
+const EXPLICIT_ROUNDS: Rounds = Rounds { count: 40, length: Duration::from_secs(2) };
 
 /// The measurements of one round.
 #[derive(Clone, Copy)]
-struct Measured {
-    figures: Figures,
+struct Measurement {
+    figures: RoundResult,
     /// The number of writes, including the warm-up.
     writes: f64,
     cpu: CpuSeconds,
     /// The utilization of the cores that do not run the voters.
-    busy: f64,
+    other_cores_utilization: f64,
 }
 
 /// The CPU time of the leader, and the mean of the other voters and of the observers.
@@ -58,9 +58,9 @@ struct CpuSeconds {
 }
 
 struct Clusters {
-    plain: ours::Ours,
-    observed: ours::Ours,
-    neighbour: ours::Ours,
+    plain: ours::Skein,
+    observed: ours::Skein,
+    neighbour: ours::Skein,
 }
 
 /// Runs the benchmark for each of `CLIENTS`. If `client_counts` is not empty, it uses those instead, measures each for
@@ -68,19 +68,20 @@ struct Clusters {
 pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> {
     let on_disk = |_: &Host| Ok(());
     let plain = Cluster::form_with("bench-plain", &directory.join("plain"), VOTERS, on_disk)?;
-    let observed = Cluster::form_with("bench-observed", &directory.join("observed"), ALL, on_disk)?;
+    let observed =
+        Cluster::form_with("bench-observed", &directory.join("observed"), OBSERVED_HOSTS, on_disk)?;
     let neighbour =
-        Cluster::form_with("bench-neighbour", &directory.join("neighbour"), NEIGHBOURS, in_memory)?;
+        Cluster::form_with("bench-neighbour", &directory.join("neighbour"), NEIGHBOUR_HOSTS, mount_tmpfs)?;
     let clusters = Clusters {
-        plain: ours::Ours::of(plain)?,
-        observed: ours::Ours::of(observed)?,
-        neighbour: ours::Ours::of(neighbour)?,
+        plain: ours::Skein::from_cluster(plain)?,
+        observed: ours::Skein::from_cluster(observed)?,
+        neighbour: ours::Skein::from_cluster(neighbour)?,
     };
 
-    observe(&clusters.observed)?;
-    observe(&clusters.neighbour)?;
-    rest(&clusters.plain, VOTERS)?;
-    rest(&clusters.observed, ALL)?;
+    join_observers(&clusters.observed)?;
+    join_observers(&clusters.neighbour)?;
+    measure_idle(&clusters.plain, VOTERS)?;
+    measure_idle(&clusters.observed, OBSERVED_HOSTS)?;
     println!(
         "µs: CPU time per write on the leader / another voter / an observer; then the rate of each round"
     );
@@ -89,29 +90,34 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
     if client_counts.is_empty() {
         println!("all processes on all cores");
         for clients in CLIENTS {
-            clusters.compare(&cores, clients, ROUNDS, &[Kind::Plain, Kind::Observed])?;
+            clusters.compare(&cores, clients, ROUNDS, &[RoundKind::Plain, RoundKind::Observed])?;
         }
     }
 
-    clusters.divide(&cores)?;
-    println!("voters and load generator on core {}, everything else on the other cores", cores.disk);
+    clusters.pin_to_cores(&cores)?;
+    println!("voters and load generator on core {}, everything else on the other cores", cores.disk_core);
 
     let (clients, rounds) =
-        if client_counts.is_empty() { (&CLIENTS[..], ROUNDS) } else { (client_counts, ROUNDS_NAMED) };
+        if client_counts.is_empty() { (&CLIENTS[..], ROUNDS) } else { (client_counts, EXPLICIT_ROUNDS) };
     for clients in clients {
-        clusters.compare(&cores, *clients, rounds, &[Kind::Plain, Kind::Beside, Kind::Observed])?;
+        clusters.compare(
+            &cores,
+            *clients,
+            rounds,
+            &[RoundKind::Plain, RoundKind::WithNeighbour, RoundKind::Observed],
+        )?;
     }
 
-    println!("at the end {}", sources(&clusters.observed)?);
+    println!("at the end {}", replication_sources(&clusters.observed)?);
     if !client_counts.is_empty() {
         return Ok(());
     }
 
     let voter = (clusters.observed.leader()? + 1) % VOTERS;
-    leave_few(&clusters.observed)?;
+    stop_most_observers(&clusters.observed)?;
 
     for (role, host) in [("a voter", voter), ("an observer", VOTERS)] {
-        let reads = load::reads_beside_writes(&clusters.observed, host, 16, ROUND)?;
+        let reads = load::reads_under_write_load(&clusters.observed, host, 16, ROUND_LENGTH)?;
         println!("linearizable reads at {role}, {READERS} observers, with 16 concurrent writers: {reads}");
     }
 
@@ -120,27 +126,27 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
 
 /// The kinds of rounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RoundKind {
     /// The cluster without observers.
     Plain,
     /// The same, while the neighbour takes writes.
-    Beside,
+    WithNeighbour,
     /// The cluster with observers.
     Observed,
 }
 
-impl Kind {
+impl RoundKind {
     fn name(self) -> &'static str {
         match self {
-            Kind::Plain => "no observers",
-            Kind::Beside => "no observers, busy cores",
-            Kind::Observed => "20 observers",
+            RoundKind::Plain => "no observers",
+            RoundKind::WithNeighbour => "no observers, busy cores",
+            RoundKind::Observed => "20 observers",
         }
     }
 }
 
 /// Mounts a tmpfs as a host's data directory.
-fn in_memory(host: &Host) -> Result<(), BenchError> {
+fn mount_tmpfs(host: &Host) -> Result<(), BenchError> {
     let mount = ["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", "/var/lib/skein"];
     if host.run(mount)?.success() {
         Ok(())
@@ -150,26 +156,26 @@ fn in_memory(host: &Host) -> Result<(), BenchError> {
 }
 
 /// Joins the observers, and waits until each has caught up.
-fn observe(system: &ours::Ours) -> Result<(), BenchError> {
-    for host in system.cluster.bed.hosts().iter().skip(VOTERS) {
-        in_memory(host)?;
+fn join_observers(system: &ours::Skein) -> Result<(), BenchError> {
+    for host in system.cluster.testbed.hosts().iter().skip(VOTERS) {
+        mount_tmpfs(host)?;
         system.cluster.add_node(host, &["--no-voter"])?;
     }
 
-    until_all_have_all(system, system.cluster.bed.hosts().len())
+    wait_for_catch_up(system, system.cluster.testbed.hosts().len())
 }
 
 /// Kills all but a few observers. With twenty on one core, waiting for the CPU would dominate replication latency,
 /// whereas a real machine runs only one.
-fn leave_few(system: &ours::Ours) -> Result<(), BenchError> {
-    for host in system.cluster.bed.hosts().iter().skip(VOTERS + READERS) {
+fn stop_most_observers(system: &ours::Skein) -> Result<(), BenchError> {
+    for host in system.cluster.testbed.hosts().iter().skip(VOTERS + READERS) {
         host.stop_agent(Signal::SIGKILL)?;
     }
-    until_all_have_all(system, VOTERS + READERS)
+    wait_for_catch_up(system, VOTERS + READERS)
 }
 
 /// Waits until the observers among the first `hosts` hosts have caught up with the leader.
-fn until_all_have_all(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
+fn wait_for_catch_up(system: &ours::Skein, hosts: usize) -> Result<(), BenchError> {
     let written = system.cluster.status(system.leader()?)?["revision"].as_u64();
     let has_caught_up = |index: usize| {
         let status = system.cluster.status(index)?;
@@ -186,17 +192,17 @@ impl Clusters {
         cores: &Cores,
         clients: usize,
         Rounds { count: turns, length }: Rounds,
-        kinds: &[Kind],
+        kinds: &[RoundKind],
     ) -> Result<(), BenchError> {
         let mut rounds = vec![Vec::new(); kinds.len()];
         for round in 0..turns {
             for step in 0..kinds.len() {
                 let index = (round + step) % kinds.len();
-                until_all_have_all(&self.observed, ALL)?;
+                wait_for_catch_up(&self.observed, OBSERVED_HOSTS)?;
                 rounds[index].push(match kinds[index] {
-                    Kind::Plain => measure(&self.plain, clients, length, cores)?,
-                    Kind::Beside => self.measure_beside(clients, length, cores)?,
-                    Kind::Observed => measure(&self.observed, clients, length, cores)?,
+                    RoundKind::Plain => measure(&self.plain, clients, length, cores)?,
+                    RoundKind::WithNeighbour => self.measure_with_neighbour(clients, length, cores)?,
+                    RoundKind::Observed => measure(&self.observed, clients, length, cores)?,
                 });
             }
         }
@@ -206,19 +212,19 @@ impl Clusters {
     }
 
     /// Pins the load generator and the voters of the two measured clusters to one core, and the rest to the others.
-    fn divide(&self, cores: &Cores) -> Result<(), BenchError> {
+    fn pin_to_cores(&self, cores: &Cores) -> Result<(), BenchError> {
         pin_process(std::process::id().cast_signed(), &cores.voters)?;
 
         for (system, voters) in [(&self.plain, VOTERS), (&self.observed, VOTERS), (&self.neighbour, 0)] {
-            for (index, host) in system.cluster.bed.hosts().iter().enumerate() {
+            for (index, host) in system.cluster.testbed.hosts().iter().enumerate() {
                 let (set, mask) = if index < voters {
-                    (&cores.voters, 1 << cores.disk)
+                    (&cores.voters, 1 << cores.disk_core)
                 } else {
                     (&cores.others, cores.mask())
                 };
 
-                pin_process(agent(&system.cluster, index)?, set)?;
-                receive_on(host, mask)?;
+                pin_process(agent_pid(&system.cluster, index)?, set)?;
+                steer_packets(host, mask)?;
             }
         }
 
@@ -226,16 +232,16 @@ impl Clusters {
     }
 
     /// Measures the cluster without observers, while the same number of clients write to the neighbour.
-    fn measure_beside(
+    fn measure_with_neighbour(
         &self,
         clients: usize,
         length: Duration,
         cores: &Cores,
-    ) -> Result<Measured, BenchError> {
+    ) -> Result<Measurement, BenchError> {
         clock::threads(|scope| {
             let neighbour = scope.spawn(|| {
                 sched_setaffinity(Pid::from_raw(0), &cores.others).map_err(io::Error::from)?;
-                load::round(&self.neighbour, Work::PutAgain, clients, length)
+                load::round(&self.neighbour, Workload::Overwrite, clients, length)
             });
             let measured = measure(&self.plain, clients, length, cores);
 
@@ -253,7 +259,7 @@ impl Clusters {
 
 /// The core for the voters and the load generator, and the remaining cores.
 struct Cores {
-    disk: usize,
+    disk_core: usize,
     count: usize,
     voters: CpuSet,
     others: CpuSet,
@@ -271,16 +277,16 @@ impl Cores {
 
         // On a single-core machine, both sets contain that core.
         let others = set(&|core| core != disk || count == 1).map_err(io::Error::from)?;
-        Ok(Cores { disk, count, voters, others })
+        Ok(Cores { disk_core: disk, count, voters, others })
     }
 
     /// The CPU ticks of all cores except the voters' (proc_stat(5)).
     fn ticks(&self) -> io::Result<Ticks> {
-        let mut ticks = Ticks { busy: 0.0, all: 0.0 };
+        let mut ticks = Ticks { busy: 0.0, total: 0.0 };
         for line in std::fs::read_to_string("/proc/stat")?.lines() {
             let mut words = line.split_whitespace();
             let core = words.next().and_then(|name| name.strip_prefix("cpu")?.parse::<usize>().ok());
-            if core.is_none_or(|core| core == self.disk) {
+            if core.is_none_or(|core| core == self.disk_core) {
                 continue;
             }
 
@@ -289,7 +295,7 @@ impl Cores {
 
             // Subtract idle and iowait time.
             ticks.busy += total - spent.iter().skip(3).take(2).sum::<f64>();
-            ticks.all += total;
+            ticks.total += total;
         }
 
         Ok(ticks)
@@ -297,12 +303,12 @@ impl Cores {
 
     /// The other cores as a kernel CPU mask.
     fn mask(&self) -> u64 {
-        ((1 << self.count.min(63)) - 1) & !(1 << self.disk)
+        ((1 << self.count.min(63)) - 1) & !(1 << self.disk_core)
     }
 }
 
 /// Summarizes which nodes the observers replicate from.
-fn sources(system: &ours::Ours) -> Result<String, BenchError> {
+fn replication_sources(system: &ours::Skein) -> Result<String, BenchError> {
     let leader = system.leader()?;
     let names: Vec<serde_json::Value> = (0..VOTERS)
         .map(|index| Ok(system.cluster.status(index)?["node"].clone()))
@@ -311,7 +317,7 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     let mut from_voters = 0;
     let mut from_observers = 0;
 
-    for index in VOTERS..ALL {
+    for index in VOTERS..OBSERVED_HOSTS {
         let from = &system.cluster.status(index)?["feed"]["from"];
         match names.iter().position(|name| name == from) {
             Some(voter) if voter == leader => from_leader += 1,
@@ -326,15 +332,15 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
 }
 
 /// Measures the agents' idle CPU use, which is a significant part of their use under write load.
-fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
-    let pids = (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
-    let cpu_times = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
-    std::thread::sleep(ROUND);
+fn measure_idle(system: &ours::Skein, hosts: usize) -> Result<(), BenchError> {
+    let pids = (0..hosts).map(|index| agent_pid(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
+    let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
+    std::thread::sleep(ROUND_LENGTH);
 
     let before = cpu_times();
-    std::thread::sleep(ROUND);
+    std::thread::sleep(ROUND_LENGTH);
 
-    let share = |(now, before)| (now - before) / ROUND.as_secs_f64() * 100.0;
+    let share = |(now, before)| (now - before) / ROUND_LENGTH.as_secs_f64() * 100.0;
     let shares: Vec<f64> = cpu_times().into_iter().zip(before).map(share).collect();
     let leader = shares[system.leader()?];
     let mean = shares.iter().sum::<f64>() / hosts as f64;
@@ -344,11 +350,12 @@ fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
 }
 
 /// Prints the results of each kind. Each is compared with the earlier kinds by the median of the per-turn rate ratios.
-fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
+fn print(clients: usize, kinds: &[RoundKind], measured: &[Vec<Measurement>]) {
     for (index, (kind, rounds)) in kinds.iter().zip(measured).enumerate() {
         let figures = load::median(rounds.iter().map(|round| round.figures).collect());
-        let sum = |value: &dyn Fn(&Measured) -> f64| rounds.iter().map(value).sum::<f64>();
-        let micros_per_write = |cpu: &dyn Fn(&Measured) -> f64| sum(cpu) * 1e6 / sum(&|round| round.writes);
+        let sum = |value: &dyn Fn(&Measurement) -> f64| rounds.iter().map(value).sum::<f64>();
+        let micros_per_write =
+            |cpu: &dyn Fn(&Measurement) -> f64| sum(cpu) * 1e6 / sum(&|round| round.writes);
         let rates: Vec<u64> = rounds.iter().map(|round| round.figures.rate as u64).collect();
 
         let comparisons = measured[..index].iter().map(|other| {
@@ -364,30 +371,32 @@ fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
             micros_per_write(&|round| round.cpu.leader),
             micros_per_write(&|round| round.cpu.voter),
             micros_per_write(&|round| round.cpu.observer),
-            sum(&|round| round.busy) / rounds.len() as f64 * 100.0,
+            sum(&|round| round.other_cores_utilization) / rounds.len() as f64 * 100.0,
             comparisons.collect::<Vec<_>>().join(", "),
         );
     }
 }
 
-fn agent(cluster: &Cluster, index: usize) -> Result<i32, BenchError> {
-    idle::machine_pid(cluster, index).ok_or_else(|| io::Error::other("an agent is not running").into())
+fn agent_pid(cluster: &Cluster, index: usize) -> Result<i32, BenchError> {
+    idle::agent_pid_on_machine(cluster, index)
+        .ok_or_else(|| io::Error::other("an agent is not running").into())
 }
 
 fn measure(
-    system: &ours::Ours,
+    system: &ours::Skein,
     clients: usize,
     length: Duration,
     cores: &Cores,
-) -> Result<Measured, BenchError> {
-    let hosts = system.cluster.bed.hosts().len();
-    let pids =
-        (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, BenchError>>()?;
-    let cpu_times = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
+) -> Result<Measurement, BenchError> {
+    let hosts = system.cluster.testbed.hosts().len();
+    let pids = (0..hosts)
+        .map(|index| agent_pid(&system.cluster, index))
+        .collect::<Result<Vec<i32>, BenchError>>()?;
+    let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
     let before = cpu_times();
     let ticks_before = cores.ticks()?;
 
-    let figures = load::round(system, Work::PutAgain, clients, length)?;
+    let figures = load::round(system, Workload::Overwrite, clients, length)?;
     let used: Vec<f64> = cpu_times().iter().zip(before).map(|(now, before)| now - before).collect();
     let busy = cores.ticks()?.share_since(&ticks_before);
 
@@ -397,18 +406,23 @@ fn measure(
     let cpu = CpuSeconds { leader: used[leader], voter: mean(&voters), observer: mean(&used[VOTERS..]) };
 
     // The warm-up adds a fifth to the round.
-    Ok(Measured { figures, writes: figures.rate * length.as_secs_f64() * 1.2, cpu, busy })
+    Ok(Measurement {
+        figures,
+        writes: figures.rate * length.as_secs_f64() * 1.2,
+        cpu,
+        other_cores_utilization: busy,
+    })
 }
 
 /// The busy and total time of the other cores since boot, in clock ticks.
 struct Ticks {
     busy: f64,
-    all: f64,
+    total: f64,
 }
 
 impl Ticks {
     fn share_since(&self, before: &Ticks) -> f64 {
-        (self.busy - before.busy) / (self.all - before.all).max(1.0)
+        (self.busy - before.busy) / (self.total - before.total).max(1.0)
     }
 }
 
@@ -448,7 +462,7 @@ fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
 }
 
 /// Steers a host's received packets to the cores in this mask.
-fn receive_on(host: &Host, mask: u64) -> Result<(), BenchError> {
+fn steer_packets(host: &Host, mask: u64) -> Result<(), BenchError> {
     let set = format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
     if host.run(["sh", "-c", set.as_str()])?.success() {
         Ok(())

@@ -13,33 +13,33 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::super::{BenchError, Cluster};
 use super::load::Client;
-use super::{Access, System, stream};
-use crate::Bed;
+use super::{ClientSettings, System, stream};
+use crate::Testbed;
 use crate::http::Api;
 
 const API_PORT: u16 = 6443;
 
-pub struct Ours {
+pub struct Skein {
     pub cluster: Cluster,
-    pub access: Access,
+    pub access: ClientSettings,
     written: AtomicU64,
 }
 
-impl Ours {
-    pub fn start(directory: &Path) -> Result<Ours, BenchError> {
+impl Skein {
+    pub fn start(directory: &Path) -> Result<Skein, BenchError> {
         let cluster = Cluster::form("bench-ours", directory)?;
-        Ours::of(cluster)
+        Skein::from_cluster(cluster)
     }
 
     /// Wraps a running cluster.
-    pub fn of(cluster: Cluster) -> Result<Ours, BenchError> {
+    pub fn from_cluster(cluster: Cluster) -> Result<Skein, BenchError> {
         let access = access(&cluster.api(0))?;
-        Ok(Ours { cluster, access, written: AtomicU64::new(0) })
+        Ok(Skein { cluster, access, written: AtomicU64::new(0) })
     }
 }
 
 /// The administrator's TLS settings, which are valid for any agent.
-pub fn access(api: &Api) -> Result<Access, BenchError> {
+pub fn access(api: &Api) -> Result<ClientSettings, BenchError> {
     let config = api.get("/skein/v1/kubeconfig")?;
     let text = |value: &serde_json::Value| {
         let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str().unwrap_or_default());
@@ -54,7 +54,7 @@ pub fn access(api: &Api) -> Result<Access, BenchError> {
         protocol::ALPN,
     )?;
 
-    Ok(Access { tls, server_name: Some(agent::keyring::pki::SERVER_NAME), port: API_PORT })
+    Ok(ClientSettings { tls, server_name: Some(agent::keyring::pki::SERVER_NAME), port: API_PORT })
 }
 
 /// The same configuration for a client without a certificate.
@@ -83,16 +83,16 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
     }
 }
 
-impl System for Ours {
+impl System for Skein {
     fn name(&self) -> &'static str {
         "ours"
     }
 
-    fn bed(&self) -> &Bed {
-        &self.cluster.bed
+    fn testbed(&self) -> &Testbed {
+        &self.cluster.testbed
     }
 
-    fn written(&self) -> &AtomicU64 {
+    fn written_keys(&self) -> &AtomicU64 {
         &self.written
     }
 
@@ -103,14 +103,14 @@ impl System for Ours {
     async fn connect(&self, host: usize) -> Result<Client, BenchError> {
         let address = SocketAddr::new(self.host(host).address().into(), self.access.port);
         let client = stream::Client::connect(&self.access, address).await;
-        Ok(Client::Ours(client.map_err(std::io::Error::other)?))
+        Ok(Client::Skein(client.map_err(std::io::Error::other)?))
     }
 
     fn leader(&self) -> Result<usize, BenchError> {
         let status = (0..3).find_map(|index| {
             let status = self.cluster.status(index).ok()?;
             let name = status["leader"].as_str()?.to_owned();
-            self.bed().hosts().iter().position(|host| host.name() == name)
+            self.testbed().hosts().iter().position(|host| host.name() == name)
         });
         status.ok_or_else(|| BenchError::Io(std::io::Error::other("there is no leader")))
     }

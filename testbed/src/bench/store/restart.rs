@@ -14,22 +14,22 @@ use super::{System, etcd, load, ours, returning};
 use crate::clock;
 
 const OBJECTS: u64 = 1_000_000;
-const EACH: u64 = 500;
-const UNDER_WAY: usize = 4;
+const BATCH_SIZE: u64 = 500;
+const MAX_IN_FLIGHT: usize = 4;
 /// By default, etcd takes a snapshot every 100,000 entries, and replays the log from there at startup. Each entry has
 /// 128 objects here, so this count gives the same number of objects per snapshot as the default.
-const SNAPSHOTS: &str = "--snapshot-count=781";
+const SNAPSHOT_FLAG: &str = "--snapshot-count=781";
 /// The number of restarts of each system.
 const ROUNDS: usize = 3;
 /// The pause between restarts, which lets the restarted member finish its work.
-const REST: Duration = Duration::from_secs(3);
-const LIMIT: Duration = Duration::from_secs(120);
+const RESTART_INTERVAL: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
-    let ours = ours::Ours::start(&directory.join("ours"))?;
+    let ours = ours::Skein::start(&directory.join("ours"))?;
     fill(&ours)?;
 
-    let etcd = with_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOTS])).transpose()?;
+    let etcd = with_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOT_FLAG])).transpose()?;
     if let Some(etcd) = &etcd {
         fill(etcd)?;
     }
@@ -49,7 +49,7 @@ pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
 fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let started_at = clock::now();
-    load::outside(system, async || put_objects(system, leader).await)?;
+    load::run_outside(system, async || put_objects(system, leader).await)?;
 
     let took = started_at.elapsed().as_secs_f64();
     let resident = system.memory("VmRSS:");
@@ -63,7 +63,7 @@ fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
 
 /// Restarts a follower.
 fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
-    std::thread::sleep(REST);
+    std::thread::sleep(RESTART_INTERVAL);
     let victim = (system.leader()? + 1) % 3;
     let host = system.host(victim);
     let first_touches = [touch_memory(), touch_memory()];
@@ -72,23 +72,22 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let started_at = clock::now();
     system.start_member(victim)?;
 
-    let served = clock::poll(LIMIT, Duration::from_millis(10), || {
-        load::outside(system, async || {
+    let served = clock::poll(TIMEOUT, Duration::from_millis(10), || {
+        load::run_outside(system, async || {
             let client = system.connect(victim).await?;
             client.get(&key(OBJECTS - 1), true).await.map_err(|error| std::io::Error::other(error).into())
         })
         .ok()
     });
 
-    served.ok_or_else(|| BenchError::Late {
+    served.ok_or_else(|| BenchError::Timeout {
         what: "the restarted node to respond".into(),
-        limit: LIMIT,
-        logs: system.bed().directory().to_owned(),
+        limit: TIMEOUT,
+        logs: system.testbed().directory().to_owned(),
     })?;
 
     let took = started_at.elapsed().as_millis();
-    let used =
-        host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, processor_ms);
+    let used = host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, cpu_ms);
     println!(
         "{}: a restarted node serves all objects after {took} ms, {used} ms of CPU time (first access to a memory page took \
          {first_touches:.1?} µs in successive samples)",
@@ -114,7 +113,7 @@ fn touch_memory() -> f64 {
 }
 
 /// A process's user and system CPU time in milliseconds, with a resolution of 10 ms. It excludes other processes.
-fn processor_ms(pid: i32) -> u64 {
+fn cpu_ms(pid: i32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).map(|ticks| ticks * 10).sum()
@@ -127,16 +126,16 @@ fn key(number: u64) -> Vec<u8> {
 async fn put_objects<S: System>(system: &S, leader: usize) -> Result<(), BenchError> {
     let client = system.connect(leader).await?;
     let mut writes = tokio::task::JoinSet::new();
-    for first in (0..OBJECTS).step_by(EACH as usize) {
+    for first in (0..OBJECTS).step_by(BATCH_SIZE as usize) {
         let object = |number: u64| {
             let value = (0..1024u64).map(|at| (at ^ number.rotate_left(at as u32 % 64)) as u8).collect();
             (key(number), value)
         };
-        let objects = (first..first + EACH).map(object).collect();
+        let objects = (first..first + BATCH_SIZE).map(object).collect();
         let client = client.clone();
         clock::spawn_in(&mut writes, async move { client.put_all(objects).await });
 
-        while writes.len() >= UNDER_WAY {
+        while writes.len() >= MAX_IN_FLIGHT {
             if let Some(done) = writes.join_next().await {
                 done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
             }

@@ -13,15 +13,15 @@ use super::{System, load, ours};
 use crate::clock;
 
 const WRITERS: usize = 16;
-/// Large enough that the entries which the voter misses during `AWAY` are no longer in the log. The same keys are
+/// Large enough that the entries which the voter misses during `DOWNTIME` are no longer in the log. The same keys are
 /// rewritten, so the size of the state stays constant.
 const VALUE_BYTES: usize = 32 << 10;
 const KEYS: u64 = 500;
 /// The pause between one writer's writes, for about 10 MB per second in total.
-const PAUSE: Duration = Duration::from_millis(50);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Longer than `raft_store::timing::PEER_RETENTION_MS`.
-const AWAY: Duration = Duration::from_secs(15);
-const LIMIT: Duration = Duration::from_secs(180);
+const DOWNTIME: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The state that the writers share with the measurement.
 #[derive(Default)]
@@ -31,13 +31,13 @@ struct WriteLoad {
     completed: AtomicU64,
 }
 
-pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
+pub fn run(system: &ours::Skein, directory: &Path) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let follower = (leader + 1) % 3;
     measure(system, "a voter that was down catches up in", || {
         let host = system.host(follower);
         host.stop_agent(Signal::SIGTERM)?;
-        std::thread::sleep(AWAY);
+        std::thread::sleep(DOWNTIME);
 
         let revision = system.cluster.status(leader)?["revision"].as_u64();
         host.start_agent()?;
@@ -47,10 +47,10 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
             let status = system.cluster.status(follower).ok()?;
             (status["revision"].as_u64() >= revision).then_some(())
         };
-        let caught_up = clock::poll(LIMIT, Duration::from_millis(20), has_caught_up);
-        caught_up.ok_or_else(|| BenchError::Late {
+        let caught_up = clock::poll(TIMEOUT, Duration::from_millis(20), has_caught_up);
+        caught_up.ok_or_else(|| BenchError::Timeout {
             what: "the voter to catch up".into(),
-            limit: LIMIT,
+            limit: TIMEOUT,
             logs: directory.to_owned(),
         })?;
 
@@ -59,7 +59,7 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
 
     measure(system, "a backup takes", || {
         let started_at = clock::now();
-        system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).limit(LIMIT).ok()?;
+        system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).timeout(TIMEOUT).ok()?;
         let took = started_at.elapsed();
         std::fs::remove_file(system.host(leader).srv_path().join("all"))?;
         Ok(took)
@@ -68,7 +68,7 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
 
 /// Runs `work` under write load, and prints its effect on the writers and the members.
 fn measure(
-    system: &ours::Ours,
+    system: &ours::Skein,
     what: &str,
     work: impl FnOnce() -> Result<Duration, BenchError>,
 ) -> Result<(), BenchError> {
@@ -84,7 +84,7 @@ fn measure(
     let write_load = WriteLoad::default();
     let took = clock::threads(|scope| {
         let writing =
-            scope.spawn(|| load::outside(system, async || write(system, leader, &write_load).await));
+            scope.spawn(|| load::run_outside(system, async || write(system, leader, &write_load).await));
         let took = work();
         write_load.stop.store(true, Ordering::Relaxed);
 
@@ -106,7 +106,7 @@ fn measure(
 }
 
 async fn write(
-    system: &ours::Ours,
+    system: &ours::Skein,
     leader: usize,
     WriteLoad { stop, slowest_ms, completed }: &WriteLoad,
 ) -> Result<(), BenchError> {
@@ -123,7 +123,7 @@ async fn write(
                 let started_at = clock::now();
                 let done = client.put(key.as_bytes(), &[next as u8; VALUE_BYTES]).await;
                 let took = started_at.elapsed();
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(WRITE_INTERVAL).await;
                 done.map(|()| took)
             });
         }

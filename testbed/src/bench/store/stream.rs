@@ -11,19 +11,19 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::Access;
+use super::ClientSettings;
 use crate::clock;
 
-type Asked = (Ask, oneshot::Sender<Answer>);
+type PendingRequest = (Ask, oneshot::Sender<Answer>);
 
 /// A connection; clones share it.
 #[derive(Clone)]
 pub struct Client {
-    asks: mpsc::UnboundedSender<Asked>,
+    requests: mpsc::UnboundedSender<PendingRequest>,
 }
 
 impl Client {
-    pub async fn connect(access: &Access, address: SocketAddr) -> Result<Client, String> {
+    pub async fn connect(access: &ClientSettings, address: SocketAddr) -> Result<Client, String> {
         let text = |error: std::io::Error| error.to_string();
         let tcp = TcpStream::connect(address).await.map_err(text)?;
         tcp.set_nodelay(true).map_err(text)?;
@@ -38,12 +38,12 @@ impl Client {
             }
         });
 
-        Ok(Client { asks: requests })
+        Ok(Client { requests })
     }
 
-    pub async fn ask(&self, ask: Ask) -> Result<Answer, String> {
+    pub async fn request(&self, ask: Ask) -> Result<Answer, String> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.asks.send((ask, reply));
+        let _ = self.requests.send((ask, reply));
         answer.await.map_err(|_| "the connection ended".into())
     }
 
@@ -59,7 +59,7 @@ impl Client {
     }
 
     pub async fn transact(&self, transaction: Transaction) -> Result<(), String> {
-        match self.ask(Ask::Transact(transaction)).await? {
+        match self.request(Ask::Transact(transaction)).await? {
             Answer::Done { .. } => Ok(()),
             answer => Err(format!("{answer:?}")),
         }
@@ -68,7 +68,7 @@ impl Client {
     /// Reads a key and returns the size of its value in bytes.
     pub async fn get(&self, key: &[u8], local: bool) -> Result<usize, String> {
         let read = if local { Read::Local } else { Read::Linearizable };
-        match self.ask(Ask::Get { key: Key::from(key), read }).await? {
+        match self.request(Ask::Get { key: Key::from(key), read }).await? {
             Answer::Entry { entry, .. } => Ok(entry.map_or(0, |entry| entry.0.value().len())),
             answer => Err(format!("{answer:?}")),
         }
@@ -77,7 +77,7 @@ impl Client {
 
 async fn drive(
     mut stream: TlsStream<TcpStream>,
-    mut requests: mpsc::UnboundedReceiver<Asked>,
+    mut requests: mpsc::UnboundedReceiver<PendingRequest>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut waiting: HashMap<u64, oneshot::Sender<Answer>> = HashMap::new();
     let mut input = Vec::new();

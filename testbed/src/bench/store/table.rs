@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use super::super::BenchError;
-use super::disk::Syncs;
-use super::load::{self, Figures};
+use super::disk::SyncLatencies;
+use super::load::{self, RoundResult};
 
 /// Measures one round of one system.
-pub type Round<'a> = &'a dyn Fn() -> Result<Figures, BenchError>;
+pub type Round<'a> = &'a dyn Fn() -> Result<RoundResult, BenchError>;
 
 /// One row: an operation with a number of clients.
 pub struct Row<'a> {
@@ -18,7 +18,7 @@ pub struct Row<'a> {
     pub disk: Option<&'a Path>,
 }
 
-pub fn header(peer: &str) {
+pub fn print_header(peer: &str) {
     println!("{:<8} {:>7} | {:>34} | {peer:>34} | {:>6} {:>6}", "work", "clients", "ours", "ops", "p99");
 }
 
@@ -30,7 +30,7 @@ impl Row<'_> {
         let mut peer_rounds = Vec::new();
         let mut syncs = Vec::new();
         for round in 0..rounds {
-            syncs.extend(disk.map(Syncs::measure).transpose()?);
+            syncs.extend(disk.map(SyncLatencies::measure).transpose()?);
             for step in 0..2 {
                 if (round + step) % 2 == 0 {
                     skein_rounds.push(skein()?);
@@ -40,7 +40,7 @@ impl Row<'_> {
             }
         }
 
-        let rates = |rounds: &[Figures]| rounds.iter().map(|round| round.rate as u64).collect::<Vec<_>>();
+        let rates = |rounds: &[RoundResult]| rounds.iter().map(|round| round.rate as u64).collect::<Vec<_>>();
         let mut details = format!("rounds: ours {:?}/s", rates(&skein_rounds));
         let skein_rounds = load::median(skein_rounds);
         if peer.is_some() {
@@ -57,7 +57,7 @@ impl Row<'_> {
 
         println!("{:<8} {:>7} | {details}", "", "");
         if !syncs.is_empty() {
-            println!("{:<8} {:>7} | {}", "", "", Syncs::joined(syncs));
+            println!("{:<8} {:>7} | {}", "", "", SyncLatencies::merge(syncs));
         }
 
         Ok(())

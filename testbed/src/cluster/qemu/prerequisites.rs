@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::cluster::error::{ClusterError, at};
+use crate::cluster::error::{ClusterError, file_error};
 use crate::cluster::{MachineSize, System};
 use crate::process;
 
@@ -23,7 +23,7 @@ pub fn check_programs(systems: &[System]) -> Result<(), ClusterError> {
 
     for (program, package) in emulators.chain(tools) {
         let found = Command::new(program).arg("-h").output();
-        found.map_err(|source| ClusterError::Missing { program, package, source })?;
+        found.map_err(|source| ClusterError::MissingProgram { program, package, source })?;
     }
     Ok(())
 }
@@ -32,7 +32,7 @@ pub fn check_programs(systems: &[System]) -> Result<(), ClusterError> {
 pub fn build_disks(systems: &[System], cache: &Path, scratch: &Path) -> Result<(), ClusterError> {
     for (name, text) in SCRIPTS {
         let path = scratch.join(name);
-        fs::write(&path, text).map_err(at(&path))?;
+        fs::write(&path, text).map_err(file_error(&path))?;
     }
 
     let script = scratch.join("image.sh");
@@ -41,9 +41,9 @@ pub fn build_disks(systems: &[System], cache: &Path, scratch: &Path) -> Result<(
         build.arg(&script).arg(system.directory(cache)).arg(system.name());
         build.stdin(Stdio::null()).stdout(io::stderr());
 
-        if !build.status().map_err(at(&script))?.success() {
+        if !build.status().map_err(file_error(&script))?.success() {
             let name = system.name();
-            return Err(ClusterError::Seen(format!(
+            return Err(ClusterError::Unexpected(format!(
                 "cannot build the disk of {name}: see the messages above"
             )));
         }
@@ -85,7 +85,7 @@ mod tests {
     use super::parse_version;
 
     #[test]
-    fn the_version_of_qemu_is_read_as_numbers() {
+    fn qemu_version_is_parsed() {
         assert_eq!(parse_version("QEMU emulator version 7.2.22 (Debian 1:7.2+dfsg-7)\n"), Some((7, 2)));
         assert_eq!(parse_version("QEMU emulator version 10.0.2\n"), Some((10, 0)));
         assert_eq!(parse_version("command not found"), None);

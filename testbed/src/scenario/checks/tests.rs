@@ -13,13 +13,13 @@ fn instance(node: &str, first_ms: u64, last_ms: u64) -> Instance {
     Instance { pod: "fenced-0".into(), node: node.into(), first_ms, last_ms }
 }
 
-fn good() -> Histories {
+fn valid_histories() -> Histories {
     let writes =
         || Durability { acknowledged: (0..20).map(|n| (n, n)).collect(), found: Some((0..25).collect()) };
     let crossing = |at_ms, barrier| {
         let node = "host1".into();
         let target = "10.42.0.9".into();
-        Crossing { at_ms, barrier, node, target, control: true, crossed: false }
+        IsolationAttempt { at_ms, barrier, node, target, control: true, crossed: false }
     };
 
     let other_ordinal = Instance { pod: "fenced-1".into(), ..instance("host3", 0, 30_000) };
@@ -28,12 +28,12 @@ fn good() -> Histories {
         writes: writes(),
         pushes: writes(),
         instances: ["a", "b", "c"].map(String::from).into_iter().zip(instances).collect(),
-        holders: vec![Holders { at_ms: 0, address: "10.77.0.200".into(), answers: set(&["aa"]) }],
+        holders: vec![AddressHolders { at_ms: 0, address: "10.77.0.200".into(), answers: set(&["aa"]) }],
         isolation: (0..10)
             .flat_map(|at| [crossing(at, Barrier::Policy), crossing(at, Barrier::Network)])
             .collect(),
         changes: vec![Change { current: set(&["host1"]), ..Change::default() }],
-        settlings: vec![Settling { at_ms: 0, took_ms: 900, problems: Vec::new() }],
+        settlings: vec![ConvergenceWait { at_ms: 0, took_ms: 900, problems: Vec::new() }],
         alarms: [("host1".into(), set(&[]))].into(),
         before: [("host1".into(), set(&["interface eth0"]))].into(),
         after: [("host4".into(), Ok(set(&["interface eth0"])))].into(),
@@ -41,8 +41,8 @@ fn good() -> Histories {
 }
 
 /// The checks that do not pass after a change to the good history.
-fn spoiled(change: impl FnOnce(&mut Histories)) -> Vec<(String, Verdict)> {
-    let mut histories = good();
+fn failing_checks(change: impl FnOnce(&mut Histories)) -> Vec<(String, Verdict)> {
+    let mut histories = valid_histories();
     change(&mut histories);
     let checks = all(&histories, END_MS, 0).into_iter().filter(|check| check.verdict != Verdict::Passed);
     checks.map(|check| (check.name, check.verdict)).collect()
@@ -51,8 +51,8 @@ fn spoiled(change: impl FnOnce(&mut Histories)) -> Vec<(String, Verdict)> {
 type Edit = fn(&mut Histories);
 
 #[test]
-fn each_violation_fails_its_checker_and_no_other() {
-    assert_eq!(spoiled(|_| {}), []);
+fn violation_fails_only_its_checker() {
+    assert_eq!(failing_checks(|_| {}), []);
 
     let cases: [(&str, Edit); 12] = [
         ("writes", |h| h.writes.found = Some((1..20).collect())),
@@ -70,7 +70,7 @@ fn each_violation_fails_its_checker_and_no_other() {
     ];
 
     for (name, change) in cases {
-        assert_eq!(spoiled(change), [(name.to_owned(), Verdict::Failed)]);
+        assert_eq!(failing_checks(change), [(name.to_owned(), Verdict::Failed)]);
     }
 }
 
@@ -88,9 +88,9 @@ fn too_little_data_is_inconclusive() {
     ];
 
     for (name, change) in cases {
-        assert_eq!(spoiled(change), [(name.to_owned(), Verdict::Inconclusive)]);
+        assert_eq!(failing_checks(change), [(name.to_owned(), Verdict::Inconclusive)]);
     }
 
-    let prober_died_early = isolation("policy", Barrier::Policy, &good().isolation, 3_600_000);
+    let prober_died_early = isolation("policy", Barrier::Policy, &valid_histories().isolation, 3_600_000);
     assert_eq!(prober_died_early.verdict, Verdict::Inconclusive);
 }

@@ -323,7 +323,7 @@ pub fn pagination_is_consistent_across_agents(world: &World) {
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "a"]);
     world.apply(0, &map("a"));
 
-    let put = world.api(1).ask("PUT", &format!("{maps}/a"), "application/json", &before.to_string());
+    let put = world.api(1).request("PUT", &format!("{maps}/a"), "application/json", &before.to_string());
     let refused = put.unwrap_err().to_string();
     assert!(refused.contains("409") && refused.contains("deleted and recreated"), "{refused}");
 }

@@ -116,7 +116,7 @@ pub fn conflicts_are_reported_and_managed_fields_hidden(world: &World) {
 
 pub fn size_limit_covers_dry_runs_and_managed_fields(world: &World) {
     let send = |method: &str, path: &str, media: &str, body: &Value| {
-        world.api(0).ask(method, path, media, &body.to_string())
+        world.api(0).request(method, path, media, &body.to_string())
     };
     let mut web = app("ssa-large", 0);
     web["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["a".repeat(2 << 20)]);

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction};
 use testbed::bench::store::stream::Client;
-use testbed::bench::store::{Access, ours};
+use testbed::bench::store::{ClientSettings, ours};
 use testbed::clock;
 
 use crate::support::world::World;
@@ -33,45 +33,45 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
 
         for (index, client) in clients.iter().enumerate() {
             let key = format!("stream/{index}");
-            let answer = client.ask(Ask::Transact(put(&key, "value"))).await.unwrap();
+            let answer = client.request(Ask::Transact(put(&key, "value"))).await.unwrap();
             let Answer::Done { revision } = answer else { panic!("{answer:?}") };
 
             for other in &clients {
                 for read in [Read::Linearizable, Read::AtLeast(revision)] {
-                    let answer = other.ask(get(&key, read)).await.unwrap();
+                    let answer = other.request(get(&key, read)).await.unwrap();
                     assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");
                 }
             }
 
-            let again = client.ask(Ask::Transact(put(&key, "value"))).await.unwrap();
+            let again = client.request(Ask::Transact(put(&key, "value"))).await.unwrap();
             assert!(matches!(again, Answer::CompareFailed { index: 0, .. }), "{again:?}");
         }
 
         let start = Key::from("stream/");
         let end = Key::from("stream0");
         let answer =
-            clients[1].ask(Ask::Range { start: start.clone(), end, limit: 2, read: Read::Local }).await;
+            clients[1].request(Ask::Range { start: start.clone(), end, limit: 2, read: Read::Local }).await;
         assert!(matches!(answer, Ok(Answer::Refused(_))), "the end lies outside: {answer:?}");
 
         let range = Ask::Range { start, end: Key::from("stream/~"), limit: 2, read: Read::Linearizable };
-        match clients[1].ask(range).await.unwrap() {
+        match clients[1].request(range).await.unwrap() {
             Answer::Entries { entries, more: true, .. } => assert_eq!(entries.len(), 2),
             answer => panic!("{answer:?}"),
         }
 
         for ask in [get("o/core/namespaces/default", Read::Local), Ask::Transact(put("o/x", "y"))] {
-            let answer = clients[0].ask(ask).await.unwrap();
+            let answer = clients[0].request(ask).await.unwrap();
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
 
-        let anonymous = Access {
+        let anonymous = ClientSettings {
             tls: Arc::new(ours::without_certificate(&access.tls)),
             server_name: access.server_name,
             port: access.port,
         };
 
         let answer = match Client::connect(&anonymous, address(0)).await {
-            Ok(client) => client.ask(get("stream/0", Read::Local)).await,
+            Ok(client) => client.request(get("stream/0", Read::Local)).await,
             Err(error) => Err(error),
         };
         assert!(answer.is_err(), "{answer:?}");
@@ -92,18 +92,18 @@ fn stream_waits_for_a_revision_until_timeout() {
     let steps = async {
         let near = Client::connect(&access, address(0)).await.unwrap();
         let far = Client::connect(&access, address(2)).await.unwrap();
-        let now = match near.ask(Ask::Transact(put("stream/first", "1"))).await.unwrap() {
+        let now = match near.request(Ask::Transact(put("stream/first", "1"))).await.unwrap() {
             Answer::Done { revision } => revision,
             answer => panic!("{answer:?}"),
         };
         let expected = Revision(now.0 + AHEAD);
-        let mut pending = std::pin::pin!(far.ask(get("stream/last", Read::AtLeast(expected))));
+        let mut pending = std::pin::pin!(far.request(get("stream/last", Read::AtLeast(expected))));
 
         // A later request is answered while this one is pending.
         let seen = tokio::select! {
             biased;
             answer = &mut pending => panic!("it did not wait: {answer:?}"),
-            answer = far.ask(get("stream/first", Read::Local)) => answer.unwrap(),
+            answer = far.request(get("stream/first", Read::Local)) => answer.unwrap(),
         };
         assert!(matches!(seen, Answer::Entry { revision, .. } if revision < expected), "{seen:?}");
 
@@ -117,7 +117,7 @@ fn stream_waits_for_a_revision_until_timeout() {
         }
 
         let started = clock::now();
-        let answer = far.ask(get("stream/last", Read::AtLeast(Revision(expected.0 + 1_000_000)))).await;
+        let answer = far.request(get("stream/last", Read::AtLeast(Revision(expected.0 + 1_000_000)))).await;
         assert!(matches!(answer, Ok(Answer::NoLeader(_))), "{answer:?}");
 
         let waited = started.elapsed();
@@ -146,14 +146,14 @@ fn leader_without_followers_fails_and_recovers() {
 
         let others = (0..3).filter(|index| *index != leader).map(|index| Paused::new(&world, index));
         let others: Vec<Paused> = others.collect();
-        let answer = client.ask(Ask::Transact(put("stream/silence", "value"))).await.unwrap();
+        let answer = client.request(Ask::Transact(put("stream/silence", "value"))).await.unwrap();
         assert!(matches!(answer, Answer::NoLeader(_) | Answer::Unknown(_)), "{answer:?}");
 
         drop(others);
 
         // Until they return, requests fail because there is no leader.
         loop {
-            match client.ask(get("stream/before", Read::Linearizable)).await.unwrap() {
+            match client.request(get("stream/before", Read::Linearizable)).await.unwrap() {
                 Answer::NoLeader(_) => {}
                 answer => {
                     assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");

@@ -52,7 +52,7 @@ fn fill_history(world: &World) {
             let put =
                 |n: u64| Op::Put { key: Key::from(format!("stream/{n}")), value: value.as_str().into() };
             let transaction = Transaction { compares: Vec::new(), ops: (0..500).map(put).collect() };
-            let answer = client.ask(Ask::Transact(transaction)).await.unwrap();
+            let answer = client.request(Ask::Transact(transaction)).await.unwrap();
             assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
         }
     };

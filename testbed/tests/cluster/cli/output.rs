@@ -194,8 +194,9 @@ fn every_patch_type_is_applied(world: &World) {
     let path = format!("{MAPS}/p");
     let data = || api.get(&path).unwrap()["data"].clone();
 
-    let patch =
-        |kind: &str, body: Value| api.ask("PATCH", &path, &format!("application/{kind}"), &body.to_string());
+    let patch = |kind: &str, body: Value| {
+        api.request("PATCH", &path, &format!("application/{kind}"), &body.to_string())
+    };
     let response = patch(
         "json-patch+json",
         json!([
@@ -265,7 +266,7 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     // A field of another writer, which kubectl must preserve.
     let path = "/apis/apps/v1/namespaces/default/deployments/two";
     let added = json!([{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": {"name": "THEIRS", "value": "3"}}]);
-    world.api(1).ask("PATCH", path, "application/json-patch+json", &added.to_string()).unwrap();
+    world.api(1).request("PATCH", path, "application/json-patch+json", &added.to_string()).unwrap();
     let second = two_containers(("small:1", unchanged), ("small:2", env(&[("A", "9"), ("C", "4")])));
     assert_eq!(apply(&second), "deployment.apps/two configured\n");
 

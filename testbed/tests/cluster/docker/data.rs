@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
-use testbed::bed::OUTSIDE;
+use testbed::bed::OUTSIDE_ADDRESS;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, pod};
@@ -119,7 +119,7 @@ fn containers_keep_their_image_and_volumes() {
 
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, Duration::from_secs(10)).unwrap();
+    world.host(0).wait_for_new_agent(agent, Duration::from_secs(10)).unwrap();
     sh.until("skein images -q --no-trunc -f dangling=true", &second);
     assert_eq!(sh.run("skein restart plain; skein exec plain cat /version"), "plain\n2");
 }
@@ -307,7 +307,7 @@ fn udp_flows_reach_a_newly_published_port() {
     let bind = || setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514"));
     let in_container = world.host(0).within(bind).unwrap().unwrap().unwrap();
     let peer = outside();
-    in_container.send_to(b"x", (OUTSIDE, peer.local_addr().unwrap().port())).unwrap();
+    in_container.send_to(b"x", (OUTSIDE_ADDRESS, peer.local_addr().unwrap().port())).unwrap();
     peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
 
     let (_, sender) = peer.recv_from(&mut [0]).unwrap();

@@ -21,7 +21,7 @@ impl Shell<'_> {
     fn attempt(&self, line: &str) -> Result<String, String> {
         // One line copies 200 MB twice through debug builds.
         let command = self.0.host(0).command(["sh", "-ec", &format!("{PRELUDE}{line}")]);
-        let output = command.limit(std::time::Duration::from_secs(180)).run().unwrap();
+        let output = command.timeout(std::time::Duration::from_secs(180)).run().unwrap();
         let text = output.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         if output.success() { Ok(text) } else { Err(text) }
     }
@@ -253,7 +253,7 @@ fn interrupted_copies_fail_cleanly(sh: &Shell<'_>) {
     let upload = sh.stalled_upload("rules");
     let agent = node.agent_pid().unwrap();
     node.kill_agent(Signal::SIGKILL).unwrap();
-    node.agent_after(agent, Duration::from_secs(10)).unwrap();
+    node.wait_for_new_agent(agent, Duration::from_secs(10)).unwrap();
     assert_fails(upload, "the copy is incomplete");
     let is_back = || sh.attempt("skein cp rules:/tmp/big - | tar xO").as_deref() == Ok("whole");
     sh.0.until("the file is unchanged", is_back);

@@ -57,7 +57,7 @@ fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
         let now: u64 = map["data"]["n"].as_str().and_then(|text| text.parse().ok()).unwrap();
         map["data"]["n"] = json!((now + 1).to_string());
 
-        match outcome(&api.ask("PUT", &path, "application/json", &map.to_string())) {
+        match outcome(&api.request("PUT", &path, "application/json", &map.to_string())) {
             Outcome::Done => certain += 1,
             Outcome::Unknown => possible += 1,
             Outcome::Refused => {}
@@ -78,7 +78,7 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
         let victim = world.leader(through).unwrap();
         let agent = world.host(victim).agent_pid().unwrap();
         world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
-        world.host(victim).agent_after(agent, Duration::from_secs(5)).unwrap();
+        world.host(victim).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
         world.until("a leader again", || world.leader(through).is_some());
         killed.push(victim);
     }

@@ -17,7 +17,7 @@ fn single_node_survives_agent_and_host_kills() {
     let before = world.get(0, "pod", "p");
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.host(0).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
 
     let after = world.get(0, "pod", "p");

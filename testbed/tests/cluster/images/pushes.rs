@@ -184,7 +184,7 @@ fn agent_restart_drops_partial_uploads(world: &World, clients: &[Client]) {
 
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.host(0).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
     world.until("the upload is unknown to the new agent", || {
         let result = clients[0].try_request("PATCH", &upload, "", b", another");
         result.is_ok_and(|response| response.code() == "BLOB_UPLOAD_UNKNOWN")

@@ -367,7 +367,7 @@ fn killed_agent_converges_to_the_same_rules() {
 
         let agent = world.host(1).agent_pid().unwrap();
         world.host(1).kill_agent(Signal::SIGKILL).unwrap();
-        world.host(1).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
+        world.host(1).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
     }
 
     world.run(0, &["skein", "scale", "deployment/web", "--replicas", "3"]);

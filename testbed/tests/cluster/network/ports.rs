@@ -176,7 +176,7 @@ fn host_port_survives_agent_restarts() {
     // Nothing that an agent does when it starts takes the port away.
     let agent = world.host(1).agent_pid().unwrap();
     world.host(1).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(1).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
+    world.host(1).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
 
     let name = "after";
     let mut after = pod(name, "true", "Never");
@@ -218,7 +218,7 @@ fn replica_waits_for_a_taken_host_port() {
 
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
+    world.host(0).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the agent is back", || world.status(0).is_some());
 
     let mut after = pod("after", "true", "Never");

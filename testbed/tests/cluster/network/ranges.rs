@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use raft_store::Supported;
 use serde_json::{Value, json};
 use testbed::Kind;
-use testbed::bed::OUTSIDE;
+use testbed::bed::OUTSIDE_ADDRESS;
 
 use crate::network::ports::occupy_port;
 use crate::support::services::{ECHO_SERVER, apply_service};
@@ -217,7 +217,7 @@ fn subnet_of_the_257th_node_works() {
         let request = JoinRequest {
             secret: token.secret.clone(),
             name: format!("absent{number}"),
-            address: (OUTSIDE, 20_000 + number).into(),
+            address: (OUTSIDE_ADDRESS, 20_000 + number).into(),
             api_port: 6443,
             signing_request: pki::signing_request(&pki::new_key().unwrap()).unwrap(),
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::bed::OUTSIDE;
+use testbed::bed::OUTSIDE_ADDRESS;
 
 use crate::support::services::{apply_service, echo_pod};
 use crate::support::shell::sh;
@@ -42,7 +42,7 @@ pub fn session_affinity_and_local_traffic_policy(world: &World) {
         let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
         assert_eq!(
             seen,
-            (host < 2).then(|| format!("{local_pod} {OUTSIDE}")),
+            (host < 2).then(|| format!("{local_pod} {OUTSIDE_ADDRESS}")),
             "the client's address is kept"
         );
     }
@@ -134,7 +134,9 @@ fn load_balancer_address_has_one_reachable_holder() {
             .contains("the address of node host1")
     );
 
-    assert!(world.fails(0, &["skein", "address-pool", "add", &OUTSIDE.to_string()]).contains("a gateway"));
+    assert!(
+        world.fails(0, &["skein", "address-pool", "add", &OUTSIDE_ADDRESS.to_string()]).contains("a gateway")
+    );
     sh(
         world,
         0,
@@ -142,7 +144,7 @@ fn load_balancer_address_has_one_reachable_holder() {
     );
 
     let first = wait_for_holder(world);
-    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE}", names[first])));
+    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE_ADDRESS}", names[first])));
     assert!(
         world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
     );
@@ -153,7 +155,11 @@ fn load_balancer_address_has_one_reachable_holder() {
         world.host(first).start_agent().unwrap();
         world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
     });
-    assert_eq!(responses, [Some(format!("{} {OUTSIDE}", names[first]))], "an agent's restart is not noticed");
+    assert_eq!(
+        responses,
+        [Some(format!("{} {OUTSIDE_ADDRESS}", names[first]))],
+        "an agent's restart is not noticed"
+    );
 
     let others: Vec<&str> =
         names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
@@ -168,7 +174,10 @@ fn load_balancer_address_has_one_reachable_holder() {
     });
 
     let second = wait_for_holder(world);
-    assert!(second != first && responses == [Some(format!("{} {OUTSIDE}", names[second]))], "{responses:?}");
+    assert!(
+        second != first && responses == [Some(format!("{} {OUTSIDE_ADDRESS}", names[second]))],
+        "{responses:?}"
+    );
 
     sh(world, second, &format!("skein delete pod {}", names[second]));
     world.until("it follows its endpoints", || wait_for_holder(world) != second);

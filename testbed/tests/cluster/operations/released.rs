@@ -217,7 +217,7 @@ fn assert_widget_keeps_its_rule_and_owner(world: &World) {
     let apply = |manager: &str, size: i64| {
         let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "spec": {"size": size}});
         let path = format!("{path}?fieldManager={manager}");
-        world.api(0).ask("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
+        world.api(0).request("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
     };
     assert_eq!(world.api(0).get(path).unwrap()["spec"]["size"], 7);
 

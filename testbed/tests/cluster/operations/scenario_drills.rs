@@ -25,7 +25,7 @@ impl Runs<'_> {
     fn expect(&self, code: i32, line: &str, scenario: &str) -> String {
         self.write("scenario.yaml", scenario);
         let command = self.world.host(self.node).command(["sh", "-c", line]);
-        let output = command.limit(Duration::from_secs(240)).run().unwrap();
+        let output = command.timeout(Duration::from_secs(240)).run().unwrap();
         let text = format!("{}{}", output.stderr, output.stdout);
         assert_eq!(output.code(), Some(code), "{text}");
 

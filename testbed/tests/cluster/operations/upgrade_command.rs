@@ -49,7 +49,7 @@ fn upgrade_installs_only_a_valid_binary() {
 
     let upgrade = |words: &str| {
         let line = format!("skein upgrade {words} 2>&1; echo code $?");
-        world.host(0).command(["sh", "-c", &line]).limit(Duration::from_secs(150)).ok().unwrap()
+        world.host(0).command(["sh", "-c", &line]).timeout(Duration::from_secs(150)).ok().unwrap()
     };
     assert!(upgrade("/srv/small.tar").contains("is not a skein binary"));
 

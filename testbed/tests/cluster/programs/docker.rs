@@ -24,7 +24,7 @@ fn cluster(name: &str, programs: &[&str]) -> World {
 /// Whether a script succeeds on the first node, and both of its outputs.
 fn attempt(world: &World, script: &str) -> (bool, String) {
     let command = world.host(0).command(["bash", "-c", &format!("{SET_UP}\n{script}")]);
-    let output = command.limit(Duration::from_secs(180)).run().unwrap();
+    let output = command.timeout(Duration::from_secs(180)).run().unwrap();
     (output.success(), output.stdout)
 }
 

@@ -158,7 +158,7 @@ fn no_file_holds_a_secret_in_plain_text() {
     for index in 0..4 {
         let before = world.host(index).agent_pid().unwrap();
         world.host(index).kill_agent(Signal::SIGKILL).unwrap();
-        world.host(index).agent_after(before, std::time::Duration::from_secs(10)).unwrap();
+        world.host(index).wait_for_new_agent(before, std::time::Duration::from_secs(10)).unwrap();
     }
 
     world.until("a leader", || world.status(0).is_some_and(|status| status["leader"].is_string()));

@@ -306,7 +306,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     let restart_agent = || {
         let before = observer.agent_pid().unwrap();
         observer.kill_agent(Signal::SIGKILL).unwrap();
-        observer.agent_after(before, Duration::from_secs(10)).unwrap();
+        observer.wait_for_new_agent(before, Duration::from_secs(10)).unwrap();
     };
     restart_agent();
     std::fs::write(observer.srv_path().join("exit"), "").unwrap();

@@ -57,7 +57,7 @@ fn stalled_volume_blocks_no_agent_thread() {
     until_prints(world, "skein get events -A", "VolumeFailedDelete");
 
     host.kill_agent(Signal::SIGTERM).unwrap();
-    host.agent_after(Some(agent), TIMEOUT).unwrap();
+    host.wait_for_new_agent(Some(agent), TIMEOUT).unwrap();
     until_prints(world, "skein exec user echo adopted", "adopted");
 
     expect_success(world, 0, &format!("umount -cil {STALLED}"));

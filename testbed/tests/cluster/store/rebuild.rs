@@ -116,7 +116,7 @@ fn voter_with_a_corrupt_log_rejoins_with_its_pods() {
     // A restart is an ordinary one.
     let agent = world.host(corrupted).agent_pid().unwrap();
     world.host(corrupted).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(corrupted).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.host(corrupted).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
     world.until("it is back", || world.status(corrupted).is_some_and(|status| status["leader"].is_string()));
 }
 

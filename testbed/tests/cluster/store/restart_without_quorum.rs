@@ -44,7 +44,7 @@ fn restarted_node_serves_only_committed_state() {
 
     let before = world.host(survivor).agent_pid().unwrap().unwrap();
     world.host(survivor).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(survivor).agent_after(Some(before), Duration::from_secs(5)).unwrap();
+    world.host(survivor).wait_for_new_agent(Some(before), Duration::from_secs(5)).unwrap();
 
     let mut names = Vec::new();
     world.until("it shows what it has", || {

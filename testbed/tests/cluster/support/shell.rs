@@ -11,7 +11,8 @@ pub fn sh(world: &World, host: usize, line: &str) -> String {
 
 /// Runs a shell line with a long timeout. Returns its exit code and both outputs.
 pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
-    let output = world.host(index).command(["sh", "-c", line]).limit(Duration::from_secs(400)).run().unwrap();
+    let output =
+        world.host(index).command(["sh", "-c", line]).timeout(Duration::from_secs(400)).run().unwrap();
     (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
 }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testbed::formation::{Formation, init_command};
 use testbed::http::Api;
-use testbed::{Bed, BedConfig, Host, HostError};
+use testbed::{Host, HostError, Testbed, TestbedConfig};
 
 /// The timeout of [`World::until`].
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct World {
-    pub bed: Bed,
+    pub bed: Testbed,
 }
 
 impl World {
@@ -23,14 +23,14 @@ impl World {
     }
 
     /// The default settings, for a test that changes some of them.
-    pub fn config(hosts: usize, name: &str) -> BedConfig {
+    pub fn config(hosts: usize, name: &str) -> TestbedConfig {
         let directory =
             PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        BedConfig::new(name, hosts, directory)
+        TestbedConfig::new(name, hosts, directory)
     }
 
-    pub fn with_config(config: BedConfig) -> World {
-        World { bed: Bed::create(config).unwrap() }
+    pub fn with_config(config: TestbedConfig) -> World {
+        World { bed: Testbed::create(config).unwrap() }
     }
 
     /// Hosts whose agents belong to no cluster yet.

@@ -109,7 +109,7 @@ fn assert_widget_is_applied(world: &World, through: usize, size: usize) {
     let apply = |manager: &str, size: usize| {
         let path = format!("/apis/example.com/v1/namespaces/default/widgets/one?fieldManager={manager}");
         let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "one"}, "spec": {"size": size}});
-        world.api(through).ask("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
+        world.api(through).request("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
     };
 
     apply("owner", size).unwrap();

@@ -97,7 +97,7 @@ fn finished_pod_releases_all_but_its_logs() {
     assert_unchanged();
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.host(0).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
 
     // Once a pod that was created after the restart has run, the agent has checked all its pods.
@@ -224,7 +224,7 @@ fn many_pods_leak_nothing() {
             // The next agent adopts the running pods.
             let agent = world.host(0).agent_pid().unwrap();
             world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-            world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
+            world.host(0).wait_for_new_agent(agent, Duration::from_secs(5)).unwrap();
             world.until("the API is back", || {
                 world.status(0).is_some_and(|status| status["leader"] == "host1")
             });

@@ -38,7 +38,7 @@ fn probes_control_start_readiness_and_restarts() {
     let agent = world.host(0).agent_pid().unwrap();
     let before = world.get(0, "pod", "p")["status"].clone();
     world.host(0).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
-    world.host(0).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
+    world.host(0).wait_for_new_agent(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
     inside(&world, "p", "true");
     assert_eq!(world.get(0, "pod", "p")["status"], before, "a new agent keeps the pod's readiness");

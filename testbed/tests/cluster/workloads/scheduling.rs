@@ -113,7 +113,7 @@ fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) 
         let path = format!("{PODS}/{name}/status");
         world
             .api(host)
-            .ask("PATCH", &path, "application/strategic-merge-patch+json", &patch.to_string())
+            .request("PATCH", &path, "application/strategic-merge-patch+json", &patch.to_string())
             .unwrap();
         world.until("the endpoints and the Deployment follow the gate", || {
             world.get(host, "endpoints", "gated")["subsets"][0]["addresses"].is_array() == is_open

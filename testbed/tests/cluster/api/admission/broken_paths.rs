@@ -1,7 +1,7 @@
 //! A webhook with two endpoints, one of which stops answering while a connection to it is idle.
 
 use serde_json::json;
-use testbed::bed::OUTSIDE;
+use testbed::bed::OUTSIDE_ADDRESS;
 
 use super::server::Server;
 use super::{MAPS, config_map, configure, webhook};
@@ -13,7 +13,7 @@ const SECOND: &str = "10.77.0.251";
 pub fn another_endpoint_answers_in_time(world: &World, server: &Server) {
     let translation = format!(
         "add table ip paths; add chain ip paths second {{ type nat hook output priority -100; }}; \
-         add rule ip paths second ip daddr {SECOND} dnat to {OUTSIDE}"
+         add rule ip paths second ip daddr {SECOND} dnat to {OUTSIDE_ADDRESS}"
     );
     world.run(0, &["nft", &translation]);
     let slice = json!({

@@ -16,7 +16,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
-use testbed::bed::OUTSIDE;
+use testbed::bed::OUTSIDE_ADDRESS;
 
 use crate::support::world::World;
 
@@ -42,8 +42,9 @@ impl Server {
         let request = pki::signing_request(&key).unwrap();
         let now = jiff::Timestamp::now();
         let day = Duration::from_secs(86_400);
-        let certificate =
-            authority.sign_member(&request, "hook.default.svc", &[OUTSIDE.to_string()], now, day).unwrap();
+        let certificate = authority
+            .sign_member(&request, "hook.default.svc", &[OUTSIDE_ADDRESS.to_string()], now, day)
+            .unwrap();
         world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION).is_ok());
 
         let published = world.api(0).get(AUTHENTICATION).unwrap();
@@ -63,7 +64,8 @@ impl Server {
             config.with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap(),
         );
 
-        let listener = world.bed.outside().within(|| TcpListener::bind((OUTSIDE, 8443))).unwrap().unwrap();
+        let listener =
+            world.bed.outside().within(|| TcpListener::bind((OUTSIDE_ADDRESS, 8443))).unwrap().unwrap();
         let server =
             Arc::new(Server { ca_bundle: STANDARD.encode(&authority.certificate), ..Server::default() });
 
@@ -85,7 +87,7 @@ impl Server {
             &json!({
                 "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
                 "metadata": {"name": "hook-outside", "labels": {"kubernetes.io/service-name": "hook"}},
-                "ports": [{"port": 8443}], "endpoints": [{"addresses": [OUTSIDE.to_string()]}],
+                "ports": [{"port": 8443}], "endpoints": [{"addresses": [OUTSIDE_ADDRESS.to_string()]}],
             }),
         );
 

@@ -33,7 +33,7 @@ fn rollouts_kills_and_drains_drop_no_request() {
     let world = &World::cluster(3, "nginx");
     std::fs::copy(archive, world.host(0).srv_path().join("nginx.tar")).unwrap();
     let load = world.host(0).command(["skein", "load", "/srv/nginx.tar"]);
-    load.limit(Duration::from_secs(180)).ok().unwrap();
+    load.timeout(Duration::from_secs(180)).ok().unwrap();
 
     world.apply(0, &deployment(3, Value::Null));
     let port = json!({"port": 80, "targetPort": 8080, "nodePort": NODE_PORT});

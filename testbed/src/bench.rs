@@ -7,7 +7,7 @@ mod changes;
 mod compose;
 mod containers;
 mod distant;
-mod failure;
+mod failover;
 mod fifty;
 mod idle;
 mod ingress;
@@ -359,9 +359,9 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "registry" => registry::compare_with_docker_registry(&cluster)?,
             "idle" => idle::measure_idle(&cluster)?,
             "busy" => idle::measure_busy(&cluster)?,
-            "follower" => failure::follower(&cluster)?,
+            "follower" => failover::follower(&cluster)?,
             "network" => network::run(&cluster)?,
-            _ => failure::leader(&cluster)?,
+            _ => failover::leader(&cluster)?,
         }
     }
 

@@ -3,11 +3,11 @@
 //!
 //! The history of a failed run is saved to a file that `testbed judge` can check again.
 
+pub mod checker;
 mod clients;
 mod cluster;
-mod harm;
+mod faults;
 pub mod history;
-pub mod judge;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -16,8 +16,8 @@ use std::time::Duration;
 use crate::{HostError, TestbedError, clock};
 use clients::Clients;
 use cluster::Cluster;
-pub use harm::AppliedVoterChanges;
-use harm::FaultInjector;
+pub use faults::AppliedVoterChanges;
+use faults::FaultInjector;
 use history::History;
 
 const CLIENTS: u64 = 8;
@@ -89,7 +89,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     history.calls.sort_by_key(|call| call.called);
 
     let faults = history.faults.len();
-    let (counts, mut violations) = judge::check(&history);
+    let (counts, mut violations) = checker::check(&history);
     let (voter_sets, obeyed) = match &injected {
         Ok(result) => *result,
         Err(error) => {
@@ -120,7 +120,7 @@ pub fn check_saved_history(path: &Path) -> Result<String, ChaosError> {
     let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
     let text = std::fs::read(path).map_err(failed)?;
     let history: History = serde_json::from_slice(&text).map_err(|error| failed(error.into()))?;
-    let (counts, violations) = judge::check(&history);
+    let (counts, violations) = checker::check(&history);
     Ok(format!("{counts:?}\n{}", violations.join("\n")))
 }
 

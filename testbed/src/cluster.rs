@@ -38,9 +38,9 @@ pub use scenario::cluster::{Applied, NodeState, NodeStatus};
 pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
 pub use system::{MachineSize, Machines, System};
 
-use crate::bed::{MAX_HOSTS, OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError};
 use crate::outside::Outside;
 use crate::process::Output;
+use crate::testbed::{MAX_HOSTS, OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError};
 use crate::{clock, images, slowdown, small_image};
 use driver::Driver;
 use forward::Forward;

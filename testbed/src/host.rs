@@ -3,7 +3,7 @@
 
 mod agent;
 mod command;
-mod link;
+mod init_connection;
 mod power_cut;
 
 use std::fs;
@@ -20,15 +20,16 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use parking_lot::{Mutex, MutexGuard};
 
 pub use command::{Command, Process};
-pub use link::AgentState;
+pub use init_connection::AgentState;
 
-use crate::bed::cgroups::{self, CgroupError};
-use crate::bed::{OUTSIDE_ADDRESS, Shared, TestbedError};
 use crate::namespace::{self, ToolError};
 use crate::process::{CommandFailed, Output};
+use crate::testbed::cgroups;
+use crate::testbed::cgroups::CgroupError;
+use crate::testbed::{OUTSIDE_ADDRESS, Shared, TestbedError};
 use crate::wire::{Bind, HostSetup};
 use crate::{clock, slowdown, sys};
-use link::InitConnection;
+use init_connection::InitConnection;
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

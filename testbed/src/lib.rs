@@ -4,7 +4,6 @@
 //! namespaces and cgroups and ends with the process. The machine's interfaces, firewall rules, mounts and
 //! clock are never touched.
 
-pub mod bed;
 pub mod bench;
 pub mod chaos;
 pub mod clock;
@@ -15,8 +14,6 @@ pub mod host;
 pub mod http;
 pub mod images;
 pub mod init;
-pub mod lacking;
-pub mod lend;
 mod namespace;
 pub mod outside;
 pub mod playground;
@@ -24,11 +21,14 @@ pub mod scenario;
 pub mod slowdown;
 pub mod small_image;
 mod sys;
+pub mod syscall_faults;
+mod testbed;
 pub mod wire;
+pub mod with_cluster;
 
 pub use ::scenario::{process, report};
-pub use bed::{Testbed, TestbedConfig, TestbedError};
 pub use host::{Host, HostError, Kind};
 pub use outside::Outside;
 pub use process::Output;
 pub use sys::SharedPage;
+pub use testbed::{OUTSIDE_ADDRESS, Testbed, TestbedConfig, TestbedError, cgroups, init_of, process_start};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use testbed::cluster::Fault;
-use testbed::lacking::SyncKind;
 use testbed::playground::ClusterDirectory;
-use testbed::{bench, chaos, demo, images, init, lacking, lend, playground};
+use testbed::syscall_faults::SyncKind;
+use testbed::{bench, chaos, demo, images, init, playground, syscall_faults, with_cluster};
 
 /// Run multi-host test clusters on one machine, and inject faults into them.
 #[derive(Debug, Parser)]
@@ -181,22 +181,24 @@ fn run(command: Commands, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         }
         Commands::WithCluster { command, directory } => {
             let directory = directory.unwrap_or_else(|| images::cache().join("lend"));
-            let status = lend::run(&directory, &command).map_err(io::Error::other)?;
+            let status = with_cluster::run(&directory, &command).map_err(io::Error::other)?;
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         Commands::HostInit { setup } => init::main(&setup)?,
         Commands::Echo { address } => init::echo(&address)?,
-        Commands::WithoutNetfilter { command } => return Err(lacking::without_netfilter(&command)),
-        Commands::WithoutWireguard { command } => return Err(lacking::without_wireguard(&command)),
-        Commands::WithoutVxlan { command } => return Err(lacking::without_vxlan(&command)),
-        Commands::WithoutSync { once: None, command, .. } => return Err(lacking::without_sync(&command)),
+        Commands::WithoutNetfilter { command } => return Err(syscall_faults::without_netfilter(&command)),
+        Commands::WithoutWireguard { command } => return Err(syscall_faults::without_wireguard(&command)),
+        Commands::WithoutVxlan { command } => return Err(syscall_faults::without_vxlan(&command)),
+        Commands::WithoutSync { once: None, command, .. } => {
+            return Err(syscall_faults::without_sync(&command));
+        }
         Commands::WithoutSync { once: Some(trigger), of, command } => {
-            return Err(lacking::without_sync_while(of, trigger, &command));
+            return Err(syscall_faults::without_sync_while(of, trigger, &command));
         }
         Commands::SlowSync { trigger, milliseconds, command } => {
-            return Err(lacking::slow_sync(trigger, Duration::from_millis(milliseconds), &command));
+            return Err(syscall_faults::slow_sync(trigger, Duration::from_millis(milliseconds), &command));
         }
-        Commands::DelaySyncs { file, command } => return Err(lacking::delay_syncs(file, &command)),
+        Commands::DelaySyncs { file, command } => return Err(syscall_faults::delay_syncs(file, &command)),
         Commands::Hold { directory } => hold(directory)?,
     }
 

@@ -18,7 +18,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{self, Applied, BUSYBOX, ClusterConfig, DriverKind, Fault, Machines, forward};
-use crate::{bed, clock, images, sys};
+use crate::{clock, images, sys, testbed};
 pub use owner::serve;
 use protocol::{Endpoint, Launch, Request, Status};
 
@@ -162,8 +162,8 @@ impl ClusterDirectory {
         }
 
         let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("cluster"));
-        let run_directory = directory.join(bed::RUN_SUBDIRECTORY);
-        std::path::absolute(if bed::is_testbed(&run_directory) { run_directory } else { directory })
+        let run_directory = directory.join(testbed::RUN_SUBDIRECTORY);
+        std::path::absolute(if testbed::is_testbed(&run_directory) { run_directory } else { directory })
     }
 
     /// A command line for this cluster.
@@ -183,7 +183,7 @@ impl ClusterDirectory {
             let path = directory.display();
 let up = self.hint("up");
 let down = self.hint("down");
-            io::Error::other(match bed::owner_of(&directory) {
+            io::Error::other(match testbed::owner_of(&directory) {
                 Some(pid) => format!("{path} is in use by process {pid}, which takes no commands: a scenario is running there, or 'up' has not finished"),
                 None if error.kind() == io::ErrorKind::ConnectionRefused => {
                     format!("the cluster in {path} has died: run '{up}' for a new one, or '{down}' to clean up")
@@ -266,11 +266,11 @@ let down = self.hint("down");
     fn shell(&self, node: String, command: Vec<String>) -> io::Result<Vec<String>> {
         if !self.is_running()? {
             let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("demo"));
-            if let Some(init) = bed::init_of(&directory, &node) {
+            if let Some(init) = testbed::init_of(&directory, &node) {
                 return Ok(cluster::shell_command(init, &node, &command));
             }
 
-            if bed::owner_of(&directory).is_some() {
+            if testbed::owner_of(&directory).is_some() {
                 return Err(io::Error::other(format!(
                     "host {node} is not running in {}",
                     directory.display()
@@ -285,14 +285,14 @@ let down = self.hint("down");
         let directory = self.path()?;
         if self.is_running()? {
             let pid: i32 = self.request(&Request::Down)?;
-            let has_exited = || bed::process_start(pid).is_none().then_some(());
+            let has_exited = || testbed::process_start(pid).is_none().then_some(());
             let timed_out =
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));
             clock::poll(Duration::from_secs(120), Duration::from_millis(10), has_exited)
                 .ok_or_else(timed_out)?;
         }
 
-        if bed::clean_up(&directory).map_err(io::Error::other)? {
+        if testbed::clean_up(&directory).map_err(io::Error::other)? {
             println!("The cluster is down. Its logs are in {}.", directory.display());
         } else {
             println!("No cluster is running in {}.", directory.display());

@@ -24,9 +24,10 @@ use scenario::play::{Outcome, RESULTS, report};
 use scenario::session::INVALID;
 use scenario::step::Action;
 
-use crate::bed::{self, TestbedError};
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind, Machines};
 use crate::report::terminal;
+use crate::testbed;
+use crate::testbed::TestbedError;
 use play::Chaos;
 use sabotage::Sabotage;
 use session::{INTERRUPTED, OnNodes, RunError, Session};
@@ -108,7 +109,7 @@ fn exit_invalid(error: impl std::fmt::Display) -> ExitCode {
 
 /// Plays a scenario. Exits with 0 if it passed, 1 if it failed, and 2 if it could not start.
 pub fn run(args: &RunArgs) -> ExitCode {
-    let scenario = match Scenario::read(&args.file, &Site::testbed(bed::find_skein())) {
+    let scenario = match Scenario::read(&args.file, &Site::testbed(testbed::find_skein())) {
         Ok(scenario) => scenario,
         Err(error) => return exit_invalid(error),
     };
@@ -126,7 +127,7 @@ pub fn run(args: &RunArgs) -> ExitCode {
 
 /// Plays a random plan, with the exit codes of [`run`].
 pub fn chaos(args: &ChaosArgs) -> ExitCode {
-    let site = Site::testbed(bed::find_skein());
+    let site = Site::testbed(testbed::find_skein());
     let scenario = match &args.file {
         Some(path) => Scenario::read(path, &site).map_err(exit_invalid),
         None => Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/"), &site).map_err(exit_invalid).map(
@@ -225,13 +226,13 @@ fn run_on_new_cluster(
 
 fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, RunError> {
     let interrupted = session::on_interrupt()?;
-    let cluster = directory.join(bed::RUN_SUBDIRECTORY);
-    if let Some(pid) = bed::owner_of(directory).or_else(|| bed::owner_of(&cluster)) {
+    let cluster = directory.join(testbed::RUN_SUBDIRECTORY);
+    if let Some(pid) = testbed::owner_of(directory).or_else(|| testbed::owner_of(&cluster)) {
         return Err(ClusterError::from(TestbedError::InUse(directory.to_owned(), pid)).into());
     }
 
     let results = RESULTS.map(|name| directory.join(name));
-    if !bed::is_testbed(&cluster) && results.iter().any(|path| path.exists()) {
+    if !testbed::is_testbed(&cluster) && results.iter().any(|path| path.exists()) {
         return Err(ClusterError::from(TestbedError::ForeignDirectory(directory.to_owned())).into());
     }
 

@@ -446,7 +446,7 @@ fn killed_owner_leaks_nothing_and_down_cleans_up() {
     play.ok("up --nodes 1");
     play.refuses("remove host1", "no other node");
 
-    let init = testbed::bed::init_of(&play.path("cluster"), "host1").unwrap();
+    let init = testbed::init_of(&play.path("cluster"), "host1").unwrap();
     play.ok("pause host1");
 
     let disk = play.path("cluster/host1/disk");
@@ -455,7 +455,7 @@ fn killed_owner_leaks_nothing_and_down_cleans_up() {
 
     ok(Command::new("sh").args(["-c", &format!("kill -KILL {}", play.status()["pid"])]));
     until("the node to end", || {
-        (testbed::bed::process_start(init).is_none() && devices().is_empty()).then_some(())
+        (testbed::process_start(init).is_none() && devices().is_empty()).then_some(())
     });
     play.refuses("status", "has died");
     play.ok("down");

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::store::load::{self, RoundResult, Rounds};
-use super::store::ours::Skein;
+use super::store::skein::Skein;
 use super::store::{System, table};
 use super::{BenchError, Cluster};
 use crate::TestbedConfig;

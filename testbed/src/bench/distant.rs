@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{BenchConfig, BenchError, Cluster, failure, start, summarize};
+use super::{BenchConfig, BenchError, Cluster, failover, start, summarize};
 use crate::clock;
 use crate::cluster::Distance;
 
@@ -49,7 +49,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         for _ in 0..3 {
             let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
             let failover =
-                failure::measure_failover(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
+                failover::measure_failover(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
             pods.push(failover.pods_running_ms);
             writes.push(failover.first_write_ms);
         }

@@ -1,15 +1,15 @@
 //! Compares the store with etcd, each on three hosts with syncs and TLS, on the same disk and with the same
 //! load generator. Rounds alternate between the two, so background load affects both equally.
 
+mod catch_up;
 mod disk;
 pub(super) mod etcd;
 mod grpc;
 mod kills;
 pub(super) mod load;
 mod observers;
-pub mod ours;
 mod restart;
-mod returning;
+pub mod skein;
 pub mod stream;
 pub(super) mod table;
 
@@ -115,9 +115,9 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         return observers::run(directory, &counts);
     }
 
-    let ours = ours::Skein::start(&directory.join("ours"))?;
+    let ours = skein::Skein::start(&directory.join("ours"))?;
     if let Some(other) = other {
-        let other = ours::Skein::from_cluster(Cluster::form_with_binary(
+        let other = skein::Skein::from_cluster(Cluster::form_with_binary(
             "bench-other",
             &directory.join("other"),
             other,
@@ -178,7 +178,7 @@ fn match_key_count<A: System + Sync, B: System>(system: &A, other: &B) -> Result
 fn compare<S: System + Sync>(
     is_selected: &dyn Fn(&str) -> bool,
     clients: &[usize],
-    ours: &ours::Skein,
+    ours: &skein::Skein,
     (title, other): (&str, Option<&S>),
     directory: &Path,
 ) -> Result<(), BenchError> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use scenario::cluster::NodeState;
 
-use crate::bed::TestbedError;
 use crate::host::HostError;
 use crate::namespace::ToolError;
 use crate::process::CommandFailed;
+use crate::testbed::TestbedError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {

@@ -9,10 +9,10 @@ use nix::sys::signal::Signal;
 
 use super::driver::{self, Driver};
 use super::error::{ClusterError, file_error};
-use crate::bed::Testbed;
 use crate::formation::AGENT_SOCKET;
 use crate::host::Host;
 use crate::process::Output;
+use crate::testbed::Testbed;
 use crate::wire::Bind;
 
 /// The file is sparse, and `fill-disk` allocates blocks without writing them.

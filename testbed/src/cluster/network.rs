@@ -9,9 +9,9 @@ use scenario::fault::{Percent, Port, Span};
 
 use super::delay::DelayLine;
 use super::error::ClusterError;
-use crate::bed::Testbed;
-use crate::bed::switch::OUTSIDE_PORT;
 use crate::namespace;
+use crate::testbed::Testbed;
+use crate::testbed::switch::OUTSIDE_PORT;
 
 /// A partition.
 #[derive(Debug, Clone, PartialEq)]

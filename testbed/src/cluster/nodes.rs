@@ -12,9 +12,9 @@ use super::driver::{Driver, TIMEOUT};
 use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
-use crate::bed::Testbed;
 use crate::formation::{Formation, init_command};
 use crate::host::Host;
+use crate::testbed::Testbed;
 use crate::{clock, slowdown};
 
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

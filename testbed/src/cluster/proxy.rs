@@ -10,7 +10,7 @@ use http::Uri;
 
 use super::error::{ClusterError, io_error};
 use super::forward::{self, Forward};
-use crate::bed::OUTSIDE_ADDRESS;
+use crate::testbed::OUTSIDE_ADDRESS;
 
 pub const PORT: u16 = 3128;
 /// The name by which nodes reach a registry on the machine's loopback interface.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::DriverKind;
-use crate::bed::OUTSIDE_ADDRESS;
+use crate::testbed::OUTSIDE_ADDRESS;
 
 /// Without the features that are slow to emulate. With the first two, the kernel and libc copy memory byte by byte.
 const X86_CPU: &str = "max,-erms,-fsrm,-la57,-pku";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::link::{AgentState, InitConnection};
+use super::init_connection::{AgentState, InitConnection};
 use super::{Host, HostError, SKEIN};
 use crate::wire::End;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::link::InitConnection;
+use super::init_connection::InitConnection;
 use super::{Host, HostError};
 use crate::clock;
 use crate::process::{Collector, Output, feed};

@@ -12,8 +12,8 @@ use super::deploy;
 use super::plan::{self, Episode, Step, Victim};
 use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, lock, text};
 use super::workloads::Workloads;
-use crate::bed::MAX_HOSTS;
 use crate::cluster::NodeState;
+use crate::testbed::MAX_HOSTS;
 
 const FENCING_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longer than the five minutes for which eviction pauses and restarts back off.

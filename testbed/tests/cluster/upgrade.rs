@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::bed::cgroups;
+use testbed::cgroups;
 use testbed::images;
 use testbed::wire::Bind;
 

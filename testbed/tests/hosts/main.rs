@@ -9,10 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use testbed::bed::{cgroups, process_start};
 use testbed::slowdown::stretch;
 use testbed::wire::End;
-use testbed::{Host, HostError, Kind, Testbed, TestbedError};
+use testbed::{Host, HostError, Kind, Testbed, TestbedError, cgroups, process_start};
 
 const SECOND: Duration = Duration::from_secs(1);
 

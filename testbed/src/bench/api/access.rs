@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::client::{Client, Endpoint, RequestError};
-use crate::bench::store::ours::without_certificate;
+use crate::bench::store::skein::without_certificate;
 
 const BINDINGS: usize = 1000;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::super::BenchError;
 use super::super::store::etcd::{self, DATA, Etcd};
-use super::super::store::{System, load, ours};
+use super::super::store::{System, load};
 use super::client::{self, Client, Endpoint};
+use crate::bench::store::skein;
 use crate::host::Process;
 use crate::wire::Bind;
 use crate::{Host, TestbedConfig, clock, images};
@@ -45,7 +46,7 @@ impl Peer {
 
         let admin = admin.map_err(io::Error::other)?;
         let tls =
-            ours::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;
+            skein::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;
         let endpoint =
             Endpoint { authorization: None, address: SocketAddr::new(host.address().into(), PORT), tls };
         let peer = Peer { process, etcd, endpoint };

@@ -10,7 +10,7 @@ use agent::keyring::pki::Authority;
 
 use super::super::BenchError;
 use super::load::{self, Client};
-use super::{ClientSettings, System, grpc, ours};
+use super::{ClientSettings, System, grpc, skein};
 use crate::{Host, Testbed, TestbedConfig, clock};
 
 const CLIENT_PORT: u16 = 2379;
@@ -58,7 +58,7 @@ impl Etcd {
         let arguments =
             testbed.hosts().iter().map(|host| arguments(program, host, &members.join(","), flags)).collect();
         let client = authority.sign_client("bench", &[], now).map_err(failed)?;
-        let tls = ours::client_tls(&authority.certificate, &client.certificate, &client.key, b"h2")?;
+        let tls = skein::client_tls(&authority.certificate, &client.certificate, &client.key, b"h2")?;
 
         let etcd = Etcd {
             testbed,

@@ -22,7 +22,7 @@ use nix::unistd::Pid;
 
 use super::super::{BenchError, Cluster, idle};
 use super::load::{self, RoundResult, Rounds, Workload};
-use super::{ROUND_LENGTH, System, ours};
+use super::{ROUND_LENGTH, System, skein};
 use crate::{Host, clock};
 
 const VOTERS: usize = 3;
@@ -58,9 +58,9 @@ struct CpuSeconds {
 }
 
 struct Clusters {
-    plain: ours::Skein,
-    observed: ours::Skein,
-    neighbour: ours::Skein,
+    plain: skein::Skein,
+    observed: skein::Skein,
+    neighbour: skein::Skein,
 }
 
 /// Runs the benchmark for each of `CLIENTS`. If `client_counts` is not empty, it uses those instead, measures each for
@@ -73,9 +73,9 @@ pub fn run(directory: &Path, client_counts: &[usize]) -> Result<(), BenchError> 
     let neighbour =
         Cluster::form_with("bench-neighbour", &directory.join("neighbour"), NEIGHBOUR_HOSTS, mount_tmpfs)?;
     let clusters = Clusters {
-        plain: ours::Skein::from_cluster(plain)?,
-        observed: ours::Skein::from_cluster(observed)?,
-        neighbour: ours::Skein::from_cluster(neighbour)?,
+        plain: skein::Skein::from_cluster(plain)?,
+        observed: skein::Skein::from_cluster(observed)?,
+        neighbour: skein::Skein::from_cluster(neighbour)?,
     };
 
     join_observers(&clusters.observed)?;
@@ -156,7 +156,7 @@ fn mount_tmpfs(host: &Host) -> Result<(), BenchError> {
 }
 
 /// Joins the observers, and waits until each has caught up.
-fn join_observers(system: &ours::Skein) -> Result<(), BenchError> {
+fn join_observers(system: &skein::Skein) -> Result<(), BenchError> {
     for host in system.cluster.testbed.hosts().iter().skip(VOTERS) {
         mount_tmpfs(host)?;
         system.cluster.add_node(host, &["--no-voter"])?;
@@ -167,7 +167,7 @@ fn join_observers(system: &ours::Skein) -> Result<(), BenchError> {
 
 /// Kills all but a few observers. With twenty on one core, waiting for the CPU would dominate replication latency,
 /// whereas a real machine runs only one.
-fn stop_most_observers(system: &ours::Skein) -> Result<(), BenchError> {
+fn stop_most_observers(system: &skein::Skein) -> Result<(), BenchError> {
     for host in system.cluster.testbed.hosts().iter().skip(VOTERS + READERS) {
         host.stop_agent(Signal::SIGKILL)?;
     }
@@ -175,7 +175,7 @@ fn stop_most_observers(system: &ours::Skein) -> Result<(), BenchError> {
 }
 
 /// Waits until the observers among the first `hosts` hosts have caught up with the leader.
-fn wait_for_catch_up(system: &ours::Skein, hosts: usize) -> Result<(), BenchError> {
+fn wait_for_catch_up(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
     let written = system.cluster.status(system.leader()?)?["revision"].as_u64();
     let has_caught_up = |index: usize| {
         let status = system.cluster.status(index)?;
@@ -308,7 +308,7 @@ impl Cores {
 }
 
 /// Summarizes which nodes the observers replicate from.
-fn replication_sources(system: &ours::Skein) -> Result<String, BenchError> {
+fn replication_sources(system: &skein::Skein) -> Result<String, BenchError> {
     let leader = system.leader()?;
     let names: Vec<serde_json::Value> = (0..VOTERS)
         .map(|index| Ok(system.cluster.status(index)?["node"].clone()))
@@ -332,7 +332,7 @@ fn replication_sources(system: &ours::Skein) -> Result<String, BenchError> {
 }
 
 /// Measures the agents' idle CPU use, which is a significant part of their use under write load.
-fn measure_idle(system: &ours::Skein, hosts: usize) -> Result<(), BenchError> {
+fn measure_idle(system: &skein::Skein, hosts: usize) -> Result<(), BenchError> {
     let pids = (0..hosts).map(|index| agent_pid(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
     let cpu_times = || pids.iter().map(|pid| idle::cpu_seconds(*pid)).collect::<Vec<f64>>();
     std::thread::sleep(ROUND_LENGTH);
@@ -383,7 +383,7 @@ fn agent_pid(cluster: &Cluster, index: usize) -> Result<i32, BenchError> {
 }
 
 fn measure(
-    system: &ours::Skein,
+    system: &skein::Skein,
     clients: usize,
     length: Duration,
     cores: &Cores,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::super::BenchError;
-use super::{System, etcd, load, ours, returning};
+use super::{System, catch_up, etcd, load, skein};
 use crate::clock;
 
 const OBJECTS: u64 = 1_000_000;
@@ -26,7 +26,7 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
-    let ours = ours::Skein::start(&directory.join("ours"))?;
+    let ours = skein::Skein::start(&directory.join("ours"))?;
     fill(&ours)?;
 
     let etcd = with_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOT_FLAG])).transpose()?;
@@ -43,7 +43,7 @@ pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
 
     // The rest measures only skein, so stop etcd to avoid interference.
     drop(etcd);
-    returning::run(&ours, directory)
+    catch_up::run(&ours, directory)
 }
 
 fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {

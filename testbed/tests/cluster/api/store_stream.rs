@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction};
 use testbed::bench::store::stream::Client;
-use testbed::bench::store::{ClientSettings, ours};
+use testbed::bench::store::{ClientSettings, skein};
 use testbed::clock;
 
 use crate::support::world::World;
@@ -23,7 +23,7 @@ fn get(key: &str, read: Read) -> Ask {
 }
 
 pub fn store_stream_serves_only_stream_keys(world: &World) {
-    let access = ours::access(&world.api(0)).unwrap();
+    let access = skein::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
         let mut clients = Vec::new();
@@ -65,7 +65,7 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
         }
 
         let anonymous = ClientSettings {
-            tls: Arc::new(ours::without_certificate(&access.tls)),
+            tls: Arc::new(skein::without_certificate(&access.tls)),
             server_name: access.server_name,
             port: access.port,
         };
@@ -87,7 +87,7 @@ const AHEAD: u64 = 40;
 #[test]
 fn stream_waits_for_a_revision_until_timeout() {
     let world = World::cluster(3, "atleast");
-    let access = ours::access(&world.api(0)).unwrap();
+    let access = skein::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
         let near = Client::connect(&access, address(0)).await.unwrap();
@@ -131,7 +131,7 @@ fn stream_waits_for_a_revision_until_timeout() {
 #[test]
 fn leader_without_followers_fails_and_recovers() {
     let world = World::cluster(3, "silence");
-    let access = ours::access(&world.api(0)).unwrap();
+    let access = skein::access(&world.api(0)).unwrap();
     let mut leader = None;
     world.until("somebody leads", || {
         leader = world.leader(0);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use agent::server::store_stream::protocol::{Answer, Ask};
 use raft_store::{Key, Op, Transaction};
 use serde_json::{Value, json};
-use testbed::bench::store::ours;
+use testbed::bench::store::skein;
 use testbed::bench::store::stream::Client;
 use testbed::http::{Api, Events};
 
@@ -43,7 +43,7 @@ fn change(api: &Api, from: u64, to: u64) -> Vec<u64> {
 
 /// Overwrites keys that the watchers do not watch.
 fn fill_history(world: &World) {
-    let access = ours::access(&world.api(0)).unwrap();
+    let access = skein::access(&world.api(0)).unwrap();
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
     let steps = async {
         let client = Client::connect(&access, address).await.unwrap();

@@ -8,8 +8,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
-use testbed::bed::OUTSIDE_ADDRESS;
+use testbed::{Kind, OUTSIDE_ADDRESS};
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, pod};

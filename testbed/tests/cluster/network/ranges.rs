@@ -8,8 +8,7 @@ use agent::mesh::wire::JoinRequest;
 use nix::sys::signal::Signal;
 use raft_store::Supported;
 use serde_json::{Value, json};
-use testbed::Kind;
-use testbed::bed::OUTSIDE_ADDRESS;
+use testbed::{Kind, OUTSIDE_ADDRESS};
 
 use crate::network::ports::occupy_port;
 use crate::support::services::{ECHO_SERVER, apply_service};

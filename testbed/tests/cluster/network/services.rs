@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::bed::OUTSIDE_ADDRESS;
+use testbed::OUTSIDE_ADDRESS;
 
 use crate::support::services::{apply_service, echo_pod};
 use crate::support::shell::sh;

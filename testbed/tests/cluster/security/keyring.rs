@@ -14,7 +14,7 @@ use raft_store::rescue::Rescued;
 use raft_store::{ClusterId, Config, FileDisk, Key, NodeId, Op, Transaction};
 use serde_json::{Value, json};
 use testbed::Kind;
-use testbed::bench::store::ours;
+use testbed::bench::store::skein;
 use testbed::bench::store::stream::Client;
 
 use crate::security::service_accounts::{request_token, status_with};
@@ -220,7 +220,7 @@ fn no_file_holds_a_secret_in_plain_text() {
 
     let searched = search_all_files();
     // A snapshot is made after 32 MiB of log.
-    let access = ours::access(&world.api(0)).unwrap();
+    let access = skein::access(&world.api(0)).unwrap();
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let write = || {

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 use testbed::bench::store::stream::Client;
-use testbed::bench::store::{ClientSettings, ours};
+use testbed::bench::store::{ClientSettings, skein};
 use testbed::host::{Command, Process};
 
 use crate::support::cases::{cases, run_in_order};
@@ -313,7 +313,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     ];
 
     let [ca, certificate, key] = admin.pems();
-    let tls = ours::client_tls(&ca, &certificate, &key, protocol::ALPN).unwrap();
+    let tls = skein::client_tls(&ca, &certificate, &key, protocol::ALPN).unwrap();
     let access = ClientSettings { tls, server_name: Some("skein"), port: 6443 };
     let address = world.host(2).address();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

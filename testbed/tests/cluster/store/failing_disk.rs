@@ -288,7 +288,7 @@ fn detached_disk_is_not_reported_as_corruption() {
     let before = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
 
     let written = write_during_fault(&world, failing, || {
-        testbed::lacking::unplug_disk(&store(&world, failing)).unwrap();
+        testbed::syscall_faults::unplug_disk(&store(&world, failing)).unwrap();
         world.until("the error is logged", || world.agent_log(failing).contains("Input/output error"));
         // The agent keeps restarting, because it cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
-use testbed::bench::store::ours;
+use testbed::bench::store::skein;
 
 use crate::support::world::World;
 
@@ -23,8 +23,8 @@ pub struct ApiClient<'a> {
 impl<'a> ApiClient<'a> {
     /// Without a token, the client is anonymous.
     pub fn new(world: &'a World, host: usize, token: Option<&str>) -> ApiClient<'a> {
-        let access = ours::access(&world.api(host)).unwrap();
-        let mut tls = ours::without_certificate(&access.tls);
+        let access = skein::access(&world.api(host)).unwrap();
+        let mut tls = skein::without_certificate(&access.tls);
         tls.alpn_protocols.clear();
         let address = SocketAddr::new(world.host(host).address().into(), access.port);
         let headers = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! A webhook with two endpoints, one of which stops answering while a connection to it is idle.
 
 use serde_json::json;
-use testbed::bed::OUTSIDE_ADDRESS;
+use testbed::OUTSIDE_ADDRESS;
 
 use super::server::Server;
 use super::{MAPS, config_map, configure, webhook};

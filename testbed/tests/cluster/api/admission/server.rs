@@ -16,7 +16,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
-use testbed::bed::OUTSIDE_ADDRESS;
+use testbed::OUTSIDE_ADDRESS;
 
 use crate::support::world::World;
 

@@ -5,7 +5,7 @@
 
 pub mod cgroups;
 mod config;
-mod record;
+mod state_file;
 pub(crate) mod switch;
 
 use std::collections::BTreeSet;
@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use config::{TestbedConfig, find_skein};
-pub use record::{RUN_SUBDIRECTORY, clean_up, init_of, is_testbed, owner_of, process_start};
+pub use state_file::{RUN_SUBDIRECTORY, clean_up, init_of, is_testbed, owner_of, process_start};
 
 use crate::host::{Host, HostError};
 use crate::namespace::ToolError;
 use crate::outside::Outside;
 use crate::slowdown::{self, InvalidSlowdown};
 use cgroups::CgroupError;
-use record::StateFile;
+use state_file::StateFile;
 use switch::Switch;
 
 /// The address of the external network, which is every host's default gateway and name server.
@@ -118,10 +118,10 @@ impl Testbed {
         let count = count.ok_or(TestbedError::HostCount { wanted: config.hosts })?;
 
         let config = config.prepare_directory()?;
-        cgroups::remove_abandoned(record::is_owner_alive);
+        cgroups::remove_abandoned(state_file::is_owner_alive);
         let run = format!(
             "{}-{}",
-            record::run_id_prefix(&config.name)?,
+            state_file::run_id_prefix(&config.name)?,
             NEXT_RUN_NUMBER.fetch_add(1, Ordering::Relaxed)
         );
         let record = StateFile::claim(&config.directory, &run)?;

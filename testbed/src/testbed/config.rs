@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
-use super::{TestbedError, record};
+use super::{TestbedError, state_file};
 use crate::wire::Bind;
 
 /// The settings of one testbed.
@@ -61,7 +61,7 @@ impl TestbedConfig {
             }
         }
 
-        record::clear_previous_run(directory)?;
+        state_file::clear_previous_run(directory)?;
         Ok(self)
     }
 

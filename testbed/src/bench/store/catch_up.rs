@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use tokio::task::JoinSet;
 
 use super::super::BenchError;
-use super::{System, load, ours};
+use super::{System, load, skein};
 use crate::clock;
 
 const WRITERS: usize = 16;
@@ -31,7 +31,7 @@ struct WriteLoad {
     completed: AtomicU64,
 }
 
-pub fn run(system: &ours::Skein, directory: &Path) -> Result<(), BenchError> {
+pub fn run(system: &skein::Skein, directory: &Path) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let follower = (leader + 1) % 3;
     measure(system, "a voter that was down catches up in", || {
@@ -68,7 +68,7 @@ pub fn run(system: &ours::Skein, directory: &Path) -> Result<(), BenchError> {
 
 /// Runs `work` under write load, and prints its effect on the writers and the members.
 fn measure(
-    system: &ours::Skein,
+    system: &skein::Skein,
     what: &str,
     work: impl FnOnce() -> Result<Duration, BenchError>,
 ) -> Result<(), BenchError> {
@@ -106,7 +106,7 @@ fn measure(
 }
 
 async fn write(
-    system: &ours::Skein,
+    system: &skein::Skein,
     leader: usize,
     WriteLoad { stop, slowest_ms, completed }: &WriteLoad,
 ) -> Result<(), BenchError> {

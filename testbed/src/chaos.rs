@@ -90,7 +90,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
 
     let faults = history.faults.len();
     let (counts, mut violations) = checker::check(&history);
-    let (voter_sets, obeyed) = match &injected {
+    let (voter_sets, voter_changes) = match &injected {
         Ok(result) => *result,
         Err(error) => {
             violations.push(error.to_string());
@@ -105,14 +105,14 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
         return Err(ChaosError::Violation { seed: config.seed, what, path });
     }
 
-    let AppliedVoterChanges { drained, pinned } = obeyed;
+    let AppliedVoterChanges { drained, pinned } = voter_changes;
     let text = format!(
         "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; \
          Obeyed {{ drained: {drained}, pinned: {pinned} }}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
 
-    Ok(Report { text, voter_sets, voter_changes: obeyed })
+    Ok(Report { text, voter_sets, voter_changes })
 }
 
 /// Checks a saved history.

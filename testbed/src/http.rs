@@ -46,8 +46,8 @@ impl Api {
     }
 
     /// Sets the read timeout for responses.
-    pub fn with_timeout(self, patience: Duration) -> Api {
-        Api { timeout: patience, ..self }
+    pub fn with_timeout(self, timeout: Duration) -> Api {
+        Api { timeout, ..self }
     }
 
     fn send(

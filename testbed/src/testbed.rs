@@ -119,15 +119,15 @@ impl Testbed {
 
         let config = config.prepare_directory()?;
         cgroups::remove_abandoned(state_file::is_owner_alive);
-        let run = format!(
+        let run_id = format!(
             "{}-{}",
             state_file::run_id_prefix(&config.name)?,
             NEXT_RUN_NUMBER.fetch_add(1, Ordering::Relaxed)
         );
-        let record = StateFile::claim(&config.directory, &run)?;
+        let state_file = StateFile::claim(&config.directory, &run_id)?;
 
         let addresses: Vec<Ipv4Addr> = (0..count).map(host_address).collect();
-        let names = addresses
+        let host_addresses = addresses
             .iter()
             .zip(1..)
             .map(|(address, number)| (format!("host{number}"), address.to_string()))
@@ -138,15 +138,7 @@ impl Testbed {
         let switch = Switch::create(OUTSIDE_ADDRESS)?;
         let outside = Outside::new(switch.outside());
 
-        let shared = Arc::new(Shared {
-            run_id: run,
-            config,
-            program,
-            skein,
-            switch,
-            state_file: record,
-            host_addresses: names,
-        });
+        let shared = Arc::new(Shared { run_id, config, program, skein, switch, state_file, host_addresses });
         let hosts = addresses
             .iter()
             .zip(1..)

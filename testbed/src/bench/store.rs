@@ -81,18 +81,18 @@ pub(super) trait System {
 /// Runs the named parts: writes, reads, local, memory, kills, restart, observers. The default is all but the last two.
 /// `ours` skips etcd, and numbers set the client counts. If `SKEIN_OTHER` names another build of `skein`, its writes
 /// and reads are measured instead of etcd's.
-pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
+pub fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
     let number = |name: &String| name.parse::<NonZeroUsize>().ok();
-    let counts: Vec<usize> = only.iter().filter_map(number).map(NonZeroUsize::get).collect();
+    let counts: Vec<usize> = arguments.iter().filter_map(number).map(NonZeroUsize::get).collect();
     let clients = if counts.is_empty() { CLIENTS.to_vec() } else { counts.clone() };
 
-    let only: Vec<&String> = only.iter().filter(|name| number(name).is_none()).collect();
-    if let Some(unknown) = only.iter().find(|name| !ARGUMENTS.contains(&name.as_str())) {
+    let arguments: Vec<&String> = arguments.iter().filter(|name| number(name).is_none()).collect();
+    if let Some(unknown) = arguments.iter().find(|name| !ARGUMENTS.contains(&name.as_str())) {
         return Err(BenchError::Unknown(format!("store {unknown}")));
     }
 
-    let is_named = |name: &str| only.iter().any(|only| *only == name);
-    let selects_all = only.iter().all(|name| *name == "ours");
+    let is_named = |name: &str| arguments.iter().any(|argument| *argument == name);
+    let selects_all = arguments.iter().all(|name| *name == "ours");
     let is_selected = |name: &str| selects_all || is_named(name);
 
     let other = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
@@ -115,31 +115,31 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         return observers::run(directory, &counts);
     }
 
-    let ours = skein::Skein::start(&directory.join("ours"))?;
+    let skein = skein::Skein::start(&directory.join("ours"))?;
     if let Some(other) = other {
         let other = skein::Skein::from_cluster(Cluster::form_with_binary(
             "bench-other",
             &directory.join("other"),
             other,
         )?)?;
-        return compare(&is_selected, &clients, &ours, ("other", Some(&other)), directory);
+        return compare(&is_selected, &clients, &skein, ("other", Some(&other)), directory);
     }
 
     let etcd = if is_named("ours") { None } else { Some(etcd::Etcd::start(&directory.join("etcd"), &[])?) };
-    compare(&is_selected, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
+    compare(&is_selected, &clients, &skein, ("etcd", etcd.as_ref()), directory)?;
 
     if is_selected("memory")
         && let Some(etcd) = &etcd
     {
         // Rounds have a fixed duration, so the faster system has more keys by now.
-        match_key_count(&ours, etcd)?;
-        match_key_count(etcd, &ours)?;
-        print_memory("with equal key counts", &ours);
+        match_key_count(&skein, etcd)?;
+        match_key_count(etcd, &skein)?;
+        print_memory("with equal key counts", &skein);
         print_memory("with equal key counts", etcd);
     }
 
     if is_selected("kills") {
-        kills::run(&ours)?;
+        kills::run(&skein)?;
         if let Some(etcd) = &etcd {
             kills::run(etcd)?;
         }
@@ -178,27 +178,32 @@ fn match_key_count<A: System + Sync, B: System>(system: &A, other: &B) -> Result
 fn compare<S: System + Sync>(
     is_selected: &dyn Fn(&str) -> bool,
     clients: &[usize],
-    ours: &skein::Skein,
+    skein: &skein::Skein,
     (title, other): (&str, Option<&S>),
     directory: &Path,
 ) -> Result<(), BenchError> {
     table::print_header(title);
 
-    for (name, work) in [("writes", Workload::Put), ("reads", Workload::Read), ("local", Workload::Local)] {
+    for (name, workload) in [("writes", Workload::Put), ("reads", Workload::Read), ("local", Workload::Local)]
+    {
         if is_selected(name) {
             for &clients in clients {
                 let rounds =
-                    if (work, clients) == (Workload::Put, 1) { SINGLE_CLIENT_ROUNDS } else { ROUNDS };
-                let row =
-                    table::Row { name, clients, rounds, disk: (work == Workload::Put).then_some(directory) };
-                let peer = other.map(|other| move || load::round(other, work, clients, ROUND_LENGTH));
+                    if (workload, clients) == (Workload::Put, 1) { SINGLE_CLIENT_ROUNDS } else { ROUNDS };
+                let row = table::Row {
+                    name,
+                    clients,
+                    rounds,
+                    disk: (workload == Workload::Put).then_some(directory),
+                };
+                let peer = other.map(|other| move || load::round(other, workload, clients, ROUND_LENGTH));
                 let peer = peer.as_ref().map(|round| round as table::Round);
-                row.compare(&|| load::round(ours, work, clients, ROUND_LENGTH), title, peer)?;
+                row.compare(&|| load::round(skein, workload, clients, ROUND_LENGTH), title, peer)?;
             }
 
             if is_selected("memory") {
                 let when = format!("after {name}");
-                print_memory(&when, ours);
+                print_memory(&when, skein);
                 if let Some(other) = other {
                     print_memory(&when, other);
                 }

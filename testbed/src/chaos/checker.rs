@@ -370,8 +370,8 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
     seen
 }
 
-/// Converts a call to a register operation. `first` is when its value was first seen. If the watches have no gap (`is_complete`), a
-/// write with an unknown outcome whose value was never seen did not happen.
+/// Converts a call to a register operation. `first` is when its value was first seen. If the watches have no gap
+/// (`is_complete`), a write with an unknown outcome whose value was never seen did not happen.
 fn to_operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Operation> {
     let act = match (call.request, call.outcome) {
         (_, Outcome::Nothing) | (Request::Read, Outcome::Unknown | Outcome::Conflict) => return None,

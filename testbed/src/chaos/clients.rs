@@ -139,9 +139,7 @@ impl<'a> Clients<'a> {
         let outcome = classify(request, response);
         let seen = if let Outcome::Done { revision, .. } = outcome { revision } else { 0 };
         self.observe_revision(seen);
-        self.record(|history| {
-            history.calls.push(Call { host, key, request, outcome: outcome, called, returned })
-        });
+        self.record(|history| history.calls.push(Call { host, key, request, outcome, called, returned }));
 
         seen
     }
@@ -156,7 +154,9 @@ impl<'a> Clients<'a> {
             Freshness::AtLeast(seen) => (format!("?resourceVersion={seen}"), true, seen),
         };
 
-        let Ok((list, unsure)) = api.get_with_warning(&format!("{CONFIG_MAPS}{query}")) else { return 0 };
+        let Ok((list, has_warning)) = api.get_with_warning(&format!("{CONFIG_MAPS}{query}")) else {
+            return 0;
+        };
         let (Some(revision), Some(items)) = (revision_of(&list), list["items"].as_array()) else { return 0 };
 
         let items = items.iter().filter_map(|map| Some((key_of(map)?, value_of(map)?, revision_of(map)?)));
@@ -164,7 +164,7 @@ impl<'a> Clients<'a> {
             host,
             stale,
             at_least,
-            has_warning: unsure,
+            has_warning,
             revision,
             items: items.collect(),
             called,

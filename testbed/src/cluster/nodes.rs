@@ -37,7 +37,7 @@ pub struct Nodes {
     pub network: Network,
     pub driver: Box<dyn Driver>,
     pub testbed: Arc<Testbed>,
-    /// In the order of `bed.hosts()`. Never locked while waiting for a node.
+    /// In the order of `testbed.hosts()`. Never locked while waiting for a node.
     pub records: Mutex<Vec<Node>>,
     /// Held while a fault is applied.
     pub injecting: Mutex<()>,

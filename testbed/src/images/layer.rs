@@ -90,11 +90,11 @@ impl Layer {
             append(&mut tar, entry)?;
         }
 
-        let (compressed, diff, _) = tar.into_inner()?.into_parts();
+        let (compressed, diff_id, _) = tar.into_inner()?.into_parts();
         let (mut stored, digest, size) = compressed.finish()?.into_parts();
         stored.flush()?;
 
-        Ok(Layer { file: file.to_owned(), size, digest, diff_id: diff })
+        Ok(Layer { file: file.to_owned(), size, digest, diff_id })
     }
 }
 

@@ -28,10 +28,10 @@ impl Forwards {
     /// The local ports differ from the nodes', which a real agent on this machine would need.
     pub fn open_standard(&mut self, cluster: &Cluster) -> io::Result<()> {
         let standard = [("api", API_PORT, 16443), ("ingress http", 80, 8080), ("ingress https", 443, 8443)];
-        for (name, port, preferred) in standard {
+        for (name, port, preferred_port) in standard {
             self.open(
                 cluster,
-                ForwardSpec { name: name.to_owned(), address: None, port, preferred_port: preferred },
+                ForwardSpec { name: name.to_owned(), address: None, port, preferred_port },
                 None,
             )?;
         }

@@ -113,11 +113,11 @@ impl Leader {
         let view = replica.view();
         let zero = Duration::ZERO;
         let control = Control::new(&view, 1, "", Default::default());
-        let seen = view.revision();
+        let observed_revision = view.revision();
         Ok(Leader {
             replica,
             control,
-            observed_revision: seen,
+            observed_revision,
             sequence: 0,
             millis: 0,
             planning: zero,

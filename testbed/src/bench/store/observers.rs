@@ -267,17 +267,17 @@ struct Cores {
 
 impl Cores {
     fn of_this_machine() -> Result<Cores, BenchError> {
-        let disk = disk_core();
+        let disk_core = disk_core();
         let count = std::thread::available_parallelism()?.get();
         let set = |wanted: &dyn Fn(usize) -> bool| {
             let mut set = CpuSet::new();
             (0..count).filter(|core| wanted(*core)).try_for_each(|core| set.set(core)).map(|()| set)
         };
-        let voters = set(&|core| core == disk).map_err(io::Error::from)?;
+        let voters = set(&|core| core == disk_core).map_err(io::Error::from)?;
 
         // On a single-core machine, both sets contain that core.
-        let others = set(&|core| core != disk || count == 1).map_err(io::Error::from)?;
-        Ok(Cores { disk_core: disk, count, voters, others })
+        let others = set(&|core| core != disk_core || count == 1).map_err(io::Error::from)?;
+        Ok(Cores { disk_core, count, voters, others })
     }
 
     /// The CPU ticks of all cores except the voters' (proc_stat(5)).
@@ -398,7 +398,7 @@ fn measure(
 
     let figures = load::round(system, Workload::Overwrite, clients, length)?;
     let used: Vec<f64> = cpu_times().iter().zip(before).map(|(now, before)| now - before).collect();
-    let busy = cores.ticks()?.share_since(&ticks_before);
+    let other_cores_utilization = cores.ticks()?.share_since(&ticks_before);
 
     let leader = system.leader()?;
     let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len().max(1) as f64;
@@ -410,7 +410,7 @@ fn measure(
         figures,
         writes: figures.rate * length.as_secs_f64() * 1.2,
         cpu,
-        other_cores_utilization: busy,
+        other_cores_utilization,
     })
 }
 

@@ -26,8 +26,8 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
-    let ours = skein::Skein::start(&directory.join("ours"))?;
-    fill(&ours)?;
+    let skein = skein::Skein::start(&directory.join("ours"))?;
+    fill(&skein)?;
 
     let etcd = with_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOT_FLAG])).transpose()?;
     if let Some(etcd) = &etcd {
@@ -35,7 +35,7 @@ pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
     }
 
     for _ in 0..ROUNDS {
-        restart(&ours)?;
+        restart(&skein)?;
         if let Some(etcd) = &etcd {
             restart(etcd)?;
         }
@@ -43,7 +43,7 @@ pub fn run(directory: &Path, with_etcd: bool) -> Result<(), BenchError> {
 
     // The rest measures only skein, so stop etcd to avoid interference.
     drop(etcd);
-    catch_up::run(&ours, directory)
+    catch_up::run(&skein, directory)
 }
 
 fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {

@@ -4,7 +4,7 @@ use super::*;
 use crate::chaos::history::{Event, Watch};
 
 fn call(request: Request, outcome: Outcome, called: u64, returned: u64) -> Call {
-    Call { host: 0, key: 1, request, outcome: outcome, called, returned }
+    Call { host: 0, key: 1, request, outcome, called, returned }
 }
 
 fn done(value: u64, revision: u64) -> Outcome {
@@ -15,10 +15,10 @@ fn event(revision: u64, value: Option<u64>, time: u64) -> Event {
     Event { revision, key: 1, value, time }
 }
 
-fn list(stale: bool, at: u64, item: (u64, u64), called: u64) -> List {
+fn list(stale: bool, revision: u64, item: (u64, u64), called: u64) -> List {
     let items = vec![(1, item.0, item.1)];
     let returned = called + 1;
-    List { host: 1, stale, at_least: 0, has_warning: false, revision: at, items, called, returned }
+    List { host: 1, stale, at_least: 0, has_warning: false, revision, items, called, returned }
 }
 
 /// Created at 11, written at 12, swapped at 14, an unknown write at 15, deleted at 17. Two watches observe it.

@@ -270,7 +270,7 @@ impl Cluster {
 
         crate::clock::poll(timeout, Duration::from_millis(10), check).ok_or_else(|| BenchError::Timeout {
             what: what.into(),
-            limit: timeout,
+            timeout,
             logs: self.directory.clone(),
         })
     }
@@ -379,7 +379,7 @@ mod tests {
         for part in DEFAULT_BENCHMARKS
             .iter()
             .chain(separate)
-            .chain(&store::DEFAULT_BENCHMARKS)
+            .chain(&store::ARGUMENTS)
             .chain(&api::OPERATIONS.map(|(name, _)| name))
         {
             assert!(message.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {message}");

@@ -156,7 +156,7 @@ fn current_revision(cluster: &Cluster) -> Result<u64, ChaosError> {
         let list = cluster.api(0)?.get("/api/v1/namespaces/default/configmaps").ok()?;
         list["metadata"]["resourceVersion"].as_str()?.parse().ok()
     };
-    let timeout = ChaosError::Timeout { what: "a first list".into(), limit: Duration::from_secs(10) };
+    let timeout = ChaosError::Timeout { what: "a first list".into(), timeout: Duration::from_secs(10) };
     clock::poll(Duration::from_secs(10), Duration::from_millis(50), read).ok_or(timeout)
 }
 

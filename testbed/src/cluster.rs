@@ -94,7 +94,7 @@ impl Cluster {
 
     fn create(config: &ClusterConfig, is_bare: bool) -> Result<Cluster, ClusterError> {
         if !(1..=usize::from(MAX_HOSTS)).contains(&config.nodes) {
-            return Err(TestbedError::HostCount { wanted: config.nodes }.into());
+            return Err(TestbedError::HostCount { requested: config.nodes }.into());
         }
 
         let directory =

@@ -314,7 +314,7 @@ impl Host {
                 return Err(HostError::Timeout {
                     host: name.clone(),
                     what: "shut down",
-                    limit: EXIT_TIMEOUT,
+                    timeout: EXIT_TIMEOUT,
                 });
             }
 

@@ -73,7 +73,7 @@ pub fn run_tool(
     }
 
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(ToolError::Failed { program, script: script.to_owned(), complaint: stderr })
+    Err(ToolError::Failed { program, script: script.to_owned(), stderr })
 }
 
 /// Runs several `ip` commands, one per line, in a single process.

@@ -115,7 +115,7 @@ impl Testbed {
         slowdown::factor()?;
 
         let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MAX_HOSTS).contains(n));
-        let count = count.ok_or(TestbedError::HostCount { wanted: config.hosts })?;
+        let count = count.ok_or(TestbedError::HostCount { requested: config.hosts })?;
 
         let config = config.prepare_directory()?;
         cgroups::remove_abandoned(state_file::is_owner_alive);

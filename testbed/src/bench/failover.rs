@@ -108,7 +108,7 @@ fn wait_for_write(
 
     done.map(|_| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "a write".into(),
-        limit: timeout,
+        timeout,
         logs: cluster.directory.clone(),
     })
 }
@@ -134,7 +134,7 @@ fn wait_for_rescheduling(
 
     done.map(|()| started_at.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Timeout {
         what: "six pods on the other hosts".into(),
-        limit: timeout,
+        timeout,
         logs: cluster.directory.clone(),
     })
 }

@@ -54,7 +54,7 @@ pub fn wait_until_running(
 
     Err(BenchError::Timeout {
         what: format!("{count} running pods"),
-        limit: Duration::from_secs(60),
+        timeout: Duration::from_secs(60),
         logs: cluster.directory.clone(),
     })
 }

@@ -157,7 +157,7 @@ impl Nodes {
             clock::poll(timeout, interval, || attempt().map_err(|error| last_error = error.to_string()).ok());
 
         let timeout = slowdown::stretch(timeout);
-        found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last: last_error })
+        found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last_error })
     }
 
     pub fn scaled(&self, timeout: Duration) -> Duration {

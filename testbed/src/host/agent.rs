@@ -64,7 +64,7 @@ impl Host {
         found.ok_or_else(|| HostError::Timeout {
             host: self.name.clone(),
             what: "restart its agent",
-            limit: timeout,
+            timeout,
         })
     }
 
@@ -84,7 +84,7 @@ impl Host {
         let timed_out = || HostError::Timeout {
             host: self.name.clone(),
             what: "see its agent exit",
-            limit: AGENT_TIMEOUT,
+            timeout: AGENT_TIMEOUT,
         };
         ended.map(|(_, end)| end).ok_or_else(timed_out)
     }

@@ -141,7 +141,7 @@ impl Process {
         let not_reaped = || HostError::Timeout {
             host: self.host.clone(),
             what: "reap a killed command",
-            limit: KILL_TIMEOUT,
+            timeout: KILL_TIMEOUT,
         };
         let end = ended.or_else(|| self.link.wait_for_exit(self.id, KILL_TIMEOUT)).ok_or_else(not_reaped)?;
         let took = self.begun.elapsed();

@@ -39,7 +39,7 @@ impl Host {
         let is_released = || (!has_loop_device(&image)).then_some(());
 
         clock::poll(RELEASE_TIMEOUT, Duration::from_millis(5), is_released).ok_or_else(|| {
-            HostError::Timeout { host: self.name.clone(), what: "release its disk", limit: RELEASE_TIMEOUT }
+            HostError::Timeout { host: self.name.clone(), what: "release its disk", timeout: RELEASE_TIMEOUT }
         })
     }
 }

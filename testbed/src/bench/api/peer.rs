@@ -58,7 +58,7 @@ impl Peer {
         std::fs::write(directory.join("apiserver.log"), peer.process.stderr())?;
         Err(BenchError::Timeout {
             what: format!("{NAME} is ready"),
-            limit: START_TIMEOUT,
+            timeout: START_TIMEOUT,
             logs: directory.into(),
         })
     }

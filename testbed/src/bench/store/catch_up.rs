@@ -50,7 +50,7 @@ pub fn run(system: &skein::Skein, directory: &Path) -> Result<(), BenchError> {
         let caught_up = clock::poll(TIMEOUT, Duration::from_millis(20), has_caught_up);
         caught_up.ok_or_else(|| BenchError::Timeout {
             what: "the voter to catch up".into(),
-            limit: TIMEOUT,
+            timeout: TIMEOUT,
             logs: directory.to_owned(),
         })?;
 

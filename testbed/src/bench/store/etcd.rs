@@ -76,7 +76,7 @@ impl Etcd {
         let interval = std::time::Duration::from_millis(100);
         clock::poll(timeout, interval, || etcd.leader().ok()).ok_or_else(|| BenchError::Timeout {
             what: "etcd has a leader".into(),
-            limit: timeout,
+            timeout,
             logs: etcd.testbed.directory().to_owned(),
         })?;
 

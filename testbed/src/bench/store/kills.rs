@@ -98,5 +98,5 @@ async fn wait_for_recovery<S: System>(system: &S, killed: usize) -> Result<(), B
 }
 
 fn timeout_error<S: System>(what: &str, system: &S) -> BenchError {
-    BenchError::Timeout { what: what.into(), limit: TIMEOUT, logs: system.testbed().directory().to_owned() }
+    BenchError::Timeout { what: what.into(), timeout: TIMEOUT, logs: system.testbed().directory().to_owned() }
 }

@@ -82,7 +82,7 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
 
     served.ok_or_else(|| BenchError::Timeout {
         what: "the restarted node to respond".into(),
-        limit: TIMEOUT,
+        timeout: TIMEOUT,
         logs: system.testbed().directory().to_owned(),
     })?;
 

@@ -112,8 +112,8 @@ async fn on_disk<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let own = path.to_path_buf();
-    clock::blocking(move || work(&own)).await.map_err(io::Error::other).flatten().map_err(at(path))
+    let owned_path = path.to_path_buf();
+    clock::blocking(move || work(&owned_path)).await.map_err(io::Error::other).flatten().map_err(at(path))
 }
 
 fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BackupError> {
@@ -136,9 +136,9 @@ pub fn health(view: &View) -> Option<BackupHealth> {
     let mut health = settings.health(&History::of(view), clock::agreed().as_second());
     let is_removed =
         |node: &String| crate::identity::roster::in_view(view).iter().all(|member| member.name != *node);
-    health.notes.extend(settings.node.filter(is_removed).map(|node| {
-        format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there")
-    }));
+    if let Some(node) = settings.node.filter(is_removed) {
+        health.notes.push(format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there"));
+    }
 
     Some(health)
 }
@@ -281,17 +281,16 @@ impl Backups {
             (None, None) => return Err(BackupError::Invalid("name a repository with --repository".into())),
             (Some(repository), _) => {
                 settings::check(&repository)?;
-                let same = old.as_ref().filter(|old| old.location == repository.location);
-                let node = node.or(same.and_then(|old| old.node.clone()));
-
+                let old_at_location = old.as_ref().filter(|old| old.location == repository.location);
+                let node = node.or(old_at_location.and_then(|old| old.node.clone()));
                 let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
-                if same.is_none_or(|old| old.node != node) {
+                if old_at_location.is_none_or(|old| old.node != node) {
                     check_idle(&view)?;
                     plan = plan.expect_unchanged(HISTORY, view.get(HISTORY.as_bytes())).delete(HISTORY);
                 }
 
-                let place = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
-                self.ask::<()>(&place, &Job::Prepare(repository.clone())).await?;
+                let preparing_node = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
+                self.ask::<()>(&preparing_node, &Job::Prepare(repository.clone())).await?;
 
                 let keys = self.objects.keys.data_keys().await?;
                 let sealed = settings::seal(&repository.credentials, &keys, nonce());
@@ -323,7 +322,7 @@ impl Backups {
         let view = self.view().await?;
         Settings::of(&view)?;
 
-        if let Some(id) = settings::stored(&view, REQUEST) {
+        if let Some(id) = store::get_json(&view, REQUEST) {
             return Ok(id);
         }
 
@@ -331,17 +330,20 @@ impl Backups {
         let plan = TransactionBuilder::new().expect_absent(REQUEST).put(REQUEST, json!(id).to_string());
         match self.write(plan).await {
             Ok(_) => Ok(id),
-            Err(error) => settings::stored(&self.view().await?, REQUEST).ok_or(error),
+            Err(error) => store::get_json(&self.view().await?, REQUEST).ok_or(error),
         }
     }
 
     pub async fn list(&self) -> Result<Vec<BackupSummary>, BackupError> {
-        Ok(summaries(&self.open(&self.view().await?).await?.snapshots().await?))
+        let restic = self.open(&self.view().await?).await?;
+        Ok(summaries(&restic.snapshots().await?))
     }
 
     pub async fn inspect(&self, id: &str) -> Result<BackupContents, BackupError> {
         let restic = self.open(&self.view().await?).await?;
-        Ok(manifest(&restic, catalog::find(&restic.snapshots().await?, id)?).await?.contents)
+        let snapshots = restic.snapshots().await?;
+        let backup = catalog::find(&snapshots, id)?;
+        Ok(manifest(&restic, backup).await?.contents)
     }
 
     /// Removes a backup. The next backup frees its space.
@@ -379,7 +381,7 @@ fn status(view: &View) -> BackupStatus {
         node,
         every_s: schedule.every_s,
         keep: schedule.keep,
-        queued: settings::stored(view, REQUEST),
+        queued: store::get_json(view, REQUEST),
         running: running.map(|(id, _)| id),
         last,
         health: health(view).unwrap_or_default(),

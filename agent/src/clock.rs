@@ -10,9 +10,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
+use tracing::Instrument;
 
 use comparison::{Comparison, Now, Verdict};
-use tracing::Instrument;
 
 /// Kept current by `members::clock_check`.
 static COMPARISON: LazyLock<Mutex<Comparison>> = LazyLock::new(Mutex::default);
@@ -77,12 +77,14 @@ pub fn secure_random() -> ring::rand::SystemRandom {
 
 /// A random UUID (RFC 9562, version 4).
 pub fn uuid() -> String {
-    let mut b = [0u8; 16];
-    fill_random(&mut b);
-    b[6] = (b[6] & 0x0f) | 0x40;
-    b[8] = (b[8] & 0x3f) | 0x80;
-    let hex = |range: &[u8]| range.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    format!("{}-{}-{}-{}-{}", hex(&b[0..4]), hex(&b[4..6]), hex(&b[6..8]), hex(&b[8..10]), hex(&b[10..16]))
+    let mut bytes = [0u8; 16];
+    fill_random(&mut bytes);
+
+    // The version and the variant.
+    bytes[6] = (bytes[6] & 0x0f) | 0x40;
+    bytes[8] = (bytes[8] & 0x3f) | 0x80;
+
+    [0..4, 4..6, 6..8, 8..10, 10..16].map(|group| hex::encode(&bytes[group])).join("-")
 }
 
 /// Spawns a driver's task, which runs until the agent or whatever it serves stops.

@@ -28,7 +28,7 @@ pub struct Config {
     pub api_port: u16,
     /// Whether this node serves the cluster's registry, on port 5000.
     pub is_registry: bool,
-    /// Whether `/var/run/docker.sock` leads to its Engine API.
+    /// Whether `/var/run/docker.sock` links to its Engine API.
     pub links_docker_socket: bool,
     /// Whether it serves Ingresses, at ports 80 and 443.
     pub is_ingress: bool,
@@ -190,7 +190,9 @@ impl Config {
 
         let interfaces = nix::ifaddrs::getifaddrs().map_err(|_| ConfigError::NoAddress)?;
         let found = interfaces
-            .filter(|i| !netfabric::is_our_link(&i.interface_name) && i.interface_name != "lo")
+            .filter(|interface| {
+                !netfabric::is_our_link(&interface.interface_name) && interface.interface_name != "lo"
+            })
             .find_map(|interface| {
                 let address = interface.address?.as_sockaddr_in()?.ip();
                 (!address.is_loopback() && !address.is_link_local()).then_some(IpAddr::V4(address))

@@ -29,7 +29,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 enum BatchOutcome {
     Answered(u64, BatchResult, Vec<EventRecord>),
-    /// Not a batch: what the webhooks made of an object.
+    /// Not a batch: the webhooks' verdict on an object.
     Admitted(u64, Result<api::Object, String>),
     /// The batch may or may not have been applied, or may be applied later.
     Unknown,
@@ -115,7 +115,11 @@ impl Driver<'_> {
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
 
         match view.changes(self.seen) {
-            Ok(changes) => changes.for_each(|change| self.control.observe(change)),
+            Ok(changes) => {
+                for change in changes {
+                    self.control.observe(change);
+                }
+            }
             Err(_) => self.restart(&view),
         }
 
@@ -124,14 +128,15 @@ impl Driver<'_> {
         self.control.set_explaining(tracing::enabled!(Level::DEBUG));
 
         let batches = self.control.plan(&view, now, eviction_paused);
-        let took = clock::millis() - now.millis;
-        crate::metrics::METRICS.planning_seconds.observe(took as f64 / 1000.0);
+        let took_ms = clock::millis() - now.millis;
+        crate::metrics::METRICS.planning_seconds.observe(took_ms as f64 / 1000.0);
 
         if !batches.is_empty() {
             let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
-            let first = batches.iter().flat_map(|batch| &batch.transaction.ops).next();
-            let first = first.map(|op| String::from_utf8_lossy(&op.key().0).into_owned()).unwrap_or_default();
-            debug!(batches = batches.len(), writes, first, took_ms = took, "planned");
+            let first_op = batches.iter().flat_map(|batch| &batch.transaction.ops).next();
+            let first =
+                first_op.map(|op| String::from_utf8_lossy(&op.key().0).into_owned()).unwrap_or_default();
+            debug!(batches = batches.len(), writes, first, took_ms, "planned");
         }
 
         for batch in batches {
@@ -216,8 +221,8 @@ impl Driver<'_> {
     /// Returns whether to continue.
     async fn handle_outcome(&mut self, outcome: Option<BatchOutcome>) -> bool {
         match outcome {
-            Some(BatchOutcome::Answered(id, answer, events)) => {
-                self.control.record_result(id, answer);
+            Some(BatchOutcome::Answered(id, result, events)) => {
+                self.control.record_result(id, result);
                 for event in events {
                     self.queue_event(event);
                 }

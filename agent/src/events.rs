@@ -45,7 +45,7 @@ impl Report {
 
         // Identical reports get the same name, so that they are counted as one event.
         let digest = Sha256::digest(format!("{involved}{reason}{message}"));
-        let name = format!("{}.{}", object.name(), crate::identity::pki::hex(&digest[..8]));
+        let name = format!("{}.{}", object.name(), hex::encode(&digest[..8]));
         Report {
             involved,
             namespace: namespace.into(),

@@ -132,9 +132,9 @@ impl Ring {
     }
 
     /// Opens it as a member.
-    pub fn open(&self, cluster: &str, id: NodeId, own: &SealKey) -> Result<Secrets, OpenError> {
+    pub fn open(&self, cluster: &str, id: NodeId, key: &SealKey) -> Result<Secrets, OpenError> {
         let wrap = self.wraps.iter().find(|wrap| wrap.id == id.0).ok_or(OpenError::NotHeld)?;
-        self.unwrap(cluster, wrap, own)
+        self.unwrap(cluster, wrap, key)
     }
 
     /// Opens it with the recovery key.
@@ -142,13 +142,13 @@ impl Ring {
         self.unwrap(cluster, self.recovery.as_ref().ok_or(OpenError::NoRecovery)?, key)
     }
 
-    fn unwrap(&self, cluster: &str, wrap: &Wrap, own: &SealKey) -> Result<Secrets, OpenError> {
+    fn unwrap(&self, cluster: &str, wrap: &Wrap, key: &SealKey) -> Result<Secrets, OpenError> {
         if self.version > VERSION {
             return Err(OpenError::Newer(self.version));
         }
 
         let sealed = STANDARD.decode(&wrap.sealed).map_err(|_| OpenError::Sealed)?;
-        let plain = seal::open(own, &context(cluster, wrap.id), &sealed).ok_or(OpenError::Sealed)?;
+        let plain = seal::open(key, &context(cluster, wrap.id), &sealed).ok_or(OpenError::Sealed)?;
         serde_json::from_slice(&plain).map_err(|_| OpenError::Sealed)
     }
 }

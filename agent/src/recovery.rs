@@ -96,10 +96,10 @@ impl RecoveryRecord {
     /// this epoch, if they are a majority. `voters` holds the voter sets known to a node with newer entries,
     /// each of which needs a majority.
     fn surviving_majority(&self, voters: &[Vec<String>]) -> Option<Vec<String>> {
-        let is_left = |name: &&String| **name != self.from && !self.lost.contains(name);
-        let left = |set: &Vec<String>| set.iter().filter(is_left).cloned().collect::<Vec<_>>();
-        let able = voters.iter().all(|set| left(set).len() * 2 > set.len());
-        able.then(|| voters.first().map(left)).flatten()
+        let survives = |name: &&String| **name != self.from && !self.lost.contains(name);
+        let survivors = |set: &Vec<String>| set.iter().filter(survives).cloned().collect::<Vec<_>>();
+        let has_majority = voters.iter().all(|set| survivors(set).len() * 2 > set.len());
+        has_majority.then(|| voters.first().map(survivors)).flatten()
     }
 }
 
@@ -115,18 +115,19 @@ pub enum FollowDecision {
     Stay { from: String, voters: Vec<String> },
 }
 
-/// Decides whether a node's epoch is over. `own` is its report, `voters` the voter sets that it knows, and
-/// `theirs` the newer epoch's past recoveries. A node that was partitioned for a long time may have started
+/// Decides whether a node's epoch is over. `local` is its report, `voters` the voter sets that it knows, and
+/// `remote` the newer epoch's past recoveries. A node that was partitioned for a long time may have started
 /// that epoch without knowing the later voters.
-pub fn decide_follow(own: &Survivor, voters: &[Vec<String>], theirs: &[RecoveryRecord]) -> FollowDecision {
-    let of = |all: &[RecoveryRecord], wanted: u64| all.iter().find(|record| record.number == wanted).cloned();
-    let epoch = number(own.epoch);
+pub fn decide_follow(local: &Survivor, voters: &[Vec<String>], remote: &[RecoveryRecord]) -> FollowDecision {
+    let find_record =
+        |all: &[RecoveryRecord], wanted: u64| all.iter().find(|record| record.number == wanted).cloned();
+    let epoch = number(local.epoch);
 
     // Older binaries do not report their recoveries.
-    let Some(record) = of(theirs, epoch + 1) else { return FollowDecision::Join };
+    let Some(record) = find_record(remote, epoch + 1) else { return FollowDecision::Join };
 
     // Log positions are comparable only if both logs descend from the same recovery.
-    if of(theirs, epoch) == of(&own.recoveries, epoch) && own.last <= record.last {
+    if find_record(remote, epoch) == find_record(&local.recoveries, epoch) && local.last <= record.last {
         return FollowDecision::Join;
     }
 
@@ -205,22 +206,24 @@ pub fn plan(
         return Err(RecoverError::NewerEpoch(newer.name.clone(), number(newer.epoch)));
     }
 
-    let same: Vec<&Survivor> = survivors.iter().filter(|survivor| survivor.epoch == epoch).collect();
-    if let Some(led) = same.iter().find(|survivor| survivor.led) {
+    let same_epoch: Vec<&Survivor> = survivors.iter().filter(|survivor| survivor.epoch == epoch).collect();
+    if let Some(led) = same_epoch.iter().find(|survivor| survivor.led) {
         return Err(RecoverError::HasLeader(led.name.clone()));
     }
 
-    let all: BTreeSet<&String> = voters.iter().flatten().collect();
-    if let Some(unknown) = lost.iter().find(|name| !members.contains(name) && !all.contains(name)) {
+    let all_voters: BTreeSet<&String> = voters.iter().flatten().collect();
+    if let Some(unknown) = lost.iter().find(|name| !members.contains(name) && !all_voters.contains(name)) {
         return Err(RecoverError::Unknown(unknown.clone()));
     }
 
-    let responded = |name: &String| same.iter().any(|survivor| survivor.name == *name);
+    let responded = |name: &String| same_epoch.iter().any(|survivor| survivor.name == *name);
     if let Some(alive) = lost.iter().find(|name| responded(name)) {
         return Err(RecoverError::LostButReachable(alive.clone()));
     }
 
-    for (survivor, claimant) in same.iter().filter_map(|one| Some((one, one.awaits.as_ref()?))) {
+    for (survivor, claimant) in
+        same_epoch.iter().filter_map(|survivor| Some((survivor, survivor.awaits.as_ref()?)))
+    {
         if claimant.name == survivor.name {
             return Err(RecoverError::Starting(claimant.name.clone()));
         }
@@ -232,17 +235,19 @@ pub fn plan(
         }
     }
 
-    let up = |set: &[String]| set.iter().filter(|voter| responded(voter)).count();
-    let weakest = voters.iter().min_by_key(|set| up(set) * 2 > set.len()).map_or(&[][..], Vec::as_slice);
-    if up(weakest) * 2 > weakest.len() {
-        return Err(RecoverError::Majority(up(weakest), weakest.len()));
+    let responding = |set: &[String]| set.iter().filter(|voter| responded(voter)).count();
+    let weakest =
+        voters.iter().min_by_key(|set| responding(set) * 2 > set.len()).map_or(&[][..], Vec::as_slice);
+    if responding(weakest) * 2 > weakest.len() {
+        return Err(RecoverError::Majority(responding(weakest), weakest.len()));
     }
 
     let undeclared: Vec<&String> =
-        all.iter().copied().filter(|voter| !responded(voter) && !lost.contains(voter)).collect();
+        all_voters.iter().copied().filter(|voter| !responded(voter) && !lost.contains(voter)).collect();
 
     let is_elsewhere = |survivor: &&Survivor| survivor.epoch != epoch && undeclared.contains(&&survivor.name);
-    if let Some(other) = survivors.iter().find(|one| number(one.epoch) == number(epoch) && is_elsewhere(one))
+    if let Some(other) =
+        survivors.iter().find(|survivor| number(survivor.epoch) == number(epoch) && is_elsewhere(survivor))
     {
         return Err(RecoverError::Parallel(other.name.clone()));
     }
@@ -254,9 +259,9 @@ pub fn plan(
     }
 
     // Among equal logs, prefer a voter's, because it can open the keyring.
-    let rank = |survivor: &Survivor| (survivor.last, all.contains(&survivor.name));
-    let best = same.iter().max_by(|a, b| (rank(a), &b.name).cmp(&(rank(b), &a.name)));
-    let Some(best) = best else { return Err(RecoverError::Majority(up(weakest), weakest.len())) };
+    let rank = |survivor: &Survivor| (survivor.last, all_voters.contains(&survivor.name));
+    let best = same_epoch.iter().max_by(|a, b| (rank(a), &b.name).cmp(&(rank(b), &a.name)));
+    let Some(best) = best else { return Err(RecoverError::Majority(responding(weakest), weakest.len())) };
 
     let is_silent = |name: &&String| !responded(name) && !lost.contains(name);
     Ok(Verdict {
@@ -415,10 +420,10 @@ mod tests {
 
     #[test]
     fn independent_recoveries_create_different_epochs() {
-        let one = next_epoch(3 << 32 | 9, 1);
-        let other = next_epoch(3 << 32 | 9, 2);
-        assert_ne!(one, other);
-        assert_eq!((number(one), number(other)), (4, 4));
+        let first = next_epoch(3 << 32 | 9, 1);
+        let second = next_epoch(3 << 32 | 9, 2);
+        assert_ne!(first, second);
+        assert_eq!((number(first), number(second)), (4, 4));
     }
 
     #[test]

@@ -6,11 +6,11 @@ use tracing::error;
 
 use crate::clock;
 
-/// Re-executes the agent after a short delay, which lets pending responses be sent. Runs `last` just before.
-pub fn restart_soon(last: impl FnOnce() + Send + 'static) {
+/// Re-executes the agent after a short delay, which lets pending responses be sent. Runs `before_exec` first.
+pub fn restart_soon(before_exec: impl FnOnce() + Send + 'static) {
     clock::spawn(async {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        last();
+        before_exec();
         restart_now();
     });
 }
@@ -31,8 +31,8 @@ fn exec_self() -> std::io::Error {
 
 /// Reaps the child processes that were started before the agent re-executed itself.
 pub fn reap_earlier_children() {
-    let own = std::process::id();
-    let listed = std::fs::read_to_string(format!("/proc/self/task/{own}/children")).unwrap_or_default();
+    let agent_pid = std::process::id();
+    let listed = std::fs::read_to_string(format!("/proc/self/task/{agent_pid}/children")).unwrap_or_default();
     for child in listed.split_whitespace().filter_map(|pid| pid.parse().ok()) {
         clock::blocking(move || nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(child), None));
     }

@@ -213,7 +213,9 @@ impl Store {
     /// The nodes that are known to have a full disk.
     pub fn full_disks(&self) -> BTreeSet<NodeId> {
         let mut full = self.0.full_disks.full(clock::millis());
-        full.extend(self.0.disk_full.borrow().then_some(self.0.me));
+        if *self.0.disk_full.borrow() {
+            full.insert(self.0.me);
+        }
         full
     }
 
@@ -307,8 +309,8 @@ impl Store {
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
         let began = clock::monotonic();
-        let done = self.transact_within(transaction, epoch).await;
-        let result = match done {
+        let outcome = self.transact_within(transaction, epoch).await;
+        let result = match outcome {
             Ok(_) => "applied",
             Err(TransactError::CompareFailed { .. }) => "conflict",
             Err(_) => "failed",
@@ -316,7 +318,7 @@ impl Store {
 
         let seconds = (clock::monotonic() - began).as_secs_f64();
         crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result)]).observe(seconds);
-        done
+        outcome
     }
 
     async fn transact_within(
@@ -375,10 +377,15 @@ impl Store {
     /// only on the leader. Sessions and members come from the same view, because a joining node is a member
     /// before it opens a session.
     pub async fn close_sessions_of_non_members(&self, view: &View, members: &[NodeId]) -> usize {
+        // An empty list means that the members are not known.
+        if members.is_empty() {
+            return 0;
+        }
+
         let is_orphaned = |session: &SessionId| session_pool::belongs_to_non_member(*session, members);
         let orphaned: Vec<SessionId> = view.sessions().filter(is_orphaned).collect();
         let mut closed = 0;
-        for session in orphaned.into_iter().filter(|_| !members.is_empty()) {
+        for session in orphaned {
             let outcome = self.propose_here(Command::CloseSession { session }).await;
             closed += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
         }
@@ -603,10 +610,10 @@ pub mod testing {
         let me = identity.member.node_id();
         let seed = clock::random_u64();
         let config = Config::new(me, identity.store_id(0), seed);
-        let sends = Box::new(drop);
-        let distrusted = Box::new(|_: &str| ());
+        let send_raft = Box::new(drop);
+        let on_untrusted = Box::new(|_: &str| ());
         let log = directory.join("log");
-        let running = start(&log, config, open_mode, sends, distrusted, &mesh).unwrap();
+        let running = start(&log, config, open_mode, send_raft, on_untrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());
 
         Alone { store, mesh, directory }

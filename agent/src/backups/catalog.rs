@@ -138,8 +138,9 @@ pub fn only_newest(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
         [] => Err(BackupError::Invalid("the repository holds no backup".into())),
         [only] => Ok(only),
         several => {
-            let named =
-                several.iter().map(|one| format!("{} (cluster {})", one.tag("backup"), one.tag("cluster")));
+            let named = several
+                .iter()
+                .map(|backup| format!("{} (cluster {})", backup.tag("backup"), backup.tag("cluster")));
             Err(BackupError::Invalid(format!(
                 "the repository holds backups of several clusters: name one. The newest of each: {}",
                 named.collect::<Vec<_>>().join(", ")
@@ -169,19 +170,21 @@ pub struct Removal {
     pub data: Vec<String>,
 }
 
-/// Removes these backups, and the snapshots among `may_go` that neither another backup nor a restore (`in_use`) needs.
+/// Removes these backups, and the removable snapshots that neither another backup nor a restore (`in_use`) needs.
 fn removal(
     snapshots: &[Snapshot],
     removed: &[&Snapshot],
     in_use: &[String],
-    may_go: impl Fn(&Snapshot) -> bool,
+    is_removable: impl Fn(&Snapshot) -> bool,
 ) -> Removal {
     let manifests: Vec<String> = removed.iter().map(|backup| backup.id.clone()).collect();
     let kept = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
     let used: BTreeSet<&str> =
         kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short(id))).collect();
     let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
-    let data = snapshots.iter().filter(|one| is_data(one) && may_go(one) && !used.contains(short(&one.id)));
+    let data = snapshots.iter().filter(|snapshot| {
+        is_data(snapshot) && is_removable(snapshot) && !used.contains(short(&snapshot.id))
+    });
 
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
 }
@@ -194,14 +197,14 @@ pub fn retention(
     keep: usize,
     in_use: &[String],
 ) -> Removal {
-    let mut own: Vec<_> =
-        backups(snapshots).into_iter().filter(|one| one.tag("cluster") == cluster).collect();
+    let mut expired: Vec<_> =
+        backups(snapshots).into_iter().filter(|backup| backup.tag("cluster") == cluster).collect();
 
     // A backup that is dated after the current one comes from a clock that was ahead, and must not displace newer ones.
-    let now = own.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
-    own.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
-    own.truncate(own.len().saturating_sub(keep));
-    removal(snapshots, &own, in_use, |snapshot| snapshot.tag("cluster") == cluster)
+    let now = expired.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
+    expired.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
+    expired.truncate(expired.len().saturating_sub(keep));
+    removal(snapshots, &expired, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }
 
 /// Removes one backup of any cluster.
@@ -254,14 +257,15 @@ mod tests {
         }
 
         fn apply(&mut self, Removal { manifests, data }: Removal) -> String {
-            self.snapshots.retain(|one| !manifests.contains(&one.id) && !data.contains(&one.id));
-            self.snapshots.iter().map(|one| one.id.as_str()).collect::<Vec<_>>().join(" ")
+            self.snapshots
+                .retain(|snapshot| !manifests.contains(&snapshot.id) && !data.contains(&snapshot.id));
+            self.snapshots.iter().map(|snapshot| snapshot.id.as_str()).collect::<Vec<_>>().join(" ")
         }
 
         fn retain(&mut self, current: &str, keep: usize, in_use: &[String]) -> String {
-            let left = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
+            let remaining = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
             assert_eq!(retention(&self.snapshots, ("a", current), keep, in_use), Removal::default());
-            left
+            remaining
         }
     }
 
@@ -334,9 +338,9 @@ mod tests {
         repository.back_up("a", 1, true);
         repository.back_up("a", 2, false);
 
-        for (id, left) in [("1", "v1 s2 m2"), ("2", "")] {
+        for (id, remaining) in [("1", "v1 s2 m2"), ("2", "")] {
             let removal = removal_of(&repository.snapshots, find(&repository.snapshots, id).unwrap(), &[]);
-            assert_eq!(repository.apply(removal), left);
+            assert_eq!(repository.apply(removal), remaining);
         }
     }
 

@@ -77,9 +77,9 @@ async fn carry(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream
     let mut start = [0; TOKEN_END];
     tokio::time::timeout(TOKEN_TIMEOUT, stream.read_exact(&mut start)).await??;
 
-    let given = start.split(|byte| *byte == b'/').nth(1).unwrap_or_default();
+    let presented = start.split(|byte| *byte == b'/').nth(1).unwrap_or_default();
     // Digests are compared, so that the time taken says nothing about the token.
-    if images::Digest::of(given) != images::Digest::of(token.as_bytes()) {
+    if images::Digest::of(presented) != images::Digest::of(token.as_bytes()) {
         return Ok(());
     }
 
@@ -118,9 +118,9 @@ fn full(bytes: Vec<u8>) -> Answer {
 }
 
 fn empty(code: StatusCode) -> Answer {
-    let mut answer = full(Vec::new());
-    *answer.status_mut() = code;
-    answer
+    let mut response = full(Vec::new());
+    *response.status_mut() = code;
+    response
 }
 
 /// What a request's path names. Its first segment is the tunnel's token.
@@ -155,10 +155,10 @@ async fn answer(root: &Path, request: Request<Incoming>) -> io::Result<Answer> {
             tokio::fs::remove_file(path).await.map(|()| empty(StatusCode::OK))
         }
         (Method::GET, Some(Target::List(path))) => {
-            let mut answer = full(clock::blocking(move || list(&path)).await??);
+            let mut response = full(clock::blocking(move || list(&path)).await??);
             let version = hyper::header::HeaderValue::from_static("application/vnd.x.restic.rest.v2");
-            answer.headers_mut().insert(CONTENT_TYPE, version);
-            Ok(answer)
+            response.headers_mut().insert(CONTENT_TYPE, version);
+            Ok(response)
         }
         _ => Ok(empty(StatusCode::BAD_REQUEST)),
     }
@@ -178,10 +178,12 @@ fn list(directory: &Path) -> io::Result<Vec<u8>> {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             match std::fs::metadata(entry.path()) {
-                Ok(found) if found.is_dir() => directories.push(entry.path()),
-                Ok(found) if name.len() == 64 => {
-                    json.extend((json.len() > 1).then_some(b','));
-                    let item: Value = json!({"name": name, "size": found.len()});
+                Ok(metadata) if metadata.is_dir() => directories.push(entry.path()),
+                Ok(metadata) if name.len() == 64 => {
+                    if json.len() > 1 {
+                        json.push(b',');
+                    }
+                    let item: Value = json!({"name": name, "size": metadata.len()});
                     serde_json::to_writer(&mut json, &item)?;
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -216,13 +218,13 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<Answer>
         Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
     });
 
-    let mut answer = Response::builder().header(CONTENT_LENGTH, end - first);
+    let mut response = Response::builder().header(CONTENT_LENGTH, end - first);
     if end - first < size {
         let part = format!("bytes {first}-{}/{size}", end - 1);
-        answer = answer.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, part);
+        response = response.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, part);
     }
 
-    answer.body(BodyExt::boxed_unsync(StreamBody::new(chunks))).map_err(io::Error::other)
+    response.body(BodyExt::boxed_unsync(StreamBody::new(chunks))).map_err(io::Error::other)
 }
 
 /// The file gets its name only when it is complete and synced.
@@ -230,9 +232,9 @@ async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<Answer> {
     let parent = path.parent().unwrap_or(&path).to_path_buf();
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&parent).await?;
 
-    let within = parent.clone();
+    let directory = parent.clone();
     let (file, temporary) =
-        clock::blocking(move || tempfile::NamedTempFile::new_in(within)).await??.into_parts();
+        clock::blocking(move || tempfile::NamedTempFile::new_in(directory)).await??.into_parts();
 
     let mut file = tokio::io::BufWriter::with_capacity(4 * CHUNK, tokio::fs::File::from_std(file));
     while let Some(frame) = body.frame().await {

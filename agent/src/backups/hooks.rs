@@ -51,16 +51,17 @@ pub fn has_any(pod: &Object) -> bool {
 
 /// The pod's hook, or what is wrong with its annotations.
 pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
-    let [own, velero] = phase.annotations().map(|name| pod.annotation(&name));
-    let Some(text) = own.or(velero) else { return Ok(None) };
+    let [skein, velero] = phase.annotations().map(|name| pod.annotation(&name));
+    let Some(text) = skein.or(velero) else { return Ok(None) };
 
-    let option = |option: &str| match own {
+    let option = |option: &str| match skein {
         Some(_) => pod.annotation(&format!("skein.dev/backup-{option}")),
         None => pod.annotation(&phase.of_velero(option)),
     };
+
     let command = match serde_json::from_str::<Vec<String>>(text) {
         Ok(words) if !words.is_empty() => words,
-        _ if own.is_some() => vec!["sh".into(), "-c".into(), text.into()],
+        _ if skein.is_some() => vec!["sh".into(), "-c".into(), text.into()],
         _ => vec![text.into()],
     };
 
@@ -71,7 +72,7 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
         container.ok_or_else(|| format!("the pod has no container {:.63}", wanted.unwrap_or("")))?;
 
     let timeout = match option("timeout").map(str::parse::<SignedDuration>) {
-        None => Some(if own.is_some() { TIMEOUT } else { VELERO_TIMEOUT }),
+        None => Some(if skein.is_some() { TIMEOUT } else { VELERO_TIMEOUT }),
         Some(parsed) => parsed.ok().and_then(|span| Duration::try_from(span).ok()),
     };
     let timeout = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= TIMEOUT_MAX);
@@ -102,9 +103,9 @@ mod tests {
     #[test]
     fn a_hook_is_a_shell_line_or_a_list_of_words() {
         assert_eq!(pre(json!({"skein.dev/post-backup": "x"})), Ok(None));
-        let own = pre(json!({"skein.dev/pre-backup": "[ -e a ] && b"})).unwrap().unwrap();
+        let skein = pre(json!({"skein.dev/pre-backup": "[ -e a ] && b"})).unwrap().unwrap();
         let command = ["sh", "-c", "[ -e a ] && b"].map(String::from).into();
-        assert_eq!(own, Hook { container: "first".into(), command, timeout: TIMEOUT, may_fail: false });
+        assert_eq!(skein, Hook { container: "first".into(), command, timeout: TIMEOUT, may_fail: false });
 
         let velero = pre(json!({
             "pre.hook.backup.velero.io/command": r#"["a", "b c"]"#, "pre.hook.backup.velero.io/container": "db",

@@ -84,8 +84,14 @@ pub struct SavedVolumes {
 
 pub type SavedBlobs = Option<(Saved, BTreeSet<Digest>)>;
 
+struct HookFailure {
+    message: String,
+    /// The pod wants its volumes saved anyway.
+    is_tolerated: bool,
+}
+
 /// A job, and the channel for its result. The job is cancelled when the receiver is dropped.
-type Order = (Job, oneshot::Sender<Result<Value, String>>);
+type Order = (Job, Reply);
 
 /// Hands jobs to [`run`].
 pub struct Queue(mpsc::UnboundedSender<Order>);
@@ -98,11 +104,11 @@ pub fn queue() -> (Queue, Orders) {
 }
 
 /// Performs each job in a task of its own, which outlives whoever waits for it.
-pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
+pub async fn run(backups: Arc<Backups>, mut jobs: Orders) {
     let recovering = backups.clone();
     clock::spawn(async move { recovering.recover().await });
 
-    while let Some((job, mut reply)) = orders.0.recv().await {
+    while let Some((job, mut reply)) = jobs.0.recv().await {
         let backups = backups.clone();
         clock::spawn(async move {
             let span = job.span();
@@ -202,12 +208,12 @@ impl Backups {
             Job::FindRepository => json!(self.find_repository().await?),
             Job::Prepare(repository) => json!(self.prepare(repository).await?),
             Job::Volumes { backup, revision, group } => {
-                let _alone = self.saving.lock().await;
+                let _saving = self.saving.lock().await;
                 let restic = self.open(&self.caught_up(revision).await?).await?;
                 json!(self.save_group(&restic, &backup, &group, reply).await?)
             }
             Job::Blobs { backup, revision, blobs } => {
-                let _alone = self.saving.lock().await;
+                let _saving = self.saving.lock().await;
                 let saved = unless_cancelled(reply, self.save_blobs(&backup, revision, blobs)).await;
                 on_disk(&self.path(LINKS), files::remove_tree).await?;
                 json!(saved?)
@@ -258,10 +264,11 @@ impl Backups {
 
     /// Cleans up after an agent that was stopped during a backup.
     async fn recover(&self) {
-        let _alone = self.saving.lock().await;
+        let _saving = self.saving.lock().await;
         if let Err(error) = on_disk(&self.path(LINKS), files::remove_tree).await {
             debug!(%error, "cannot remove the links of an interrupted backup");
         }
+
         if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
             self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }
@@ -304,23 +311,23 @@ impl Backups {
         let read = |key: &String| read_object(self.cluster.store.view().get(key.as_bytes())?);
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
         let mut saved = SavedVolumes::default();
-        let mut refusal = None::<String>;
+        let mut fatal_failure = None::<String>;
 
         if !pods.is_empty() {
-            let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &owed)).await?;
+            let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
+            on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &pending)).await?;
         }
 
         for pod in &pods {
             match self.hook(pod, Phase::Pre).await {
                 Ok(()) => {}
-                Err((why, true)) => saved.warnings.push(why),
-                Err((why, false)) => refusal = Some(why),
+                Err(HookFailure { message, is_tolerated: true }) => saved.warnings.push(message),
+                Err(HookFailure { message, is_tolerated: false }) => fatal_failure = Some(message),
             }
         }
 
         for name in &group.volumes {
-            let copy = match &refusal {
+            let copy = match &fatal_failure {
                 Some(why) => Err(why.clone()),
                 None => {
                     let saving = unless_cancelled(reply, self.save_volume(restic, backup, name));
@@ -340,38 +347,46 @@ impl Backups {
         backup: &str,
         name: &str,
     ) -> Result<VolumeCopy, BackupError> {
-        let here = || {
+        let locate = || {
             let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
-            let path =
-                provisioned_path(&volume).filter(|_| volume_node(&volume) == Some(self.cluster.name()))?;
-            (!volume.is_deleting() || volume.finalizers().len() > 1)
-                .then(|| (PathBuf::from(path), selection::label(&volume)))
+            if volume_node(&volume) != Some(self.cluster.name()) {
+                return None;
+            }
+
+            let path = provisioned_path(&volume)?;
+            let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
+            (!is_removable).then(|| (PathBuf::from(path), selection::label(&volume)))
         };
 
         let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let (path, claim) = here().ok_or_else(gone)?;
+        let (path, claim) = locate().ok_or_else(gone)?;
         let time = clock::agreed();
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
 
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
         // A directory that was being removed would give a copy that lacks files.
-        here().filter(|(now, _)| *now == path).map(|_| VolumeCopy { snapshot, time, bytes }).ok_or_else(gone)
+        match locate() {
+            Some((current_path, _)) if current_path == path => Ok(VolumeCopy { snapshot, time, bytes }),
+            _ => Err(gone()),
+        }
     }
 
     /// Returns the failures.
     async fn post_hooks(&self, pods: &[Object]) -> Vec<String> {
         let mut failures = Vec::new();
         for pod in pods {
-            failures.extend(self.hook(pod, Phase::Post).await.err().map(|(why, _)| why));
+            if let Err(failure) = self.hook(pod, Phase::Post).await {
+                failures.push(failure.message);
+            }
         }
 
         let _ = files::remove_file(&self.path(OWED_HOOKS));
         failures
     }
 
-    /// Runs a pod's hook if its container is running here. A failure comes with whether the pod tolerates it.
-    async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), (String, bool)> {
+    /// Runs a pod's hook if its container is running here.
+    async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), HookFailure> {
         let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
         let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
 
@@ -380,12 +395,13 @@ impl Backups {
                 format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
             let message = format!("{what} failed: {why:.300}");
             Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_later(&self.cluster);
-            (message, may_fail)
+            HookFailure { message, is_tolerated: may_fail }
         };
 
         let Some(hook) = hooks::of(pod, phase).map_err(|why| failed(why, false))? else { return Ok(()) };
-        let running = state.containers.iter().find(|one| {
-            one.name.as_str() == hook.container && matches!(one.status, ContainerStatus::Running(_))
+        let running = state.containers.iter().find(|container| {
+            container.name.as_str() == hook.container
+                && matches!(container.status, ContainerStatus::Running(_))
         });
         let Some(container) = running else { return Ok(()) };
 

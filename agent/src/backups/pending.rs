@@ -21,7 +21,7 @@ use super::volume_jobs::{CreateStaging, Publish};
 use super::{BackupError, Backups, at, selection};
 use crate::events::Report;
 use crate::objects::{Target, WriteOptions};
-use crate::store::{self, shared_object};
+use crate::store;
 use crate::volumes::jobs::{Remove, SyncFileSystem};
 use crate::volumes::run_job;
 
@@ -70,8 +70,7 @@ pub async fn run(backups: Arc<Backups>) {
 }
 
 fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
-    let prefix = api::keys::prefix(PersistentVolume::KIND, None);
-    let mut volumes: Vec<_> = view.prefix(prefix.as_bytes(), None).filter_map(shared_object).collect();
+    let mut volumes = store::all(view, PersistentVolume::KIND, None);
     volumes.retain(|volume| {
         volume.annotation(RESTORE_ANNOTATION).is_some() && volume_node(volume) == Some(node)
     });

@@ -196,7 +196,6 @@ impl Restic {
 
         // It would inherit the agent's protection from the OOM killer.
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
-        // The arguments are not logged, because a repository's address may hold credentials.
         debug!(pid, "started restic");
 
         let mut messages = Messages::default();
@@ -268,6 +267,7 @@ impl Restic {
                 "cannot read snapshot {id}, so nothing is removed: if this lasts, run 'restic check' on the repository"
             )));
         }
+
         snapshots.retain(Snapshot::is_ours);
         Ok(snapshots)
     }
@@ -358,8 +358,11 @@ impl Restic {
     pub async fn restore(&self, snapshot: &str, parent: &Path) -> Result<(), BackupError> {
         let parent = resolve(parent).await?;
         let mut command = self.confined(&parent, &["restore", "--no-lock"]);
-        command.args((self.version >= SPARSE).then_some("--sparse"));
+        if self.version >= SPARSE {
+            command.arg("--sparse");
+        }
         command.arg("--target").arg(&parent).args(["--", snapshot]);
+
         self.run(command, STALL).await?;
         Ok(())
     }
@@ -369,9 +372,9 @@ impl Restic {
             return Ok(());
         }
 
-        for some in snapshots.chunks(1_000) {
+        for chunk in snapshots.chunks(1_000) {
             let mut command = self.command(&["forget", "--"]);
-            command.args(some);
+            command.args(chunk);
             self.run(command, STALL).await?;
         }
 

@@ -67,11 +67,11 @@ impl Backups {
 
         let view = self.view().await?;
         let restic = self.open(&view).await?;
-
         let snapshots = restic.snapshots().await?;
+
         let mut result = VolumeRestoring::default();
         let mut origin = BTreeMap::new();
-        let mut new = Vec::new();
+        let mut to_create = Vec::new();
         for name in &claims {
             let wanted = from.as_ref().unwrap_or(name);
             let label = if wanted.contains('/') { wanted.clone() } else { format!("{namespace}/{wanted}") };
@@ -88,7 +88,8 @@ impl Backups {
                 origin.insert(name.clone(), source.copy.snapshot.clone());
             } else {
                 let place = place(&view, node.as_deref(), &source)?;
-                new.push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
+                to_create
+                    .push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
             }
 
             let Source { backup, copy, .. } = source;
@@ -101,8 +102,10 @@ impl Backups {
             result.replacement = Some(mover.start(request, Some(json!(origin))).await?);
         }
 
-        for (objects, has_claim) in new.into_iter().filter(|_| !dry_run) {
-            self.create(objects, has_claim).await?;
+        if !dry_run {
+            for (objects, has_claim) in to_create {
+                self.create(objects, has_claim).await?;
+            }
         }
 
         Ok(result)
@@ -110,8 +113,7 @@ impl Backups {
 
     /// This cluster, and the one that it was restored from.
     fn lineage(&self, view: &View) -> Vec<String> {
-        let audits = view.prefix(AUDIT.as_bytes(), None);
-        let audits = audits.filter_map(read_json::<Value>);
+        let audits = view.prefix(AUDIT.as_bytes(), None).filter_map(read_json::<Value>);
         let earlier = audits.filter_map(|audit| Some(audit["cluster"].as_str()?.to_string()));
         earlier.chain([self.cluster.identity.cluster.clone()]).collect()
     }
@@ -175,7 +177,7 @@ async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Resu
 fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, String), BackupError> {
     let name = wanted.unwrap_or(&source.node);
     let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
-    let node = store::get(view, Node::KIND, "", name).filter(|_| !is_down);
+    let node = if is_down { None } else { store::get(view, Node::KIND, "", name) };
     let Some(default) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION)) else {
         return Err(BackupError::Invalid(format!(
             "{name:.253} is not a ready node: choose another with --node"

@@ -21,7 +21,7 @@ use super::catalog::{self, Manifest};
 use super::jobs::{Job, SavedBlobs, SavedVolumes};
 use super::restic::Restic;
 use super::selection::{self, Group};
-use super::settings::{self, HISTORY, History, REQUEST, SETTINGS, Settings};
+use super::settings::{HISTORY, History, REQUEST, SETTINGS, Settings};
 use super::{BackupError, Backups};
 use crate::clock;
 use crate::images::digests;
@@ -59,7 +59,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
             record(backups, epoch, &view, history.after(ended(id, started, Err(why)), true)).await;
-        } else if let Some(id) = settings::stored(&view, REQUEST).or_else(due) {
+        } else if let Some(id) = store::get_json(&view, REQUEST).or_else(due) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
             let is_started = record(backups, epoch, &view, running).await;
             drop(view);
@@ -148,7 +148,9 @@ async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
     // Also after a failure, whose leftovers may be what fills the repository.
     let expired = expire(backups, &restic, id).await;
     let mut run = ended(id.into(), started, saved);
-    run.warnings.extend(expired.err().map(|error| format!("old backups were not removed: {error}")));
+    if let Err(error) = expired {
+        run.warnings.push(format!("old backups were not removed: {error}"));
+    }
 
     run
 }
@@ -162,14 +164,14 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let keys = backups.objects.keys.data_keys().await?;
     let revision = view.revision().0;
 
-    let read = view.clone();
-    let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
-    let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
+    let snapshot_view = view.clone();
+    let task_failed = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
+    let planned = clock::blocking(move || (selection::select(&snapshot_view), images(&snapshot_view))).await;
     let (selection::Selection { volumes, objects, groups, left_out, warnings }, images) =
-        planned.map_err(stopped)?;
+        planned.map_err(task_failed)?;
     debug!(volumes = volumes.len(), images = images.len(), ?left_out, "selected the contents");
 
-    let state = backup::make(&backups.cluster, view).await.map_err(stopped)?;
+    let state = backup::make(&backups.cluster, view).await.map_err(task_failed)?;
     let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
     let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
 
@@ -193,7 +195,7 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     if !missing.is_empty() || manifest.result() == BackupResult::Partial {
         let snapshots = restic.snapshots().await?;
         if let Some(previous) =
-            catalog::backups(&snapshots).into_iter().rfind(|one| one.tag("cluster") == cluster)
+            catalog::backups(&snapshots).into_iter().rfind(|snapshot| snapshot.tag("cluster") == cluster)
         {
             manifest.take_over(&super::manifest(restic, previous).await?, &snapshots, &mut missing);
         }
@@ -201,8 +203,12 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 
     let contents = &mut manifest.contents;
     for (name, blobs) in images {
-        let is_whole = blobs.iter().all(|blob| !missing.contains(blob));
-        if is_whole { &mut contents.images } else { &mut contents.missing_images }.push(name);
+        let is_complete = blobs.iter().all(|blob| !missing.contains(blob));
+        if is_complete {
+            contents.images.push(name);
+        } else {
+            contents.missing_images.push(name);
+        }
     }
 
     bytes +=
@@ -220,14 +226,18 @@ fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
     for image in store::list(view, Image::KIND, None) {
         let spec = Image::of(&image).spec();
         named.insert(spec.digest().to_string());
-        images.extend(digests(&image).map(|blobs| (spec.reference().to_string(), blobs)));
+        if let Some(blobs) = digests(&image) {
+            images.insert(spec.reference().to_string(), blobs);
+        }
     }
 
     for image in holds::all(view) {
         let digest = Image::of(&image).spec().digest();
-        images.extend(
-            digests(&image).filter(|_| !named.contains(digest)).map(|blobs| (digest.to_string(), blobs)),
-        );
+        if !named.contains(digest)
+            && let Some(blobs) = digests(&image)
+        {
+            images.insert(digest.to_string(), blobs);
+        }
     }
 
     images
@@ -345,5 +355,8 @@ async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(),
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
     super::forget(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use)).await?;
-    if may_prune { restic.prune().await } else { Ok(()) }
+    if may_prune {
+        restic.prune().await?;
+    }
+    Ok(())
 }

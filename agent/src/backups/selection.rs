@@ -55,20 +55,21 @@ struct Wishes {
 }
 
 fn wishes(view: &View) -> BTreeMap<String, Wishes> {
-    let mut wishes = BTreeMap::<String, Wishes>::new();
+    let mut by_claim = BTreeMap::<String, Wishes>::new();
     let prefix = keys::prefix(Pod::KIND, None);
     for pod in view.prefix(prefix.as_bytes(), None).filter_map(read_object) {
         let excluded = pod.annotation("backup.velero.io/backup-volumes-excludes").unwrap_or("");
         for volume in Pod::of(&pod).spec().volumes() {
             let Some(claim) = claim_name(&pod, volume.json()) else { continue };
-            let own = wishes.entry(format!("{}/{claim}", pod.namespace())).or_default();
-            own.is_excluded |= excluded.split(',').any(|name| name.trim() == volume.name());
-            own.pods
-                .extend(hooks::has_any(&pod).then(|| keys::object(Pod::KIND, pod.namespace(), pod.name())));
+            let options = by_claim.entry(format!("{}/{claim}", pod.namespace())).or_default();
+            options.is_excluded |= excluded.split(',').any(|name| name.trim() == volume.name());
+            if hooks::has_any(&pod) {
+                options.pods.insert(keys::object(Pod::KIND, pod.namespace(), pod.name()));
+            }
         }
     }
 
-    wishes
+    by_claim
 }
 
 fn is_excluded(claim: &Object) -> bool {
@@ -78,7 +79,7 @@ fn is_excluded(claim: &Object) -> bool {
 
 pub fn select(view: &View) -> Selection {
     let mut selection = Selection::default();
-    let mut wishes = wishes(view);
+    let mut options_by_claim = wishes(view);
     let prefix = keys::prefix(PersistentVolume::KIND, None);
     for entry in view.prefix(prefix.as_bytes(), None) {
         let Some(volume) = read_object(entry) else {
@@ -92,7 +93,7 @@ pub fn select(view: &View) -> Selection {
 
         let claim = claim_of(view, &volume);
         let label = label(&volume);
-        let wishes = claim.as_ref().and_then(|_| wishes.remove(&label)).unwrap_or_default();
+        let options = claim.as_ref().and_then(|_| options_by_claim.remove(&label)).unwrap_or_default();
         let Some(node) = provisioned_path(&volume).and(volume_node(&volume)) else {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
             continue;
@@ -103,7 +104,7 @@ pub fn select(view: &View) -> Selection {
             continue;
         }
 
-        if wishes.is_excluded || claim.as_ref().is_some_and(is_excluded) {
+        if options.is_excluded || claim.as_ref().is_some_and(is_excluded) {
             selection.left_out.push(format!("{label}: it is excluded"));
             continue;
         }
@@ -112,8 +113,8 @@ pub fn select(view: &View) -> Selection {
         let copy = pending::of(&volume);
         if copy.is_none() {
             let groups = selection.groups.entry(node.into()).or_default();
-            let mut group = Group { volumes: [name.clone()].into(), pods: wishes.pods.clone() };
-            for other in groups.extract_if(.., |other| !other.pods.is_disjoint(&wishes.pods)) {
+            let mut group = Group { volumes: [name.clone()].into(), pods: options.pods.clone() };
+            for other in groups.extract_if(.., |other| !other.pods.is_disjoint(&options.pods)) {
                 group.volumes.extend(other.volumes);
                 group.pods.extend(other.pods);
             }

@@ -6,7 +6,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use raft_store::View;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -54,10 +53,6 @@ pub struct History {
     pub needs_retry: bool,
 }
 
-pub fn stored<T: DeserializeOwned>(view: &View, key: &str) -> Option<T> {
-    store::get_json(view, key)
-}
-
 pub fn is_directory(location: &str) -> bool {
     location.starts_with('/')
 }
@@ -97,7 +92,7 @@ pub fn seal(credentials: &BackupCredentials, keys: &Secrets, nonce: [u8; 12]) ->
 
 impl Settings {
     pub fn of(view: &View) -> Result<Settings, BackupError> {
-        stored(view, SETTINGS).ok_or(BackupError::NotConfigured)
+        store::get_json(view, SETTINGS).ok_or(BackupError::NotConfigured)
     }
 
     pub fn open(&self, keys: &Secrets) -> Result<BackupRepository, BackupError> {
@@ -119,15 +114,21 @@ impl Settings {
 
     /// Whether a scheduled backup should start. A run that is dated in the future does not hold it back.
     pub fn is_due(&self, history: &History, now: i64) -> bool {
-        let Some(every_s) = self.every_s().filter(|_| now >= self.not_before(now)) else { return false };
-        let has_passed = |since: Timestamp, seconds| !(0..seconds).contains(&(now - since.as_second()));
-        let failure = history.last.as_ref().filter(|last| last.result == BackupResult::Failed);
+        let Some(every_s) = self.every_s() else { return false };
+        if now < self.not_before(now) {
+            return false;
+        }
 
+        let has_passed = |since: Timestamp, seconds| !(0..seconds).contains(&(now - since.as_second()));
+        let last = history.last.as_ref();
+        let is_scheduled = history.last_success.is_none_or(|started| has_passed(started, every_s));
         // Only once, so that a dead node does not make retention replace all older backups.
-        let partial = history.last.as_ref().filter(|_| history.needs_retry);
-        (history.last_success.is_none_or(|started| has_passed(started, every_s))
-            || partial.is_some_and(|partial| has_passed(partial.ended, RETRY_S)))
-            && failure.is_none_or(|failure| has_passed(failure.ended, every_s.min(RETRY_S)))
+        let retries_partial = history.needs_retry && last.is_some_and(|last| has_passed(last.ended, RETRY_S));
+        let has_just_failed = last.is_some_and(|last| {
+            last.result == BackupResult::Failed && !has_passed(last.ended, every_s.min(RETRY_S))
+        });
+
+        (is_scheduled || retries_partial) && !has_just_failed
     }
 
     pub fn health(&self, history: &History, now: i64) -> BackupHealth {
@@ -144,8 +145,9 @@ impl Settings {
                 BackupResult::Complete => (!warnings.is_empty()).then_some("ended with warnings"),
             };
 
-            notes
-                .extend(what.map(|what| format!("the last backup, {id}, {what}: see 'skein backup status'")));
+            if let Some(what) = what {
+                notes.push(format!("the last backup, {id}, {what}: see 'skein backup status'"));
+            }
         }
 
         if overdue {
@@ -160,7 +162,7 @@ impl Settings {
 
 impl History {
     pub fn of(view: &View) -> History {
-        stored(view, HISTORY).unwrap_or_default()
+        store::get_json(view, HISTORY).unwrap_or_default()
     }
 
     /// A restic that was abandoned may still be writing without its lock. Pruning would delete the data that

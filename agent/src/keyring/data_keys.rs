@@ -18,7 +18,7 @@ use super::secrets::generation_of;
 use super::{OpenError, Ring, Secrets};
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
-use crate::store::{read_json, read_object};
+use crate::store::{self, read_object};
 
 /// The keys that encrypt Secrets. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -125,12 +125,13 @@ pub fn is_encrypted(kind: &Kind) -> bool {
 
 /// The generations of the data keys that stored objects are encrypted with.
 pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
-    let sealing = api::KINDS.iter().filter(|kind| is_encrypted(kind));
-    let prefixes: Vec<String> = sealing.map(|kind| keys::prefix(kind, None)).collect();
+    let encrypted_kinds = api::KINDS.iter().filter(|kind| is_encrypted(kind));
+    let prefixes: Vec<String> = encrypted_kinds.map(|kind| keys::prefix(kind, None)).collect();
     let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-    let settings = view.get(BACKUP_SETTINGS.as_bytes());
-    let settings = settings.and_then(read_json);
+
+    let settings = store::get_json(view, BACKUP_SETTINGS);
     let objects = entries.filter_map(|entry| Some(read_object(entry)?.0));
+
     let generation =
         |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
 

@@ -46,9 +46,9 @@ pub struct Holders {
 impl Holders {
     pub fn next(&mut self, now: Millis, inputs: &Inputs<'_>) -> Step {
         let needs_wrap = |id: &NodeId| inputs.voters.contains(id) || inputs.promoting.contains(id);
+
         // A briefly postponed promotion is not a demotion, so no wrap is removed immediately.
         self.surplus_since.retain(|id, _| inputs.held.contains_key(id) && !needs_wrap(id));
-
         for id in inputs.held.keys().filter(|id| !needs_wrap(id)) {
             self.surplus_since.entry(*id).or_insert(now);
         }

@@ -77,12 +77,12 @@ impl Keeper {
         promoting: &BTreeSet<NodeId>,
     ) -> bool {
         self.cache.refresh(view);
-        let done = match self.cache.ring.clone() {
+        let result = match self.cache.ring.clone() {
             Some((_, ring)) => self.reseal(keyring, epoch, view, &ring, promoting).await,
             None => adopt(keyring, epoch).await.map(|()| promoting.is_empty()),
         };
-        match done {
-            Ok(ready) => ready,
+        match result {
+            Ok(is_ready) => is_ready,
             Err(error) => {
                 let text = error.to_string();
                 if self.last_error != text {
@@ -146,27 +146,25 @@ pub fn key_of(member: &Member) -> Option<SealPublic> {
 }
 
 /// Derives the secrets of the mesh's packets from this node's sealing key.
-pub fn agreement(own: seal::SealKey) -> crate::mesh::packets::Agreement {
-    Box::new(move |member| Some(own.shared_with(&key_of(member)?)))
+pub fn agreement(seal_key: seal::SealKey) -> crate::mesh::packets::Agreement {
+    Box::new(move |member| Some(seal_key.shared_with(&key_of(member)?)))
 }
 
 async fn write(
     cluster: &Cluster,
     epoch: Epoch,
-    read: Option<&View>,
+    view: Option<&View>,
     secrets: &Secrets,
-    to: &Keys,
+    holders: &Keys,
     recovery: Option<SealPublic>,
 ) -> Result<(), KeepError> {
-    let ring = Ring::seal(&cluster.identity.cluster, secrets, to, recovery, fresh)?;
-    put(&cluster.store, epoch, read, &ring).await
+    let ring = Ring::seal(&cluster.identity.cluster, secrets, holders, recovery, fresh)?;
+    put(&cluster.store, epoch, view, &ring).await
 }
 
-async fn put(store: &Store, epoch: Epoch, read: Option<&View>, ring: &Ring) -> Result<(), KeepError> {
-    let plan = match read.and_then(|view| view.get(KEY.as_bytes())) {
-        Some(entry) => TransactionBuilder::new().expect_revision(KEY, entry.mod_revision().0),
-        None => TransactionBuilder::new().expect_absent(KEY),
-    };
+async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> Result<(), KeepError> {
+    let entry = view.and_then(|view| view.get(KEY.as_bytes()));
+    let plan = TransactionBuilder::new().expect_unchanged(KEY, entry);
     let plan = plan.put(KEY, serde_json::to_vec(ring).unwrap_or_default());
     let revision = store.transact(plan.build(), Some(epoch)).await?;
     let _ = store.at_least(revision).await;
@@ -211,22 +209,22 @@ fn clean_up(directory: &Path) {
 pub async fn publish(keyring: KeyAccess) {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
-    let own = roster::key(cluster.name());
+    let member_key = roster::key(cluster.name());
 
-    let mut changes = cluster.store.subscribe().prefix(KEY).prefix(own.as_str());
-    let mut prefix_changes = PrefixChanges::below([KEY, own.as_str()]);
-    let mut cleaned = false;
-    let mut published = false;
+    let mut changes = cluster.store.subscribe().prefix(KEY).prefix(member_key.as_str());
+    let mut prefix_changes = PrefixChanges::below([KEY, member_key.as_str()]);
+    let mut is_cleaned_up = false;
+    let mut is_published = false;
     loop {
         let view = changes.view();
-        if !cleaned && view.get(KEY.as_bytes()).is_some() {
+        if !is_cleaned_up && view.get(KEY.as_bytes()).is_some() {
             clean_up(&directory);
-            cleaned = true;
+            is_cleaned_up = true;
         }
 
-        if prefix_changes.has_changed(&view) || !published {
+        if prefix_changes.has_changed(&view) || !is_published {
             let outcome = publish_key(&keyring, &view).await;
-            published = outcome.is_ok();
+            is_published = outcome.is_ok();
             if let Err(error) = outcome {
                 tracing::debug!(%error, "this node's sealing key is not on the member list yet");
             }
@@ -244,15 +242,15 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
     let cluster = &keyring.cluster;
     let key = roster::key(cluster.name());
     let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
-    let own = pki::hex(&keyring.seal_key.public());
+    let public_key = pki::hex(&keyring.seal_key.public());
     let Some(mut member) = read_json::<Member>(entry) else { return Ok(()) };
 
     let versions = roster::own_versions();
-    if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&own, versions) {
+    if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&public_key, versions) {
         return Ok(());
     }
 
-    member.seal_key = own;
+    member.seal_key = public_key;
     member.versions = versions;
 
     let record = serde_json::to_vec(&member).unwrap_or_default();

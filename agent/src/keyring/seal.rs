@@ -77,7 +77,7 @@ pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plain: &[
 }
 
 /// Opens data that was sealed to this key with this context. `None` for anything else.
-pub fn open(own: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+pub fn open(recipient: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (head, body) = sealed.split_at_checked(HEADER_LEN)?;
     let (version, sender) = head.split_first()?;
     if *version != VERSION {
@@ -85,12 +85,12 @@ pub fn open(own: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Ve
     }
 
     let sender: SealPublic = sender.try_into().ok()?;
-    let shared = own.0.diffie_hellman(&PublicKey::from(sender));
+    let shared = recipient.0.diffie_hellman(&PublicKey::from(sender));
     if !shared.was_contributory() {
         return None;
     }
 
-    let key = derive(shared.as_bytes(), &sender, &own.public(), context)?;
+    let key = derive(shared.as_bytes(), &sender, &recipient.public(), context)?;
     let mut body = Zeroizing::new(body.to_vec());
     let length = key.open_in_place(fixed_nonce(), Aad::from(head), &mut body).ok()?.len();
     body.truncate(length);

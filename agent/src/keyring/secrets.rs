@@ -148,7 +148,9 @@ impl Drop for Secrets {
     fn drop(&mut self) {
         self.ca_key.zeroize();
         self.service_account_key.zeroize();
-        self.data_keys.values_mut().for_each(Zeroize::zeroize);
+        for key in self.data_keys.values_mut() {
+            key.zeroize();
+        }
     }
 }
 
@@ -190,12 +192,12 @@ mod tests {
             secrets.rotate([byte; 32], &in_use);
         }
 
-        let kept = |secrets: &Secrets| secrets.data_keys.keys().copied().collect::<Vec<u64>>();
-        assert_eq!(kept(&secrets), [1, 4, 5]);
+        let generations = |secrets: &Secrets| secrets.data_keys.keys().copied().collect::<Vec<u64>>();
+        assert_eq!(generations(&secrets), [1, 4, 5]);
         assert!(secrets.open_secret(b"a/b", &first).is_ok());
 
         secrets.rotate([6; 32], &BTreeSet::new());
-        assert_eq!(kept(&secrets), [5, 6]);
+        assert_eq!(generations(&secrets), [5, 6]);
         assert_eq!(secrets.open_secret(b"a/b", &first), Err(SecretError::Generation(1)));
     }
 

@@ -112,8 +112,8 @@ pub fn renew_in(validity: (i64, i64), now: i64) -> Duration {
         return Duration::ZERO;
     }
 
-    let left = (until - from - pki::BACKDATED_S).max(0) / 3;
-    Duration::from_secs(u64::try_from(until - left - now).unwrap_or(0))
+    let margin_s = (until - from - pki::BACKDATED_S).max(0) / 3;
+    Duration::from_secs(u64::try_from(until - margin_s - now).unwrap_or(0))
 }
 
 /// Whether the `new` certificate should replace the `old` one. If the leader's clock is wrong, it may be

@@ -67,11 +67,16 @@ impl Addresses {
         Addresses { listed: identity.member.address.ip(), local: identity.local_ip() }
     }
 
-    /// The addresses after a move to `local`, with the agent's flag, on a machine that has `own`.
-    fn moved(self, local: IpAddr, advertise: Option<IpAddr>, own: &BTreeSet<IpAddr>) -> Addresses {
-        let kept = Some(self.listed).filter(|listed| *listed != self.local);
-        match advertise.or(kept) {
-            Some(listed) if own.contains(&listed) => Addresses { listed, local: listed },
+    /// The addresses after a move to `local`, given the agent's flag and the machine's addresses.
+    fn moved(
+        self,
+        local: IpAddr,
+        advertise: Option<IpAddr>,
+        local_addresses: &BTreeSet<IpAddr>,
+    ) -> Addresses {
+        let advertised = Some(self.listed).filter(|listed| *listed != self.local);
+        match advertise.or(advertised) {
+            Some(listed) if local_addresses.contains(&listed) => Addresses { listed, local: listed },
             listed => Addresses { listed: listed.unwrap_or(local), local },
         }
     }
@@ -131,25 +136,26 @@ pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
     let others = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
     let others = others.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
     let old = Addresses::of(&cluster.identity);
-    let own = own();
-    let local = choose_address(old.local, cluster.config.address, &own, others.chain([DEFAULT_ROUTE_PROBE]));
+    let available = own();
+    let local =
+        choose_address(old.local, cluster.config.address, &available, others.chain([DEFAULT_ROUTE_PROBE]));
 
-    Some(old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &own))
-        .filter(|new| *new != old)
+    let new = old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &available);
+    (new != old).then_some(new)
 }
 
 /// The address that should replace the local one, if any: the configured one, or else the first with a route
 /// to one of `others`.
 fn choose_address(
-    listed: IpAddr,
+    current: IpAddr,
     configured: Option<IpAddr>,
-    own: &BTreeSet<IpAddr>,
+    local_addresses: &BTreeSet<IpAddr>,
     mut others: impl Iterator<Item = SocketAddr>,
 ) -> Option<IpAddr> {
     match configured {
-        Some(configured) => (configured != listed).then_some(configured),
-        None if own.contains(&listed) => None,
-        None => others.find_map(source_address).filter(|address| own.contains(address)),
+        Some(configured) => (configured != current).then_some(configured),
+        None if local_addresses.contains(&current) => None,
+        None => others.find_map(source_address).filter(|address| local_addresses.contains(address)),
     }
 }
 
@@ -157,14 +163,15 @@ fn choose_address(
 pub fn source_address(address: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(address).ok()?;
-    socket.local_addr().ok().map(|own| own.ip())
+    socket.local_addr().ok().map(|local| local.ip())
 }
 
 /// The addresses of all interfaces except loopback and skein's own.
 pub fn own() -> BTreeSet<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let others =
-        interfaces.filter(|one| one.interface_name != "lo" && !netfabric::is_our_link(&one.interface_name));
+    let others = interfaces.filter(|interface| {
+        interface.interface_name != "lo" && !netfabric::is_our_link(&interface.interface_name)
+    });
     others
         .filter_map(|interface| {
             let address = interface.address?;
@@ -194,10 +201,10 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
     let listed = roster::in_view(&view);
 
     let key = roster::key(cluster.name());
-    let own = listed.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
+    let member = listed.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
     let revision = view.get(key.as_bytes()).ok_or(MoveError::Unlisted)?.mod_revision();
-    let moved = Member { address: SocketAddr::new(new.listed, own.address.port()), ..own.clone() };
-    if moved != *own {
+    let moved = Member { address: SocketAddr::new(new.listed, member.address.port()), ..member.clone() };
+    if moved != *member {
         let record = serde_json::to_vec(&moved).unwrap_or_default();
         let plan = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, record);
         cluster.store.transact(plan.build(), None).await?;
@@ -222,12 +229,12 @@ mod tests {
     fn an_advertised_address_is_kept_until_the_flag_names_another() {
         let [old, new, public, other] = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
         let at = |listed, local| Addresses { listed, local };
-        let own = BTreeSet::from([new]);
-        assert_eq!(at(old, old).moved(new, None, &own), at(new, new));
-        assert_eq!(at(public, old).moved(new, None, &own), at(public, new));
-        assert_eq!(at(public, new).moved(new, Some(other), &own), at(other, new));
-        assert_eq!(at(new, new).moved(new, Some(public), &own), at(public, new));
-        assert_eq!(at(public, new).moved(new, Some(new), &own), at(new, new));
+        let available = BTreeSet::from([new]);
+        assert_eq!(at(old, old).moved(new, None, &available), at(new, new));
+        assert_eq!(at(public, old).moved(new, None, &available), at(public, new));
+        assert_eq!(at(public, new).moved(new, Some(other), &available), at(other, new));
+        assert_eq!(at(new, new).moved(new, Some(public), &available), at(public, new));
+        assert_eq!(at(public, new).moved(new, Some(new), &available), at(new, new));
     }
 
     #[test]

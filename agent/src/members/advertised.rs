@@ -40,8 +40,10 @@ pub enum AddressError {
 
 /// The configuration for `init` or `join` with this flag.
 pub fn configure(config: &Config, flag: Option<IpAddr>) -> Result<Config, AddressError> {
-    if let Some(own) = config.advertise_address.filter(|own| flag.is_some_and(|flag| flag != *own)) {
-        return Err(AddressError::Conflict(own));
+    if let Some(configured) =
+        config.advertise_address.filter(|configured| flag.is_some_and(|flag| flag != *configured))
+    {
+        return Err(AddressError::Conflict(configured));
     }
 
     let advertise_address = flag.or(config.advertise_address).map(check_advertised).transpose()?;
@@ -85,8 +87,8 @@ pub async fn check_join(
     match greeting.listed_as {
         // Only the path to the listed address is used after the join.
         Some(listed) if listed != dialled && (greeting.is_behind_nat || check(greeting).is_err()) => {
-            let again = join::connect(listed, token, Supported::OURS).await;
-            check(&again.map_err(|error| AddressError::Member(listed, error))?.greeting)
+            let connection = join::connect(listed, token, Supported::OURS).await;
+            check(&connection.map_err(|error| AddressError::Member(listed, error))?.greeting)
         }
         _ => check(greeting),
     }

@@ -144,7 +144,9 @@ async fn better_leader(cluster: &Cluster) -> Option<NodeId> {
 
     let is_responsive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
     let candidates = voters::candidates(&view).into_iter();
-    let mut eligible = candidates.filter(|one| !one.dead && !one.avoid_as_voter).map(|one| one.id);
+    let mut eligible = candidates
+        .filter(|candidate| !candidate.dead && !candidate.avoid_as_voter)
+        .map(|candidate| candidate.id);
 
     eligible.find(|id| {
         trusted.contains(id) && holders.contains_key(id) && !full.contains(id) && is_responsive(*id)

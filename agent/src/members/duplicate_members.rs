@@ -26,11 +26,11 @@ pub fn handle(
     incarnations: &Mutex<Incarnations>,
     from: NodeId,
     number: u64,
-    place: &str,
+    location: &str,
 ) -> Response {
     let mut incarnations = incarnations.lock();
-    match incarnations.observe(clock::millis(), from, number, place) {
-        Some(places) => report_duplicate(cluster, from, &places),
+    match incarnations.observe(clock::millis(), from, number, location) {
+        Some(locations) => report_duplicate(cluster, from, &locations),
         None => Response::Done,
     }
 }
@@ -40,17 +40,17 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
     let name = cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
     error!(%name, %one, %other, "two machines have the same node identity because a disk was cloned; rejecting both");
 
-    let places = format!("{one} and {other}");
+    let locations = format!("{one} and {other}");
     // The other machine may be talking to a different member, so the store notifies it and everyone else.
     let store = cluster.store.clone();
-    let record = TransactionBuilder::new().put(&key(&name), &places).build();
+    let record = TransactionBuilder::new().put(&key(&name), &locations).build();
     clock::spawn(async move {
         if let Err(error) = store.transact(record, None).await {
             error!(%error, "cannot record the duplicate identity in the store: only machines that contact this node are notified");
         }
     });
 
-    Response::Doubled(places)
+    Response::Doubled(locations)
 }
 
 /// The key that records a duplicate of this member, until the member is removed.
@@ -70,16 +70,16 @@ fn recorded_duplicate(cluster: &Cluster) -> Option<String> {
 pub async fn run(cluster: Arc<Cluster>) {
     let number = clock::random_u64();
     loop {
-        if let Some(places) = recorded_duplicate(&cluster) {
-            stop(&cluster, &places);
+        if let Some(locations) = recorded_duplicate(&cluster) {
+            stop(&cluster, &locations);
         }
 
         for to in recipients(&cluster) {
             let request = Request::Life { number, place: place([&to]) };
             // The detection counts on regular announcements, so this timeout is not stretched.
             let response = cluster.mesh.request_for(to.node_id(), request, timing::MESH_REQUEST.base()).await;
-            if let Ok(Response::Doubled(places)) = response {
-                stop(&cluster, &places);
+            if let Ok(Response::Doubled(locations)) = response {
+                stop(&cluster, &locations);
             }
         }
 
@@ -110,21 +110,21 @@ fn recipients(cluster: &Cluster) -> Vec<Member> {
     let targets: Vec<Member> = others.iter().filter(may_lead).cloned().collect();
 
     if targets.is_empty() && !others.is_empty() {
-        let at = clock::random_u64() as usize % others.len();
-        return vec![others.swap_remove(at)];
+        let index = clock::random_u64() as usize % others.len();
+        return vec![others.swap_remove(index)];
     }
 
     targets
 }
 
 /// Stops this agent and prevents it from starting again automatically.
-fn stop(cluster: &Cluster, places: &str) -> ! {
-    stop_as_duplicate(&cluster.config.data, cluster.name(), places)
+fn stop(cluster: &Cluster, locations: &str) -> ! {
+    stop_as_duplicate(&cluster.config.data, cluster.name(), locations)
 }
 
 /// Like [`stop`], for use before a [`Cluster`] exists.
-pub fn stop_as_duplicate(data: &Path, name: &str, places: &str) -> ! {
-    let why = duplicate_message(name, places);
+pub fn stop_as_duplicate(data: &Path, name: &str, locations: &str) -> ! {
+    let why = duplicate_message(name, locations);
     error!("{why}");
 
     if let Err(error) = identity::write_durably(&marker_path(data), why.as_bytes()) {
@@ -133,9 +133,9 @@ pub fn stop_as_duplicate(data: &Path, name: &str, places: &str) -> ! {
     std::process::exit(71);
 }
 
-fn duplicate_message(name: &str, places: &str) -> String {
+fn duplicate_message(name: &str, locations: &str) -> String {
     format!(
-        "two machines are running as node {name}: {places}. One disk is a clone of the other, so neither \
+        "two machines are running as node {name}: {locations}. One disk is a clone of the other, so neither \
          store can be trusted. Run 'skein node rm {name}' on another node and 'skein node reset' on both \
          machines, then join them again under different names"
     )

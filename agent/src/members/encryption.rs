@@ -126,7 +126,9 @@ pub async fn lead(store: &Store, network: &ClusterNetwork, epoch: Epoch) {
     let mut changes = store.subscribe().key(SETTING).prefix(REPORTS).prefix(roster::PREFIX);
     loop {
         let view = changes.view();
-        if let Some(next) = setting(&view).next().filter(|_| status(&view, network).waits_for.is_empty()) {
+        if let Some(next) = setting(&view).next()
+            && status(&view, network).waits_for.is_empty()
+        {
             if store.transact(replacement(&view, &next), Some(epoch)).await.is_err() {
                 tokio::time::sleep(timing::RETRY_PAUSE).await;
                 continue;

@@ -24,7 +24,7 @@ use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
 use crate::mesh::wire::{Found, Request, Response};
-use crate::store::{Store, TransactError, read_object};
+use crate::store::{self, Store, TransactError, read_object};
 use crate::timing;
 use control::health::{self, Health};
 use ordering::{Detector, Effect, Input, Write};
@@ -101,29 +101,28 @@ fn members_input(store: &Store) -> liveness::Input {
 
     let now = clock::agreed();
     let wall = now.as_millisecond();
-    let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
-    let node = |member: &Member| {
-        let key = keys::object(Node::KIND, "", &member.name);
-        view.get(key.as_bytes()).and_then(read_object)
-    };
+    let to_monotonic = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
+    let node = |member: &Member| store::get(&view, Node::KIND, "", &member.name);
 
-    let written: Vec<(NodeId, Object)> =
+    let nodes: Vec<(NodeId, Object)> =
         members.iter().filter_map(|member| Some((member.node_id(), node(member)?))).collect();
-    let with_health = |health| written.iter().filter(move |(_, node)| Health::of(node) == health);
-    let died = |node: &Object| at(health::unreachable_since(node).map_or(wall, |time| time.as_millisecond()));
+    let with_health = |health| nodes.iter().filter(move |(_, node)| Health::of(node) == health);
+    let died = |node: &Object| {
+        to_monotonic(health::unreachable_since(node).map_or(wall, |time| time.as_millisecond()))
+    };
     let pause = eviction_pause::in_view(&view);
 
     liveness::Input::Members {
         dead: with_health(Health::Dead).map(|(id, node)| (*id, died(node))).collect(),
         away: with_health(Health::AgentDown).map(|(id, _)| *id).collect(),
-        upgrading: written
+        upgrading: nodes
             .iter()
             .filter_map(|(id, node)| Some((*id, millis + upgrading::remaining_ms(node, now)?)))
             .collect(),
         members: members.iter().map(Member::node_id).collect(),
         voters: view.members().voters.iter().copied().collect(),
-        paused_since: pause.filter(|pause| pause.on).map(|pause| at(pause.since_ms)),
-        released: pause.filter(|pause| !pause.on).map(|pause| at(pause.since_ms)),
+        paused_since: pause.filter(|pause| pause.on).map(|pause| to_monotonic(pause.since_ms)),
+        released: pause.filter(|pause| !pause.on).map(|pause| to_monotonic(pause.since_ms)),
     }
 }
 

@@ -23,9 +23,9 @@ pub async fn run(store: Store, roster: Roster, me: NodeId, mut suspects: watch::
             members = listed.iter().map(Member::node_id).collect();
         }
 
-        let now = suspects.borrow_and_update().clone();
+        let current_suspects = suspects.borrow_and_update().clone();
         let others = members.iter().copied().filter(|id| *id != me);
-        let (suspected, answering): (Vec<_>, Vec<_>) = others.partition(|id| now.contains(id));
+        let (suspected, answering): (Vec<_>, Vec<_>) = others.partition(|id| current_suspects.contains(id));
         if last_sent.as_ref() != Some(&(answering.clone(), suspected.clone())) {
             store.input(Input::Peers { answering: answering.clone(), suspected: suspected.clone() });
             last_sent = Some((answering, suspected));

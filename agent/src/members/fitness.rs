@@ -47,7 +47,8 @@ impl Reported {
 
         let reason_of = |name: &str| {
             let mut conditions = Node::of(node).status().conditions();
-            let found = conditions.find(|one| one.type_() == name && one.status() == ConditionStatus::True);
+            let found = conditions
+                .find(|condition| condition.type_() == name && condition.status() == ConditionStatus::True);
             found.map(|condition| condition.reason())
         };
         let peers = node.annotation(health::UNREACHABLE_PEERS).unwrap_or_default();

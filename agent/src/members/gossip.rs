@@ -30,9 +30,9 @@ pub fn start(
     let (requests, mut receiver) = mpsc::unbounded_channel();
     let (suspects, suspected) = watch::channel(BTreeSet::new());
     let feedback = requests.clone();
-    let received = requests.clone();
+    let incoming = requests.clone();
     mesh.set_gossip_sink(Box::new(move |_, bytes| {
-        let _ = received.send(GossipRequest::Input(Input::Datagram(bytes)));
+        let _ = incoming.send(GossipRequest::Input(Input::Datagram(bytes)));
     }));
 
     let thread = mesh.clone();
@@ -111,8 +111,8 @@ fn exchange_state(
     let feedback = feedback.clone();
     let state = core.state();
     spawn(async move {
-        if let Ok(Response::Exchanged(theirs)) = mesh.request(to, Request::Exchange(state)).await {
-            let _ = feedback.send(GossipRequest::Input(Input::Exchange(theirs)));
+        if let Ok(Response::Exchanged(remote_state)) = mesh.request(to, Request::Exchange(state)).await {
+            let _ = feedback.send(GossipRequest::Input(Input::Exchange(remote_state)));
         }
     });
 }

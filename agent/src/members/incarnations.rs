@@ -28,9 +28,19 @@ struct History {
     duplicates: Vec<Incarnation>,
 }
 
-/// Each member's known incarnations, and which of them has been requesting a new key since when.
+/// An incarnation that has been requesting a new key.
+#[derive(Debug, Clone, Copy)]
+struct KeyRequest {
+    number: u64,
+    since: u64,
+}
+
+/// Each member's known incarnations.
 #[derive(Debug, Default)]
-pub struct Incarnations(BTreeMap<NodeId, History>, BTreeMap<NodeId, (u64, u64)>);
+pub struct Incarnations {
+    histories: BTreeMap<NodeId, History>,
+    key_requests: BTreeMap<NodeId, KeyRequest>,
+}
 
 /// Whether an incarnation may replace its member's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,30 +55,31 @@ pub enum MayReplace {
 impl Incarnations {
     /// Handles an incarnation's request for a new key. It is granted once no other incarnation of the member
     /// has been heard for long enough since the first request.
-    pub fn may_replace(&mut self, now: u64, node: NodeId, number: u64, place: &str) -> MayReplace {
+    pub fn may_replace(&mut self, now: u64, node: NodeId, number: u64, location: &str) -> MayReplace {
         // The request also counts as an announcement, so two incarnations that take turns requesting are both detected.
-        if let Some(places) = self.observe(now, node, number, place) {
-            return MayReplace::Duplicate(places);
+        if let Some(locations) = self.observe(now, node, number, location) {
+            return MayReplace::Duplicate(locations);
         }
 
-        let request = self.1.entry(node).or_insert((number, now));
-        if request.0 != number {
-            *request = (number, now);
+        let new_request = KeyRequest { number, since: now };
+        let request = self.key_requests.entry(node).or_insert(new_request);
+        if request.number != number {
+            *request = new_request;
         }
 
-        let since = request.1;
-        let long_enough = now.saturating_sub(since) >= timing::DUPLICATE_DETECTION.as_millis() as u64;
+        let long_enough = now.saturating_sub(request.since) >= timing::DUPLICATE_DETECTION.as_millis() as u64;
         if long_enough { MayReplace::Yes } else { MayReplace::NotYet }
     }
 
     /// Records an announcement. Returns both locations if two incarnations are running as this member.
-    pub fn observe(&mut self, now: u64, node: NodeId, number: u64, place: &str) -> Option<[String; 2]> {
-        let announced = Incarnation { number, place: place.to_owned() };
-        let Some(history) = self.0.get_mut(&node) else {
-            self.0
+    pub fn observe(&mut self, now: u64, node: NodeId, number: u64, location: &str) -> Option<[String; 2]> {
+        let announced = Incarnation { number, place: location.to_owned() };
+        let Some(history) = self.histories.get_mut(&node) else {
+            self.histories
                 .insert(node, History { current: announced, past: BTreeMap::new(), duplicates: Vec::new() });
             return None;
         };
+
         if !history.duplicates.contains(&announced) {
             match history.past.get(&number) {
                 _ if history.current.number == number => return None,
@@ -141,8 +152,8 @@ mod tests {
     fn two_incarnations_that_both_request_a_new_key_are_both_refused() {
         let mut incarnations = Incarnations::default();
         for now in (0..4_000).step_by(1_000) {
-            for (number, place) in [(1, "host2"), (2, "host4")] {
-                let may = incarnations.may_replace(now, NODE, number, place);
+            for (number, location) in [(1, "host2"), (2, "host4")] {
+                let may = incarnations.may_replace(now, NODE, number, location);
                 assert_eq!(may != MayReplace::NotYet, now >= 3_000, "{number} at {now}: {may:?}");
                 assert_ne!(may, MayReplace::Yes);
             }

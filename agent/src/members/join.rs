@@ -176,11 +176,11 @@ async fn add(
         };
 
         // The token may have been revoked in the meantime.
-        let given = view.get(token.as_bytes()).ok_or(JoinError::Token)?.mod_revision();
+        let token_revision = view.get(token.as_bytes()).ok_or(JoinError::Token)?.mod_revision();
         let mut transaction = joining(&member, network, &view);
         transaction
             .compares
-            .extend(TransactionBuilder::new().expect_revision(token, given.0).build().compares);
+            .extend(TransactionBuilder::new().expect_revision(token, token_revision.0).build().compares);
 
         match store.transact(transaction, None).await {
             Ok(revision) => {
@@ -298,14 +298,14 @@ fn check_removable(
         return Ok(());
     }
 
-    let left: Vec<NodeId> = voters.iter().copied().filter(|id| *id != member.node_id()).collect();
-    if left.is_empty() {
+    let remaining: Vec<NodeId> = voters.iter().copied().filter(|id| *id != member.node_id()).collect();
+    if remaining.is_empty() {
         return Err(RemoveError::OnlyVoter(member.name.clone()));
     }
 
-    let alive = left.iter().filter(|id| !is_down(**id)).count();
-    if alive * 2 <= left.len() {
-        return Err(RemoveError::Quorum(member.name.clone(), alive, left.len()));
+    let alive = remaining.iter().filter(|id| !is_down(**id)).count();
+    if alive * 2 <= remaining.len() {
+        return Err(RemoveError::Quorum(member.name.clone(), alive, remaining.len()));
     }
 
     Ok(())

@@ -31,18 +31,18 @@ async fn retry_until_answered(keyring: &KeyAccess, request: &Request) -> Respons
     let mut leadership = cluster.store.leadership();
     loop {
         let leader = leadership.borrow_and_update().leader;
-        let answer = match leader {
+        let response = match leader {
             Some(leader) if leader == cluster.me() => handle(keyring, cluster.me(), request.clone()).await,
             Some(leader) => tokio::select! {
-                answer = cluster.mesh.request_bulk(leader, request.clone()) => answer.unwrap_or(Response::NotLeader),
+                response = cluster.mesh.request_bulk(leader, request.clone()) => response.unwrap_or(Response::NotLeader),
                 _ = leadership.wait_for(|now| now.leader != Some(leader)) => Response::NotLeader,
             },
             None => Response::NotLeader,
         };
 
-        match answer {
+        match response {
             Response::NotLeader => tokio::time::sleep(timing::RETRY_PAUSE).await,
-            answer => return answer,
+            response => return response,
         }
     }
 }
@@ -57,7 +57,7 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
         signing::wait_for_keyring(&cluster.store).await;
     }
 
-    let answered = match request {
+    let result = match request {
         Request::Enrol(request) => return handle_join(keyring, &request).await,
         Request::SignClient { user, groups } => signing::client(keyring, &user, &groups),
         Request::SignCredential { user, lifetime_s } => signing::credential(keyring, &user, lifetime_s),
@@ -68,7 +68,7 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
         _ => return Response::Refused("the leader does not handle this type of request".into()),
     };
 
-    answered.unwrap_or_else(|error| Response::Refused(error.to_string()))
+    result.unwrap_or_else(|error| Response::Refused(error.to_string()))
 }
 
 async fn handle_join(keyring: &KeyAccess, request: &JoinRequest) -> Response {

@@ -186,13 +186,17 @@ impl Liveness {
         let kernel = inquiry.kernel;
         self.open.remove(&node);
 
-        match unreached * 2 > self.voters.len() {
-            true if !kernel => self.handle_silence(now, node, effects),
-            true => {
-                self.cleared.insert(node, now);
-                effects.extend(self.away.insert(node).then_some(Effect::Away(node)));
+        if unreached * 2 <= self.voters.len() {
+            return;
+        }
+
+        if kernel {
+            self.cleared.insert(node, now);
+            if self.away.insert(node) {
+                effects.push(Effect::Away(node));
             }
-            false => {}
+        } else {
+            self.handle_silence(now, node, effects);
         }
     }
 
@@ -260,7 +264,7 @@ impl Liveness {
         let cooldown = timing::DEATH_SILENCE.base().as_millis() as u64;
         self.cleared.retain(|_, at| now.saturating_sub(*at) < cooldown);
 
-        let open: Vec<NodeId> = self
+        let unprobed: Vec<NodeId> = self
             .suspects
             .iter()
             .filter(|node| {
@@ -272,7 +276,7 @@ impl Liveness {
             .copied()
             .collect();
 
-        for node in open {
+        for node in unprobed {
             let number = self.next;
             self.next += 1;
 
@@ -374,9 +378,9 @@ mod tests {
             probe(&mut core, 1_000, Found::Nothing);
 
             match sign {
-                Some(found) => drop(probe(&mut core, 20_000, found)),
-                None => drop(core.handle(20_000, Input::Suspects(BTreeSet::new()))),
-            }
+                Some(found) => probe(&mut core, 20_000, found),
+                None => core.handle(20_000, Input::Suspects(BTreeSet::new())),
+            };
 
             core.handle(25_000, Input::Suspects([NodeId(5)].into()));
             assert_eq!(probe(&mut core, 40_000, Found::Nothing), DEFERRED, "{sign:?}");
@@ -523,7 +527,7 @@ mod tests {
     fn the_eviction_pause_ends_after_five_quiet_minutes() {
         let mut core = cluster(9, 3);
         for node in 5..=8 {
-            drop(kill(&mut core, 2_000, node));
+            kill(&mut core, 2_000, node);
         }
 
         assert!(!core.handle(301_999, Input::Tick).contains(&Effect::EvictionPause(false)));

@@ -165,8 +165,8 @@ impl Membership {
     /// The members that have not responded to several announcements since this node started.
     fn never_answered(&self) -> impl Iterator<Item = NodeId> {
         let is_unknown = |id: &u64| self.foca.iter_membership_state().all(|known| known.id().id != *id);
-        let patience = timing::GOSSIP_UNANSWERED * self.timeout_factor;
-        let silent = self.unmet.iter().filter(move |(_, times)| **times > patience);
+        let max_unanswered = timing::GOSSIP_UNANSWERED * self.timeout_factor;
+        let silent = self.unmet.iter().filter(move |(_, count)| **count > max_unanswered);
         silent.map(|(id, _)| *id).filter(is_unknown).map(NodeId)
     }
 

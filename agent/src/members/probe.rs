@@ -65,8 +65,12 @@ impl Pings {
         }
 
         let is_lost = self.lost_overlays.lock().contains(&id);
+        if !is_lost {
+            return false;
+        }
+
         // The set is a few seconds old, and the node may just have returned.
-        let block = self.network.default_network().block(member.block).filter(|_| is_lost);
+        let block = self.network.default_network().block(member.block);
         let Some(overlay) = block.map(api::network::overlay) else { return false };
 
         !kernel_responds((overlay, member.api_port).into()).await
@@ -75,16 +79,16 @@ impl Pings {
     /// Whether `node` answered at least one of the pings of a whole probe.
     pub async fn reach(&self, mesh: &Mesh, node: NodeId) -> bool {
         let number = clock::random_u64();
-        let (reply, mut answer) = oneshot::channel();
+        let (reply, mut pong) = oneshot::channel();
         self.waiting.lock().insert(number, (node, reply));
 
         let attempts = timing::DEATH_SILENCE.get().as_millis() / timing::DEATH_PROBE_INTERVAL.as_millis();
         let mut reached = false;
         for _ in 0..attempts {
             mesh.send_to_suspect(node, &Datagram::Ping(number));
-            if tokio::time::timeout(timing::DEATH_PROBE_INTERVAL, &mut answer)
+            if tokio::time::timeout(timing::DEATH_PROBE_INTERVAL, &mut pong)
                 .await
-                .is_ok_and(|answer| answer.is_ok())
+                .is_ok_and(|pong| pong.is_ok())
             {
                 reached = true;
                 break;

@@ -16,18 +16,18 @@ use crate::timing;
 pub async fn run(store: &Store, epoch: Epoch) {
     let mut views = store.objects();
     let mut prefix_changes = PrefixChanges::below([PREFIX]);
-    let mut due = true;
+    let mut is_due = true;
     loop {
         let view = views.borrow_and_update().clone();
-        due |= prefix_changes.has_changed(&view);
+        is_due |= prefix_changes.has_changed(&view);
 
-        if due {
-            due = !try_raise(store, epoch, &view).await;
+        if is_due {
+            is_due = !try_raise(store, epoch, &view).await;
         }
 
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();
-        let ended = if due {
+        let ended = if is_due {
             matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changed).await, Ok(Err(_)))
         } else {
             changed.await.is_err()

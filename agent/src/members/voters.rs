@@ -23,7 +23,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::holders::Keys;
 use crate::keyring::keeper::{Keeper, key_of};
 use crate::keyring::{self, Ring};
-use crate::store::{PrefixChanges, read_object};
+use crate::store::{self, PrefixChanges};
 use control::health::{Health, nodes_with_health};
 use planner::{Planner, Situation};
 
@@ -56,13 +56,13 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let nodes = keys::prefix(Node::KIND, None);
     let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, nodes.as_str()]);
     let mut members: Vec<Candidate> = Vec::new();
-    let mut held = Keys::new();
+    let mut holders = Keys::new();
 
     loop {
         let view = changes.view();
         if prefix_changes.has_changed(&view) {
             members = candidates(&view);
-            held = Ring::in_view(&view).map(|ring| ring.held()).unwrap_or_default();
+            holders = Ring::in_view(&view).map(|ring| ring.held()).unwrap_or_default();
         }
 
         let mut interval = planner::INTERVAL;
@@ -70,7 +70,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
             let situation = Situation {
                 status: &status,
                 members: &members,
-                held: &held,
+                held: &holders,
                 full_disks: &cluster.store.full_disks(),
                 pinned: pinned(&view),
                 timeout_factor: crate::timing::factor(),
@@ -128,8 +128,7 @@ pub fn candidates(view: &View) -> Vec<Candidate> {
 }
 
 fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate {
-    let key = keys::object(Node::KIND, "", &member.name);
-    let node = view.get(key.as_bytes()).and_then(read_object);
+    let node = store::get(view, Node::KIND, "", &member.name);
     let zone = node.as_ref().and_then(|node| node.label(ZONE));
     let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
 
@@ -141,7 +140,7 @@ fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate
         may_vote: !member.no_voter,
         avoid_as_voter: !can_hold
             || drain.is_some_and(|drain| !drain.is_empty())
-            || node.as_ref().is_some_and(crate::store::full_disks::has_full_disk),
+            || node.as_ref().is_some_and(store::full_disks::has_full_disk),
         // A live node recreates its Node object within a second or two.
         dead: node.is_none() || dead.contains(&member.name),
     }
@@ -192,15 +191,19 @@ mod tests {
         };
 
         let plain = candidates_with(json!({"labels": {ZONE: "cellar", "zone": "garden"}}));
-        let zones: Vec<(u64, &str)> = plain.iter().map(|one| (one.id.0, one.zone.as_str())).collect();
+        let zones: Vec<(u64, &str)> =
+            plain.iter().map(|candidate| (candidate.id.0, candidate.zone.as_str())).collect();
         assert_eq!(zones, [(1, "cellar"), (2, "attic"), (3, "")]);
 
-        let dead: Vec<bool> = plain.iter().map(|one| one.dead).collect();
+        let dead: Vec<bool> = plain.iter().map(|candidate| candidate.dead).collect();
         assert_eq!(dead, [false, true, true], "including one whose Node was deleted and not recreated");
-        assert_eq!(plain.iter().map(|one| one.may_vote).collect::<Vec<_>>(), [true, true, false]);
+        assert_eq!(plain.iter().map(|candidate| candidate.may_vote).collect::<Vec<_>>(), [true, true, false]);
 
         // Only the first is a voter. The others have not published their keys yet.
-        assert_eq!(plain.iter().map(|one| one.avoid_as_voter).collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(
+            plain.iter().map(|candidate| candidate.avoid_as_voter).collect::<Vec<_>>(),
+            [false, true, true]
+        );
 
         let drained = candidates_with(json!({"annotations": {DRAIN: "now"}}));
         assert!(drained[0].avoid_as_voter && drained[0].zone.is_empty());

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_store::NodeId;
@@ -37,8 +38,8 @@ pub async fn announce(cluster: &Cluster) {
             members.iter().map(Member::node_id).filter(|id| !confirmed.contains(id)).collect();
         for id in waiting {
             let request = Request::NewEpoch { epoch, members: text.clone() };
-            if let Ok(Response::InEpoch(theirs)) = cluster.mesh.request(id, request).await
-                && theirs >= epoch
+            if let Ok(Response::InEpoch(their_epoch)) = cluster.mesh.request(id, request).await
+                && their_epoch >= epoch
             {
                 confirmed.insert(id);
             }
@@ -50,8 +51,8 @@ pub async fn announce(cluster: &Cluster) {
 
 /// Handles a member's announcement of a newer epoch.
 pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64, members: &str) -> Response {
-    let own = recovery.cluster.identity.epoch;
-    if epoch != own && number(epoch) == number(own) {
+    let current = recovery.cluster.identity.epoch;
+    if epoch != current && number(epoch) == number(current) {
         warn!(
             epoch = number(epoch),
             "a different recovery created an epoch with the same number without this node: ignoring it"
@@ -62,8 +63,8 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
         );
     }
 
-    if epoch <= own {
-        return Response::InEpoch(own);
+    if epoch <= current {
+        return Response::InEpoch(current);
     }
 
     let Ok(members) = serde_json::from_str::<Vec<Member>>(members) else {
@@ -77,50 +78,52 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
         return Response::Refused("this node is not on the new epoch's member list".into());
     }
 
-    if recovery.leaving_epoch.swap(true, std::sync::atomic::Ordering::SeqCst) {
+    if recovery.leaving_epoch.swap(true, Ordering::SeqCst) {
         return Response::Done;
     }
 
     let recovery = recovery.clone();
     crate::clock::spawn(async move {
-        // Checked concurrently, because the new epoch soon declares a missing node dead.
-        let (leader, decision) =
-            tokio::join!(recovery.cluster.store.linearizable(), check_epoch_is_over(&recovery, from));
-        if leader.is_some() {
-            warn!(
-                epoch = number(epoch),
-                "rejected a newer cluster epoch because the current one has a leader"
-            );
-            recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
+        if !prepare_to_follow(&recovery, from, epoch, members).await {
+            recovery.leaving_epoch.store(false, Ordering::SeqCst);
             return;
         }
-
-        if let Err(why) = decision {
-            warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
-            *recovery.refused_epoch.lock() = Some(why);
-            recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
-            return;
-        }
-
-        // Without space for the new store the agent could not start. Staying keeps its pods and their
-        // network.
-        if let Err(error) = Stores::in_data_dir(&recovery.cluster.config.data).check_space_for_another() {
-            warn!(%error, "cannot join the new cluster epoch yet; retrying on its next announcement");
-            recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
-            return;
-        }
-
-        info!(epoch = number(epoch), "joining the new cluster epoch");
-        match order::save(&recovery.cluster.config.data, &Order::Follow { epoch, members }) {
-            Ok(()) => restart_soon(|| {}),
-            Err(error) => {
-                warn!(%error, "cannot save the new cluster epoch; retrying on its next announcement");
-                recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
-            }
-        }
+        restart_soon(|| {});
     });
 
     Response::Done
+}
+
+/// Saves the order to join an announced epoch, unless this node must stay. Returns whether it did.
+async fn prepare_to_follow(recovery: &Recovery, from: NodeId, epoch: u64, members: Vec<Member>) -> bool {
+    // Checked concurrently, because the new epoch soon declares a missing node dead.
+    let (leader, decision) =
+        tokio::join!(recovery.cluster.store.linearizable(), check_epoch_is_over(recovery, from));
+    if leader.is_some() {
+        warn!(epoch = number(epoch), "rejected a newer cluster epoch because the current one has a leader");
+        return false;
+    }
+
+    if let Err(why) = decision {
+        warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
+        *recovery.refused_epoch.lock() = Some(why);
+        return false;
+    }
+
+    // Without space for the new store the agent could not start. Staying keeps its pods and their network.
+    let data = &recovery.cluster.config.data;
+    if let Err(error) = Stores::in_data_dir(data).check_space_for_another() {
+        warn!(%error, "cannot join the new cluster epoch yet; retrying on its next announcement");
+        return false;
+    }
+
+    info!(epoch = number(epoch), "joining the new cluster epoch");
+    if let Err(error) = order::save(data, &Order::Follow { epoch, members }) {
+        warn!(%error, "cannot save the new cluster epoch; retrying on its next announcement");
+        return false;
+    }
+
+    true
 }
 
 /// Checks with [`decide_follow`] that this node's epoch is over. The error says why the node stays.
@@ -132,9 +135,9 @@ async fn check_epoch_is_over(recovery: &Recovery, from: NodeId) -> Result<(), St
         );
     };
 
-    let theirs: Survivor = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
-    let own = survey::own_report_with(recovery, false).await.ok_or("the store has stopped")?;
-    match decide_follow(&own, &survey::voters(&recovery.cluster.store.view()), &theirs.recoveries) {
+    let remote: Survivor = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+    let local = survey::own_report_with(recovery, false).await.ok_or("the store has stopped")?;
+    match decide_follow(&local, &survey::voters(&recovery.cluster.store.view()), &remote.recoveries) {
         FollowDecision::Join => Ok(()),
         FollowDecision::JoinLosingChanges => {
             warn!(

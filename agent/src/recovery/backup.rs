@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::keys;
-use api::kinds::Kind;
 use api::skein_v1::ScheduleChange;
+use api::typed::Namespace;
 use raft_store::View;
 use raft_store::rescue::Backup;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity;
 use crate::identity::stores::free_bytes;
-use crate::store::read_json;
+use crate::store;
 
 /// The key of the backup schedule.
 pub const SETTING: &str = "s/backups";
@@ -63,24 +63,23 @@ impl Schedule {
 
     /// The stored schedule, or the default.
     pub fn of(view: &View) -> Schedule {
-        let entry = view.get(SETTING.as_bytes());
-        entry.and_then(read_json).unwrap_or_default()
+        store::get_json(view, SETTING).unwrap_or_default()
     }
 }
 
 fn seconds(text: &str) -> Result<u64, String> {
-    let wrong = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
-    let unit = text.chars().last().ok_or_else(wrong)?;
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
+    let invalid = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
+    let unit = text.chars().last().ok_or_else(invalid)?;
+    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| invalid())?;
 
     let factor = match unit {
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
 
-    number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(wrong)
+    number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(invalid)
 }
 
 /// Creates a backup of `view` on a blocking thread, because a large state takes a while. The store keeps running.
@@ -99,13 +98,13 @@ pub async fn run(cluster: Arc<Cluster>) {
         let schedule = Schedule::of(&view);
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
-        let is_ours = initialized && view.members().is_voter(cluster.me());
+        let is_responsible = initialized && view.members().is_voter(cluster.me());
 
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.
         let newest = cluster.store.linearizable();
-        let failed =
-            is_ours && !backups.create_if_due(schedule, cluster.identity.cluster_id(), newest, now).await;
+        let failed = is_responsible
+            && !backups.create_if_due(schedule, cluster.identity.cluster_id(), newest, now).await;
         let pause = match (initialized, failed) {
             (false, _) => Duration::from_secs(1),
             (true, false) => CHECK_INTERVAL,
@@ -118,8 +117,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 
 /// Whether the cluster has its initial objects, so that the first backup is not empty.
 fn is_initialized(view: &View) -> bool {
-    let namespaces = Kind::by_name("Namespace").expect("Namespace is a built-in kind");
-    view.get(keys::object(namespaces, "", "default").as_bytes()).is_some()
+    view.get(keys::object(Namespace::KIND, "", "default").as_bytes()).is_some()
 }
 
 /// This node's backups of one cluster. Those of its earlier clusters are in the same directory.

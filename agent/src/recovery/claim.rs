@@ -80,10 +80,10 @@ pub struct ClaimGuard<'a>(Option<&'a RecoveryClaim>);
 impl<'a> ClaimGuard<'a> {
     pub fn take(
         claim: &'a RecoveryClaim,
-        own: &Claimant,
+        claimant: &Claimant,
         instead_of: &[u64],
     ) -> Result<ClaimGuard<'a>, AlreadyClaimed> {
-        claim.take(own, instead_of)?;
+        claim.take(claimant, instead_of)?;
         Ok(ClaimGuard(Some(claim)))
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::kinds::Kind;
+use api::typed::Node;
 use raft_store::NodeId;
 use raft_store::consistency::{Difference, Marks, compare};
 use tracing::error;
@@ -60,13 +60,8 @@ async fn report(cluster: &Cluster, Difference { node, index }: Difference) {
     let name = cluster.roster.get(node).map_or_else(|| node.to_string(), |member| member.name);
     error!(machine = %name, index, "{}", message(&name, index));
 
-    let Some(kind) = Kind::by_name("Node") else { return };
-    let view = cluster.store.view();
-    let Some(object) = store::get(&view, kind, "", &name) else {
-        return;
-    };
-
-    Report::warning(kind, &object, "StateDiffers", &message(&name, index)).send(cluster).await;
+    let Some(object) = store::get(&cluster.store.view(), Node::KIND, "", &name) else { return };
+    Report::warning(Node::KIND, &object, "StateDiffers", &message(&name, index)).send(cluster).await;
 }
 
 fn message(name: &str, index: u64) -> String {

@@ -91,12 +91,12 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
     let stores = Stores::in_data_dir(data);
     let order = serde_json::from_slice::<Order>(&text);
     let is_parsed = order.is_ok();
-    let done = match order {
+    let result = match order {
         Ok(order) => follow_order(data, &stores, identity, &order),
         Err(cause) => Err(IdentityError::Damaged { path: path.clone(), cause }.into()),
     };
 
-    match done {
+    match result {
         Ok(()) => {
             let _ = std::fs::remove_file(&path);
             let _ = std::fs::remove_file(failed_path(data));

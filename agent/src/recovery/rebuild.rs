@@ -87,25 +87,25 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     let key = new_key(&config.data)?;
     let stores = Stores::in_data_dir(&config.data);
 
-    let found = stores.directory_id();
-    let is_same_store = || stores.directory_id() == found;
-    let welcome = match requester::ask(identity, &key, &others, why, is_same_store).await {
-        Err(RebuildError::Duplicate(places)) => {
-            duplicate_members::stop_as_duplicate(&config.data, &me.name, &places)
+    let directory_id = stores.directory_id();
+    let is_same_store = || stores.directory_id() == directory_id;
+    let new_identity = match requester::ask(identity, &key, &others, why, is_same_store).await {
+        Err(RebuildError::Duplicate(locations)) => {
+            duplicate_members::stop_as_duplicate(&config.data, &me.name, &locations)
         }
         answer => answer?,
     };
 
     let next = config.data.join(NEXT);
     let _ = fs::remove_dir_all(&next);
-    welcome.save_in(&next)?;
+    new_identity.save_in(&next)?;
 
     // The mark is moved aside with the store.
     mark_untrusted(&stores, why);
     finish(&config.data)?;
-    info!(old = %me.node_id(), new = %welcome.member.node_id(), "rejoined the cluster under a new identity");
+    info!(old = %me.node_id(), new = %new_identity.member.node_id(), "rejoined the cluster under a new identity");
 
-    Ok(welcome)
+    Ok(new_identity)
 }
 
 /// The key to rejoin with. It is saved before its first use, so that a retry after a lost response uses the same key.

@@ -33,27 +33,27 @@ pub const REMOVED: &str = "other nodes are reachable but reject this node's key.
 
 /// This node's report on its own store.
 pub async fn own(recovery: &Recovery) -> Option<Survivor> {
-    let led = matches!(
+    let has_leader = matches!(
         tokio::time::timeout(LEADER_TIMEOUT, recovery.cluster.store.linearizable()).await,
         Ok(Some(_))
     );
-    own_report_with(recovery, led).await
+    own_report_with(recovery, has_leader).await
 }
 
 /// Like [`own`], when it is already known whether there is a leader.
-pub async fn own_report_with(recovery: &Recovery, led: bool) -> Option<Survivor> {
+pub async fn own_report_with(recovery: &Recovery, has_leader: bool) -> Option<Survivor> {
     let cluster = &recovery.cluster;
     let status = cluster.store.status().await?;
 
     let awaits = recovery.claim.claimant();
-    if led && awaits.as_ref().is_some_and(|claimant| claimant.name != cluster.name()) {
+    if has_leader && awaits.as_ref().is_some_and(|claimant| claimant.name != cluster.name()) {
         recovery.claim.release();
     }
 
     Some(Survivor {
         name: cluster.name().into(),
         epoch: cluster.identity.epoch,
-        led,
+        led: has_leader,
         last: (status.last_term, status.last_index),
         commit: status.commit,
         awaits,
@@ -141,8 +141,8 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
         .collect();
 
     let mut survivors = vec![own(recovery).await.ok_or(SurveyError::Stopped)?];
-    for answer in requests {
-        if let Ok(Ok(Response::Survey(text))) = answer.await
+    for request in requests {
+        if let Ok(Ok(Response::Survey(text))) = request.await
             && let Ok(survivor) = serde_json::from_slice(&text)
         {
             survivors.push(survivor);
@@ -151,8 +151,8 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
 
     let refusal = recovery.refused_epoch.lock().clone();
     match (plan(cluster.identity.epoch, &voters(&view), &members, &survivors, lost), refusal) {
-        (Err(RecoverError::NewerEpoch(whose, epoch)), Some(why)) => {
-            Err(SurveyError::NotJoining(whose, epoch, why))
+        (Err(RecoverError::NewerEpoch(node, epoch)), Some(why)) => {
+            Err(SurveyError::NotJoining(node, epoch, why))
         }
         (Err(unreached @ RecoverError::Unreached(..)), _) if cluster.mesh.is_refused() => {
             Err(SurveyError::Refused(unreached))
@@ -170,16 +170,16 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
 pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Result<Value, SurveyError> {
     let cluster = &recovery.cluster;
     let verdict = survey(recovery, lost).await?;
-    let mut answer = json!(verdict);
-    answer["done"] = json!(execute);
+    let mut result = json!(verdict);
+    result["done"] = json!(execute);
 
     if !execute {
-        return Ok(answer);
+        return Ok(result);
     }
 
     if verdict.best.name == cluster.name() {
         begin(recovery, &verdict).await?;
-        return Ok(answer);
+        return Ok(result);
     }
 
     let best = cluster.roster.by_name(&verdict.best.name).map(|member| member.node_id());
@@ -190,7 +190,7 @@ pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Res
     };
 
     match response {
-        Ok(Response::Done) => Ok(answer),
+        Ok(Response::Done) => Ok(result),
         Ok(Response::Refused(why)) => Err(SurveyError::OrderRejected(verdict.best.name, why)),
         Ok(_) => {
             Err(SurveyError::OrderRejected(verdict.best.name, "the node sent an invalid response".into()))
@@ -222,8 +222,8 @@ async fn begin(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError
     // These claimants were declared lost, or their attempts failed.
     let claimants = verdict.survivors.iter().filter_map(|survivor| survivor.awaits.as_ref());
     let instead_of: Vec<u64> = claimants.map(|claimant| claimant.epoch).collect();
-    let own = Claimant { name: cluster.name().into(), epoch };
-    let guard = ClaimGuard::take(&recovery.claim, &own, &instead_of)?;
+    let own_claim = Claimant { name: cluster.name().into(), epoch };
+    let guard = ClaimGuard::take(&recovery.claim, &own_claim, &instead_of)?;
     claim_on_survivors(cluster, verdict, epoch, &instead_of).await?;
     tracing::warn!(lost = ?verdict.lost, unconfirmed = verdict.unconfirmed, "recovering the cluster from this node's log");
 
@@ -255,35 +255,37 @@ async fn claim_on_survivors(
     epoch: u64,
     instead_of: &[u64],
 ) -> Result<(), SurveyError> {
-    let own = cluster.name();
-    let others =
-        verdict.survivors.iter().filter(|one| one.name != own && one.epoch == cluster.identity.epoch);
+    let own_name = cluster.name();
+    let others = verdict
+        .survivors
+        .iter()
+        .filter(|survivor| survivor.name != own_name && survivor.epoch == cluster.identity.epoch);
     let requests: Vec<_> = others
         .map(|other| {
             let name = other.name.clone();
             let mesh = cluster.mesh.clone();
             let id = cluster.roster.by_name(&name).map(|member| member.node_id());
             let request = Request::Await { epoch, instead_of: instead_of.to_vec() };
-            let answer = clock::spawn(async move {
+            let response = clock::spawn(async move {
                 match id {
                     Some(id) => mesh.request(id, request).await.map_err(|error| error.to_string()),
                     None => Err("the node is not a cluster member".into()),
                 }
             });
 
-            (name, answer)
+            (name, response)
         })
         .collect();
 
-    for (name, answer) in requests {
-        let why = match answer.await {
+    for (name, response) in requests {
+        let why = match response.await {
             Ok(Ok(Response::Done)) => continue,
             Ok(Ok(Response::Refused(why)) | Err(why)) => why,
             Ok(Ok(_)) => "the node sent an invalid response".into(),
             Err(error) => error.to_string(),
         };
 
-        return Err(SurveyError::Unconfirmed(name, own.into(), why));
+        return Err(SurveyError::Unconfirmed(name, own_name.into(), why));
     }
 
     Ok(())

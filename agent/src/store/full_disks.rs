@@ -46,8 +46,9 @@ pub fn blocking_voters(
     full: &BTreeSet<NodeId>,
     unreachable: &BTreeSet<NodeId>,
 ) -> BTreeSet<NodeId> {
-    let is_majority =
-        |set: &[NodeId], of: &dyn Fn(&NodeId) -> bool| set.iter().filter(|id| of(id)).count() * 2 > set.len();
+    let is_majority = |set: &[NodeId], counts: &dyn Fn(&NodeId) -> bool| {
+        set.iter().filter(|id| counts(id)).count() * 2 > set.len()
+    };
     let responds = |id: &NodeId| !unreachable.contains(id);
     let accepts_writes = |id: &NodeId| responds(id) && !full.contains(id);
     let is_blocked = |set: &&[NodeId]| !is_majority(set, &accepts_writes) && is_majority(set, &responds);
@@ -83,8 +84,8 @@ pub const STORE_FULL: &str = "StoreDiskFull";
 /// Whether a Node reports that its store accepts no new entries.
 pub fn has_full_disk(node: &api::Object) -> bool {
     let mut conditions = Node::of(node).status().conditions();
-    let pressure =
-        conditions.find(|one| one.type_() == DISK_PRESSURE && one.status() == ConditionStatus::True);
+    let pressure = conditions
+        .find(|condition| condition.type_() == DISK_PRESSURE && condition.status() == ConditionStatus::True);
     pressure.is_some_and(|condition| condition.reason() == STORE_FULL)
 }
 

@@ -46,19 +46,19 @@ impl<T: PartialEq> ObjectCache<T> {
         self.found.values()
     }
 
-    /// Advances to this view. Calls `differs` with the old and new value of each changed object.
-    pub fn follow(&mut self, view: &View, mut differs: impl FnMut(&Key, Option<&T>, Option<&T>)) {
+    /// Advances to this view. Calls `on_change` with the old and new value of each changed object.
+    pub fn follow(&mut self, view: &View, mut on_change: impl FnMut(&Key, Option<&T>, Option<&T>)) {
         for key in self.touched(view) {
-            let now = view.get(&key).and_then(shared_object).as_deref().and_then(&self.read);
-            if self.found.get(&key) == now.as_ref() {
+            let current = view.get(&key).and_then(shared_object).as_deref().and_then(&self.read);
+            if self.found.get(&key) == current.as_ref() {
                 continue;
             }
 
-            let before = match now {
-                Some(now) => self.found.insert(key.clone(), now),
+            let before = match current {
+                Some(current) => self.found.insert(key.clone(), current),
                 None => self.found.remove(&key),
             };
-            differs(&key, before.as_ref(), self.found.get(&key));
+            on_change(&key, before.as_ref(), self.found.get(&key));
         }
     }
 
@@ -68,12 +68,12 @@ impl<T: PartialEq> ObjectCache<T> {
         let seen = self.seen.replace(view.revision()).filter(|seen| *seen <= view.revision());
         match seen.map(|seen| view.changes(seen)) {
             Some(Ok(changes)) => {
-                let ours = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix));
-                ours.map(<[u8]>::to_vec).collect()
+                let matching = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix));
+                matching.map(<[u8]>::to_vec).collect()
             }
             _ => {
-                let there = view.prefix(prefix, None).map(|entry| entry.key().to_vec());
-                there.chain(self.found.keys().cloned()).collect()
+                let stored = view.prefix(prefix, None).map(|entry| entry.key().to_vec());
+                stored.chain(self.found.keys().cloned()).collect()
             }
         }
     }

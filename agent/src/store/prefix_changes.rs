@@ -19,16 +19,16 @@ impl PrefixChanges {
 
     /// True on the first call, and whenever a key with one of the prefixes has changed since the last call.
     pub fn has_changed(&mut self, view: &View) -> bool {
-        let ours = |key: &[u8]| self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-        let touched = match self.seen {
+        let is_watched = |key: &[u8]| self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        let has_changed = match self.seen {
             Some(seen) if seen == view.revision() => false,
             Some(seen) => {
-                view.changes(seen).map_or(true, |mut changes| changes.any(|change| ours(change.key())))
+                view.changes(seen).map_or(true, |mut changes| changes.any(|change| is_watched(change.key())))
             }
             None => true,
         };
 
         self.seen = Some(view.revision());
-        touched
+        has_changed
     }
 }

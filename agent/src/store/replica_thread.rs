@@ -102,8 +102,8 @@ pub fn start(
     directory: &Path,
     config: Config,
     open_mode: OpenMode,
-    sends: RaftSender,
-    distrusted: OnUntrusted,
+    send_raft: RaftSender,
+    on_untrusted: OnUntrusted,
     mesh: &Mesh,
 ) -> Result<Running, StoreError> {
     let replica = open_replica(directory, config, open_mode)?;
@@ -133,8 +133,8 @@ pub fn start(
         disk_full: full_sender,
         disk_hangs: hang_sender,
         job_timer: JobTimer::default(),
-        sends,
-        distrusted,
+        sends: send_raft,
+        distrusted: on_untrusted,
         proposals: HashMap::new(),
         reads: HashMap::new(),
         next: 1,
@@ -323,7 +323,7 @@ impl Thread {
 
         let ended = clock::millis();
         let full = self.replica.is_disk_full();
-        self.disk_full.send_if_modified(|now| std::mem::replace(now, full) != full);
+        self.disk_full.send_if_modified(|current| std::mem::replace(current, full) != full);
         self.report_hanging_disk(ended);
         self.update_serving(ended);
         self.notify_overdue_drivers(ended);
@@ -364,7 +364,7 @@ impl Thread {
         let progress =
             Progress { caught_up: status.caught_up, applied, commit, has_leader: status.leader.is_some() };
         let next = serving::next(current, now.saturating_sub(self.started), progress);
-        self.serving.send_if_modified(|now| std::mem::replace(now, next) != next);
+        self.serving.send_if_modified(|serving| std::mem::replace(serving, next) != next);
     }
 
     fn fail(&self, fatal: &Fatal) -> ! {
@@ -441,9 +441,9 @@ impl Thread {
                 self.is_leader = role == Role::Leader;
 
                 // The epoch may have started earlier in the same round.
-                self.leadership.send_modify(|now| {
-                    let epoch = now.epoch.filter(|epoch| role == Role::Leader && epoch.0 == term);
-                    *now = Leadership { leader, term, epoch };
+                self.leadership.send_modify(|current| {
+                    let epoch = current.epoch.filter(|epoch| role == Role::Leader && epoch.0 == term);
+                    *current = Leadership { leader, term, epoch };
                 });
             }
             Effect::EpochBegan { epoch } => {
@@ -470,10 +470,10 @@ impl Thread {
 
         self.checked_revision = view.revision();
         let notified = self.objects.borrow();
-        let moved = view.members() != notified.members() || view.epoch() != notified.epoch();
+        let has_membership_changed = view.members() != notified.members() || view.epoch() != notified.epoch();
         drop(notified);
 
-        if changed || moved || self.driver_backlog.is_overdue(now) {
+        if changed || has_membership_changed || self.driver_backlog.is_overdue(now) {
             self.driver_backlog = DriverBacklog::default();
             self.objects.send_replace(view.clone());
         }

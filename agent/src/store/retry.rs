@@ -54,8 +54,8 @@ mod tests {
         Attempt::Answered(Outcome::Refused(why))
     }
 
-    /// Found by chaos-store with seed 18091: a write's first attempt got no response, and its second reached
-    /// a leader that was transferring leadership. It was reported as not applied, although it had been.
+    /// A write's first attempt gets no response, and its second reaches a leader that is transferring
+    /// leadership. The first may still be applied.
     #[test]
     fn a_refusal_after_an_unanswered_attempt_is_not_final() {
         for why in REFUSED {

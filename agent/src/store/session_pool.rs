@@ -109,24 +109,24 @@ impl SessionPool {
 
     /// Waits for a free slot, and uses the first session that has one.
     pub async fn acquire(&self) -> Option<Slot<'_>> {
-        for (at, lane) in self.lanes.iter().enumerate() {
+        for (index, lane) in self.lanes.iter().enumerate() {
             if let Ok(permit) = lane.in_flight.try_acquire()
                 && let Some(sequence) = lane.begin()
             {
-                return Some(Slot { sequence, lane, id: self.id(at), _permit: permit });
+                return Some(Slot { sequence, lane, id: self.id(index), _permit: permit });
             }
         }
 
         let free = self.lanes.iter().position(|lane| lane.in_flight.available_permits() > 0);
-        let at = free.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
-        let lane = &self.lanes[at];
+        let index = free.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
+        let lane = &self.lanes[index];
         let permit = lane.in_flight.acquire().await.ok()?;
         loop {
             let mut ended = std::pin::pin!(lane.ended.notified());
             ended.as_mut().enable();
 
             if let Some(sequence) = lane.begin() {
-                return Some(Slot { sequence, lane, id: self.id(at), _permit: permit });
+                return Some(Slot { sequence, lane, id: self.id(index), _permit: permit });
             }
             ended.await;
         }
@@ -166,20 +166,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_never_exceeds_its_in_flight_limit() {
-        let lanes = SessionPool::new(NodeId(1 << 50));
+        let pool = SessionPool::new(NodeId(1 << 50));
         let mut slots = Vec::new();
         for _ in 0..LANES * MAX_IN_FLIGHT {
-            slots.push(lanes.acquire().await.unwrap());
+            slots.push(pool.acquire().await.unwrap());
         }
 
-        for id in sessions(lanes.first) {
-            let of_one: Vec<u64> =
+        for id in sessions(pool.first) {
+            let sequences: Vec<u64> =
                 slots.iter().filter(|slot| slot.id == id).map(|slot| slot.sequence).collect();
-            assert_eq!(of_one, (1..=MAX_IN_FLIGHT as u64).collect::<Vec<_>>());
+            assert_eq!(sequences, (1..=MAX_IN_FLIGHT as u64).collect::<Vec<_>>());
         }
 
         // The pool is full, so the next request waits until one finishes.
-        let mut waiting = Box::pin(lanes.acquire());
+        let mut waiting = Box::pin(pool.acquire());
         assert!(is_still_pending(&mut waiting).await);
 
         slots.clear();
@@ -188,20 +188,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_request_does_not_fall_out_of_the_window() {
-        let lanes = SessionPool::new(NodeId(1 << 50));
+        let pool = SessionPool::new(NodeId(1 << 50));
         let mut slow = Vec::new();
         for _ in 0..LANES * MAX_IN_FLIGHT {
-            slow.push(lanes.acquire().await.unwrap());
+            slow.push(pool.acquire().await.unwrap());
         }
 
         // The first request of each session stays in flight while the others finish.
         slow.retain(|slot| slot.sequence == 1);
 
         for _ in 0..LANES as u64 * (WINDOW - MAX_IN_FLIGHT as u64) {
-            drop(lanes.acquire().await.unwrap());
+            drop(pool.acquire().await.unwrap());
         }
 
-        let mut next = Box::pin(lanes.acquire());
+        let mut next = Box::pin(pool.acquire());
         assert!(is_still_pending(&mut next).await, "the slow request's response would be evicted");
 
         drop(slow);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use api::keys;
 use api::kinds::Kind;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raft_store::{Epoch, Members, Revision, Version, View};
 use tokio::sync::watch;
 
@@ -39,10 +39,6 @@ impl Registry {
     }
 }
 
-fn lock(registry: &Mutex<Registry>) -> MutexGuard<'_, Registry> {
-    registry.lock()
-}
-
 /// The publishing side. Dropping it ends all subscriptions.
 pub struct Dispatcher {
     registry: Arc<Mutex<Registry>>,
@@ -69,17 +65,21 @@ impl Dispatcher {
 
     /// Wakes the subscribers of what has changed since the last view, or all of them if that is unknown.
     pub fn dispatch(&mut self, view: &View, now: u64) {
-        let registry = lock(&self.registry);
+        let registry = self.registry.lock();
         let mut woken = BTreeSet::new();
         let since = std::mem::replace(&mut self.revision, view.revision());
         match view.changes(since) {
-            Ok(changes) if since <= view.revision() => changes.for_each(|change| {
-                let key = change.key();
-                let matching =
-                    registry.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix.as_bytes()));
-                woken.extend(matching.map(|(_, id)| id).chain(registry.keys.get(key).into_iter().flatten()));
-                self.backlog.add(change, now);
-            }),
+            Ok(changes) if since <= view.revision() => {
+                for change in changes {
+                    let key = change.key();
+                    let matching =
+                        registry.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix.as_bytes()));
+                    woken.extend(
+                        matching.map(|(_, id)| id).chain(registry.keys.get(key).into_iter().flatten()),
+                    );
+                    self.backlog.add(change, now);
+                }
+            }
             _ => woken.extend(registry.wakers.keys()),
         }
 
@@ -99,7 +99,7 @@ impl Dispatcher {
     pub fn tick(&mut self, now: u64) {
         if self.backlog.is_overdue(now) {
             self.backlog = DriverBacklog::default();
-            let registry = lock(&self.registry);
+            let registry = self.registry.lock();
             registry.wake(registry.prefixes.iter().map(|(_, id)| id));
         }
     }
@@ -125,7 +125,7 @@ impl Subscriptions {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Registry) -> T) -> Option<T> {
-        self.registry.upgrade().map(|registry| change(&mut lock(&registry)))
+        self.registry.upgrade().map(|registry| change(&mut registry.lock()))
     }
 }
 

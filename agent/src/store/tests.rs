@@ -11,18 +11,18 @@ use super::*;
 async fn sessions_of_removed_members_are_closed() {
     let alone = testing::alone("store-sessions").await;
     let store = &alone.store;
-    let own = store.0.me;
+    let me = store.0.me;
 
-    let gone = NodeId(!store.0.me.0);
-    let lanes = SessionPool::new(gone);
-    let theirs =
-        lanes.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
+    let removed = NodeId(!store.0.me.0);
+    let pool = SessionPool::new(removed);
+    let orphaned =
+        pool.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
 
-    assert_eq!(store.close_sessions_of_non_members(&store.view(), &[own, gone]).await, 0, "it is a member");
+    assert_eq!(store.close_sessions_of_non_members(&store.view(), &[me, removed]).await, 0, "it is a member");
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[]).await, 0, "the members are not known");
-    assert!(store.view().has_session(theirs));
-    assert_eq!(store.close_sessions_of_non_members(&store.view(), &[own]).await, 1);
-    assert!(!store.view().has_session(theirs));
+    assert!(store.view().has_session(orphaned));
+    assert_eq!(store.close_sessions_of_non_members(&store.view(), &[me]).await, 1);
+    assert!(!store.view().has_session(orphaned));
 
     let write = TransactionBuilder::new().put("c/x", "1").build();
     store.transact(write, None).await.expect("this node's own session is still open");
@@ -34,9 +34,9 @@ async fn the_startup_view_waits_for_the_first_state() {
     assert!(alone.store.startup_view().await.applied().0 > 0);
 
     let joining = testing::joining("store-set-up-joining");
-    let set_up = joining.store.startup_view();
+    let startup = joining.store.startup_view();
     let waited =
-        tokio::time::timeout(timing::REQUEST_DEADLINE.get() + Duration::from_millis(200), set_up).await;
+        tokio::time::timeout(timing::REQUEST_DEADLINE.get() + Duration::from_millis(200), startup).await;
     assert!(waited.is_err(), "an empty state was returned");
 }
 

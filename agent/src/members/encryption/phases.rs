@@ -205,21 +205,26 @@ mod tests {
     fn play(event: &Event, log: &mut Vec<Setting>, nodes: &mut Vec<Node>) {
         let last = log.len() - 1;
         let count = nodes.len();
-        let now = log[last];
+        let current = log[last];
         match *event {
-            Event::Request(action) => log.extend(now.request(action, None).ok().filter(|new| *new != now)),
-            Event::Lead if nodes.iter().all(|node| node.confirmed == Some(now.serial)) => {
-                log.extend(now.next())
+            Event::Request(action) => {
+                log.extend(current.request(action, None).ok().filter(|new| *new != current))
+            }
+            Event::Lead if nodes.iter().all(|node| node.confirmed == Some(current.serial)) => {
+                log.extend(current.next())
             }
             Event::Apply(node, steps) => {
                 let node = &mut nodes[node % count];
                 node.copy = last.min(node.copy + steps);
                 let is_current = node.copy == last;
-                node.applied =
-                    if is_current { Some(now) } else { Setting::unconfirmed(log[node.copy], node.applied) };
+                node.applied = if is_current {
+                    Some(current)
+                } else {
+                    Setting::unconfirmed(log[node.copy], node.applied)
+                };
             }
             Event::Confirm(node) => {
-                nodes[node % count].confirmed = nodes[node % count].applied.map(|own| own.serial)
+                nodes[node % count].confirmed = nodes[node % count].applied.map(|setting| setting.serial)
             }
             Event::Restart(node, lost) => {
                 let node = &mut nodes[node % count];

@@ -136,7 +136,8 @@ impl Fitness {
 
             let had_trial = timers.trial.is_some();
             let store = timers.judge_store(self.now, node.verdict, &evidence);
-            let store = store.filter(|_| node.is_stale() || !are_all_full);
+            // If every store is full, no other node could take over.
+            let store = if node.is_stale() || !are_all_full { store } else { None };
             needs_test_write |= !had_trial && timers.trial.is_some();
 
             let network = timers.judge_network(self.now, node.verdict, network_faults.get(id).copied());

@@ -9,7 +9,7 @@ use super::eligible;
 use crate::identity::roster::in_view;
 
 /// The advice, if any. `alive` holds the members that are neither suspected nor dead.
-pub fn advice(view: &View, alive: &BTreeSet<NodeId>, leader: bool) -> Option<String> {
+pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option<String> {
     let listed = in_view(view);
     let name = |id: NodeId| {
         let found = listed.iter().find(|member| member.node_id() == id);
@@ -19,7 +19,7 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, leader: bool) -> Option<Str
 
     Votes { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
         eligible(view),
-        leader,
+        has_leader,
         name,
     )
 }
@@ -46,10 +46,10 @@ impl Votes<'_> {
         tight.flatten().copied().filter(|id| self.alive.contains(id)).collect()
     }
 
-    fn advice(&self, eligible: usize, leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
+    fn advice(&self, eligible: usize, has_leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
         let names = |ids: BTreeSet<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(" or ");
         let is_changing = !self.outgoing.is_empty();
-        let up = self.up(self.voters);
+        let alive = self.up(self.voters);
 
         if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
             let during = if is_changing { " during a change of voters" } else { "" };
@@ -64,12 +64,14 @@ impl Votes<'_> {
         }
 
         match self.voters {
-            _ if !leader => Some("no leader at the moment; an election takes about a second".into()),
+            _ if !has_leader => Some("no leader at the moment; an election takes about a second".into()),
             _ if is_changing => Some(match self.indispensable() {
-                none if none.is_empty() => "the voters are changing, which takes a few seconds".into(),
-                some => format!(
+                indispensable if indispensable.is_empty() => {
+                    "the voters are changing, which takes a few seconds".into()
+                }
+                indispensable => format!(
                     "the voters are changing: for a few seconds, the cluster cannot survive the loss of {}",
-                    names(some)
+                    names(indispensable)
                 ),
             }),
             [only] => Some(match 3usize.saturating_sub(eligible) {
@@ -80,8 +82,8 @@ impl Votes<'_> {
                 1 => "one voter: not redundant until a third node joins".into(),
                 missing => format!("one voter: not redundant until {missing} more nodes join"),
             }),
-            voters if up == voters.len() / 2 + 1 && up < voters.len() => Some(format!(
-                "{up} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
+            voters if alive == voters.len() / 2 + 1 && alive < voters.len() => Some(format!(
+                "{alive} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
                 voters.len()
             )),
             _ => None,

@@ -123,20 +123,20 @@ fn is_settled(status: &Status, members: &[Candidate]) -> bool {
 /// a voter.
 fn preferring_holders(
     members: &[Candidate],
-    held: &Keys,
+    holders: &Keys,
     leader: NodeId,
     voters: &[NodeId],
     is_available: impl Fn(NodeId) -> bool,
 ) -> Vec<Candidate> {
     let fit = |member: &Candidate| {
         let id = member.id;
-        let preferred = held.contains_key(&id) && (voters == [leader] || voters.contains(&id));
+        let preferred = holders.contains_key(&id) && (voters == [leader] || voters.contains(&id));
         preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
     };
 
-    let step_aside = !held.contains_key(&leader) && members.iter().any(fit);
+    let step_aside = !holders.contains_key(&leader) && members.iter().any(fit);
     let avoid_as_voter =
-        |member: &Candidate| member.avoid_as_voter || (step_aside && !held.contains_key(&member.id));
+        |member: &Candidate| member.avoid_as_voter || (step_aside && !holders.contains_key(&member.id));
 
     members
         .iter()

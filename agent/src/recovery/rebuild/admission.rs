@@ -6,7 +6,7 @@
 //! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
 //! committed.
 
-use api::kinds::Kind;
+use api::typed::Node;
 use parking_lot::Mutex;
 use raft_store::{Epoch, NodeId};
 use tracing::{info, warn};
@@ -64,17 +64,15 @@ pub async fn handle(
     };
     match decision {
         MayReplace::NotYet => return Response::NotYet,
-        MayReplace::Duplicate(places) => {
-            return duplicate_members::report_duplicate(&keyring.cluster, from, &places);
+        MayReplace::Duplicate(locations) => {
+            return duplicate_members::report_duplicate(&keyring.cluster, from, &locations);
         }
         MayReplace::Yes => {}
     }
 
     match replace(keyring, epoch, from, &rejoin).await {
         Ok(answer) => Response::Admitted(answer),
-        Err(ReplaceError::Write(
-            TransactError::NoLeader | TransactError::Unknown | TransactError::StaleEpoch(_),
-        )) => Response::NotLeader,
+        Err(ReplaceError::Write(error)) if error.is_leadership_error() => Response::NotLeader,
         Err(error) => {
             warn!(%from, %error, "rejected a node's request to rejoin under a new key");
             Response::Refused(error.to_string())
@@ -93,9 +91,10 @@ async fn replace(
     while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let mut listed = in_view(&view);
-        let at = listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
+        let index =
+            listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
 
-        let old = listed[at].clone();
+        let old = listed[index].clone();
         if view.get(duplicate_members::key(&old.name).as_bytes()).is_some() {
             return Err(ReplaceError::Duplicate(old.name));
         }
@@ -105,7 +104,7 @@ async fn replace(
             return Err(ReplaceError::Taken);
         }
 
-        listed[at] = new.clone();
+        listed[index] = new.clone();
 
         let answer = JoinAnswer::Welcome {
             cluster: cluster.identity.cluster.clone(),
@@ -168,11 +167,7 @@ fn with_new_key(
 
 async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
     info!(name = %old.name, old = %old.node_id(), new = %new.node_id(), why, "a node rejoined under a new identity");
-    let Some(kind) = Kind::by_name("Node") else { return };
-
-    let view = cluster.store.view();
-    let node = store::get(&view, kind, "", &old.name);
-    let Some(node) = node else { return };
+    let Some(node) = store::get(&cluster.store.view(), Node::KIND, "", &old.name) else { return };
 
     let message = format!(
         "the store of {} could not be trusted; the node rejoined as {}, replacing {}. Reported cause: {why}",
@@ -181,5 +176,5 @@ async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
         old.node_id()
     );
 
-    Report::warning(kind, &node, "StoreReplaced", &message).send(cluster).await;
+    Report::warning(Node::KIND, &node, "StoreReplaced", &message).send(cluster).await;
 }

@@ -48,7 +48,7 @@ enum Next {
 fn next(waited_ms: u64, replies: &[Reply]) -> Next {
     for reply in replies {
         match reply {
-            Reply::Duplicate(places) => return Next::Duplicate(places.clone()),
+            Reply::Duplicate(locations) => return Next::Duplicate(locations.clone()),
             Reply::Refused(why) => return Next::Refused(why.clone()),
             Reply::Welcome(answer) => return Next::Welcome(answer.clone()),
             Reply::NotYet => return Next::Retry,
@@ -134,7 +134,7 @@ fn conclude(next: Next, identity: &Identity, key: &str) -> Result<Identity, Rebu
             known: serde_json::from_str(&members).map_err(invalid)?,
         }),
         Next::Welcome(JoinAnswer::Refused(why)) | Next::Refused(why) => Err(RebuildError::Refused(why)),
-        Next::Duplicate(places) => Err(RebuildError::Duplicate(places)),
+        Next::Duplicate(locations) => Err(RebuildError::Duplicate(locations)),
         Next::GiveUp => Err(RebuildError::NoLeader(timing::REJOIN_TIMEOUT.as_secs())),
         Next::Welcome(_) | Next::Retry | Next::SwitchKey => {
             Err(RebuildError::InvalidResponse("it belongs to another cluster".into()))
@@ -185,7 +185,7 @@ async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> 
     while let Some(answer) = tasks.join_next().await {
         replies.push(match answer {
             Ok((_, Ok(Response::Admitted(answer)))) => Reply::Welcome(answer),
-            Ok((_, Ok(Response::Doubled(places)))) => Reply::Duplicate(places),
+            Ok((_, Ok(Response::Doubled(locations)))) => Reply::Duplicate(locations),
             Ok((_, Ok(Response::Refused(why)))) => Reply::Refused(why),
             Ok((_, Ok(Response::NotYet))) => Reply::NotYet,
             Ok((_, Ok(_))) => Reply::NotLeader,

@@ -65,20 +65,20 @@ fn a_write_wakes_only_the_subscribers_of_its_key() {
 #[test]
 fn replaced_keys_stop_waking_and_added_keys_miss_no_write() {
     let mut fixture = Fixture::new();
-    let mut one = [fixture.subscribe().key("a")];
-    one[0].view();
+    let mut subscriber = [fixture.subscribe().key("a")];
+    subscriber[0].view();
     fixture.write("b");
     fixture.publish();
-    one[0].set_keys(["b".to_string()]);
-    assert_eq!(woken(&mut one), [true]);
+    subscriber[0].set_keys(["b".to_string()]);
+    assert_eq!(woken(&mut subscriber), [true]);
 
-    one[0].set_keys(["b".to_string()]);
+    subscriber[0].set_keys(["b".to_string()]);
     fixture.write("a");
     fixture.publish();
-    assert_eq!(woken(&mut one), [false]);
+    assert_eq!(woken(&mut subscriber), [false]);
 
-    drop(one);
-    let registry = lock(&fixture.dispatcher.registry);
+    drop(subscriber);
+    let registry = fixture.dispatcher.registry.lock();
     assert!(registry.keys.is_empty() && registry.wakers.is_empty());
 }
 

@@ -438,12 +438,12 @@ impl Simulation {
         if fault != Fault::Harmless {
             self.last_harmed[index] = Some(now);
         }
-        let was_harmed_lately = self.last_harmed[index].is_some_and(|at| now - at <= LOADING_MS);
+        let had_recent_fault = self.last_harmed[index].is_some_and(|at| now - at <= LOADING_MS);
         // Its peers cannot reach a node if all of them are isolated, so that is no harmless state.
         let is_cut_off = !self.model.nodes[index].observation.unreachable_peers.is_empty();
 
         match (before, verdict) {
-            (None, Some(_)) if !was_harmed_lately && !is_cut_off => return fail("it has no harmful fault"),
+            (None, Some(_)) if !had_recent_fault && !is_cut_off => return fail("it has no harmful fault"),
             (None, Some(_)) => self.unfit_since[index] = now,
             (Some(_), None) if now - self.unfit_since[index] < RECOVERY_MS && fault != Fault::Harmless => {
                 return fail("it became unfit only a moment ago");

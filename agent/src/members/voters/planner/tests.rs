@@ -154,10 +154,10 @@ impl Simulation {
         let plan = proposal.approve(is_sealed || self.ignores_keyring);
         match &plan.next {
             Next::Nothing => {}
-            Next::HandOver(heir) if self.nodes[heir] != State::Fit && self.has_better_heir() => {
-                return Err(format!("leadership goes to {heir}, which is {:?}", self.nodes[heir]));
+            Next::HandOver(successor) if self.nodes[successor] != State::Fit && self.has_better_heir() => {
+                return Err(format!("leadership goes to {successor}, which is {:?}", self.nodes[successor]));
             }
-            Next::HandOver(heir) => self.elect(*heir),
+            Next::HandOver(successor) => self.elect(*successor),
             Next::Change(changes) => self.change(changes)?,
         }
         Ok(plan)
@@ -263,7 +263,10 @@ fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
         let held = held.iter().map(|id| (NodeId(*id), [0; 32])).collect();
         let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
         let seen = preferring_holders(&members, &held, NodeId(1), &voters, |_| is_available);
-        seen.into_iter().filter(|one| one.avoid_as_voter).map(|one| one.id.0).collect::<Vec<_>>()
+        seen.into_iter()
+            .filter(|candidate| candidate.avoid_as_voter)
+            .map(|candidate| candidate.id.0)
+            .collect::<Vec<_>>()
     };
     assert_eq!(avoid_as_voter(&[1], &[2, 3], true), [1, 4]);
     assert_eq!(avoid_as_voter(&[1, 2], &[2, 3], true), [1, 4], "until the holder is the leader");

@@ -55,7 +55,7 @@ pub enum BackupError {
     #[error("backups are not configured: run 'skein backup configure'")]
     NotConfigured,
     #[error("backups to a repository are available once all nodes are upgraded: see 'skein cluster status'")]
-    Older,
+    ClusterTooOld,
     #[error(
         "restic 0.14 or newer is missing on {node}: install it there, for example with 'apt install restic'"
     )]
@@ -102,7 +102,7 @@ impl From<BackupError> for ApiError {
     }
 }
 
-fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
     let path = path.to_path_buf();
     |cause| BackupError::File { path, cause }
 }
@@ -113,14 +113,18 @@ async fn on_disk<T: Send + 'static>(
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
     let owned_path = path.to_path_buf();
-    clock::blocking(move || work(&owned_path)).await.map_err(io::Error::other).flatten().map_err(at(path))
+    clock::blocking(move || work(&owned_path))
+        .await
+        .map_err(io::Error::other)
+        .flatten()
+        .map_err(file_error(path))
 }
 
 fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BackupError> {
     serde_json::from_slice(bytes).map_err(|error| BackupError::Unreadable(error.to_string()))
 }
 
-fn nonce() -> [u8; 12] {
+fn random_nonce() -> [u8; 12] {
     let mut nonce = [0; 12];
     clock::fill_random(&mut nonce);
     nonce
@@ -143,7 +147,7 @@ pub fn health(view: &View) -> Option<BackupHealth> {
     Some(health)
 }
 
-async fn manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {
+async fn read_manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {
     let manifest: Manifest = restic.read_json(&backup.id, catalog::MANIFEST).await?;
     if manifest.format > catalog::FORMAT {
         return Err(BackupError::Invalid(
@@ -159,7 +163,7 @@ fn summaries(snapshots: &[Snapshot]) -> Vec<BackupSummary> {
 }
 
 /// The snapshots that volumes wait for. `None` while a volume is moved, because that may be a restore.
-fn in_use(view: &View) -> Option<Vec<String>> {
+fn snapshots_in_use(view: &View) -> Option<Vec<String>> {
     let volumes = store::list(view, PersistentVolume::KIND, None);
     let awaited = volumes.iter().filter_map(pending::of).map(|copy| copy.snapshot);
     (!volumes.iter().any(is_moving)).then(|| awaited.collect())
@@ -221,7 +225,7 @@ impl Backups {
         let mut tunnel = None;
         if let Some(node) = settings.node.filter(|node| node != self.cluster.name()) {
             // Checked first, because restic would retry for minutes.
-            match self.ask::<()>(&node, &Job::FindRepository).await {
+            match self.run_on::<()>(&node, &Job::FindRepository).await {
                 Err(BackupError::Unreachable { node }) => {
                     return Err(BackupError::RepositoryUnreachable { node });
                 }
@@ -229,7 +233,7 @@ impl Backups {
             }
 
             let opened = Tunnel::open(self.cluster.clone(), self.member(&node)?.node_id()).await;
-            tunnel = Some(opened.map_err(at(Path::new(&settings.location)))?);
+            tunnel = Some(opened.map_err(file_error(Path::new(&settings.location)))?);
         }
 
         self.restic(repository, tunnel).await
@@ -262,7 +266,7 @@ impl Backups {
     pub async fn configure(&self, change: BackupChange) -> Result<BackupStatus, BackupError> {
         let view = self.view().await?;
         if view.version() < features::BACKUPS {
-            return Err(BackupError::Older);
+            return Err(BackupError::ClusterTooOld);
         }
 
         let BackupChange { repository, node, every, keep } = change;
@@ -290,10 +294,10 @@ impl Backups {
                 }
 
                 let preparing_node = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
-                self.ask::<()>(&preparing_node, &Job::Prepare(repository.clone())).await?;
+                self.run_on::<()>(&preparing_node, &Job::Prepare(repository.clone())).await?;
 
                 let keys = self.objects.keys.data_keys().await?;
-                let sealed = settings::seal(&repository.credentials, &keys, nonce());
+                let sealed = settings::seal(&repository.credentials, &keys, random_nonce());
                 Settings { location: repository.location, node, schedule, not_before: 0, sealed }
             }
         };
@@ -305,7 +309,7 @@ impl Backups {
         let view = self.write(plan.put(SETTINGS, json!(new).to_string())).await?;
         let members = self.cluster.roster.all();
         let checks =
-            join_all(members.iter().map(|member| self.ask::<()>(&member.name, &Job::FindRestic))).await;
+            join_all(members.iter().map(|member| self.run_on::<()>(&member.name, &Job::FindRestic))).await;
         let warnings = checks.into_iter().filter_map(|check| Some(check.err()?.to_string())).collect();
 
         Ok(BackupStatus { warnings, ..status(&view) })
@@ -343,7 +347,7 @@ impl Backups {
         let restic = self.open(&self.view().await?).await?;
         let snapshots = restic.snapshots().await?;
         let backup = catalog::find(&snapshots, id)?;
-        Ok(manifest(&restic, backup).await?.contents)
+        Ok(read_manifest(&restic, backup).await?.contents)
     }
 
     /// Removes a backup. The next backup frees its space.
@@ -356,7 +360,7 @@ impl Backups {
 
         let busy =
             || BackupError::Invalid("a volume is being moved or restored: try again afterwards".into());
-        let removal = catalog::removal_of(&snapshots, backup, &in_use(&view).ok_or_else(busy)?);
+        let removal = catalog::removal_of(&snapshots, backup, &snapshots_in_use(&view).ok_or_else(busy)?);
         restic.unlock().await?;
 
         forget(&restic, &removal).await

@@ -28,7 +28,7 @@ const EVENT_BATCH_LEN: usize = 100;
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 enum BatchOutcome {
-    Answered(u64, BatchResult, Vec<EventRecord>),
+    Completed(u64, BatchResult, Vec<EventRecord>),
     /// Not a batch: the webhooks' verdict on an object.
     Admitted(u64, Result<api::Object, String>),
     /// The batch may or may not have been applied, or may be applied later.
@@ -194,18 +194,18 @@ impl Driver<'_> {
             let outcome = match store.transact(transaction, Some(epoch)).await {
                 Ok(revision) => {
                     log_applied(&explanations, &events);
-                    BatchOutcome::Answered(id, BatchResult::Applied(revision), events)
+                    BatchOutcome::Completed(id, BatchResult::Applied(revision), events)
                 }
                 Err(TransactError::CompareFailed { key, .. }) => {
                     debug!(id, key = %String::from_utf8_lossy(&key.0), "controller write conflicted with another write");
-                    BatchOutcome::Answered(id, BatchResult::Rejected, Vec::new())
+                    BatchOutcome::Completed(id, BatchResult::Rejected, Vec::new())
                 }
                 Err(TransactError::StaleEpoch(_)) => BatchOutcome::Deposed,
                 Err(TransactError::Refused(why)) => {
                     // One rejected batch must not block all others.
                     warn!(id, %why, "a controller write was rejected; retrying in one second");
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    BatchOutcome::Answered(id, BatchResult::Rejected, Vec::new())
+                    BatchOutcome::Completed(id, BatchResult::Rejected, Vec::new())
                 }
                 Err(TransactError::Unknown) => BatchOutcome::Unknown,
                 Err(error) => {
@@ -221,7 +221,7 @@ impl Driver<'_> {
     /// Returns whether to continue.
     async fn handle_outcome(&mut self, outcome: Option<BatchOutcome>) -> bool {
         match outcome {
-            Some(BatchOutcome::Answered(id, result, events)) => {
+            Some(BatchOutcome::Completed(id, result, events)) => {
                 self.control.record_result(id, result);
                 for event in events {
                     self.queue_event(event);

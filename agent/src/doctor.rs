@@ -262,7 +262,7 @@ fn network_faults(fabric: &FabricHandle) -> Vec<Finding> {
 /// A fault if no interface has this node's address, or if other nodes see another than it advertises.
 async fn own_address(cluster: &Cluster) -> Option<Finding> {
     let listed = cluster.identity.local_ip();
-    if listed.is_loopback() || address::own().contains(&listed) {
+    if listed.is_loopback() || address::local_addresses().contains(&listed) {
         let behind_nat = cluster.identity.local_address.map(|_| cluster.identity.member.address.ip());
         let error = advertised::check_member(cluster, cluster.config.advertise_address.or(behind_nat)?)
             .await

@@ -24,7 +24,7 @@ use crate::clock;
 pub use crate::identity::pki;
 use crate::identity::{self, IdentityError};
 use crate::store;
-use holders::Keys;
+use holders::SealKeys;
 use seal::{SealKey, SealPublic};
 pub use secrets::Secrets;
 use token_key::{PublicKey, TokenKey};
@@ -35,9 +35,9 @@ pub const KEY: &str = "k/keyring";
 pub const PREFIX: &str = "k/";
 const VERSION: u32 = 1;
 /// The sealing key's file, below `DATA/member`.
-const SEAL_KEY: &str = "seal.key";
+const SEAL_KEY_FILE: &str = "seal.key";
 /// The prefix of a recovery key's text form.
-const RECOVERY: &str = "skein-recovery1.";
+const RECOVERY_KEY_PREFIX: &str = "skein-recovery1.";
 
 /// The keyring as it is stored, in JSON. It contains no plaintext secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub enum OpenError {
     #[error("the store has no keyring yet")]
     Absent,
     #[error("the keyring is not sealed to this node")]
-    NotHeld,
+    NotAHolder,
     #[error("this key does not open the keyring: it belongs to another cluster, or the keyring was modified")]
     Sealed,
     #[error("the keyring has version {0}, which this binary is too old to read")]
@@ -89,7 +89,7 @@ impl Ring {
     pub fn seal(
         cluster: &str,
         secrets: &Secrets,
-        holders: &Keys,
+        holders: &SealKeys,
         recovery: Option<SealPublic>,
         mut fresh: impl FnMut() -> [u8; 32],
     ) -> Result<Ring, SealError> {
@@ -116,14 +116,14 @@ impl Ring {
     }
 
     /// The nodes that it is sealed to.
-    pub fn held(&self) -> Keys {
-        let read = |wrap: &Wrap| Some((NodeId(wrap.id), public_of_text(&wrap.key)?));
+    pub fn holders(&self) -> SealKeys {
+        let read = |wrap: &Wrap| Some((NodeId(wrap.id), public_key_from_hex(&wrap.key)?));
         self.wraps.iter().filter_map(read).collect()
     }
 
     /// The public part of the recovery key.
     pub fn recovery(&self) -> Option<SealPublic> {
-        public_of_text(&self.recovery.as_ref()?.key)
+        public_key_from_hex(&self.recovery.as_ref()?.key)
     }
 
     /// The key that verifies service account tokens.
@@ -133,16 +133,16 @@ impl Ring {
 
     /// Opens it as a member.
     pub fn open(&self, cluster: &str, id: NodeId, key: &SealKey) -> Result<Secrets, OpenError> {
-        let wrap = self.wraps.iter().find(|wrap| wrap.id == id.0).ok_or(OpenError::NotHeld)?;
-        self.unwrap(cluster, wrap, key)
+        let wrap = self.wraps.iter().find(|wrap| wrap.id == id.0).ok_or(OpenError::NotAHolder)?;
+        self.open_wrap(cluster, wrap, key)
     }
 
     /// Opens it with the recovery key.
     pub fn open_by_recovery(&self, cluster: &str, key: &SealKey) -> Result<Secrets, OpenError> {
-        self.unwrap(cluster, self.recovery.as_ref().ok_or(OpenError::NoRecovery)?, key)
+        self.open_wrap(cluster, self.recovery.as_ref().ok_or(OpenError::NoRecovery)?, key)
     }
 
-    fn unwrap(&self, cluster: &str, wrap: &Wrap, key: &SealKey) -> Result<Secrets, OpenError> {
+    fn open_wrap(&self, cluster: &str, wrap: &Wrap, key: &SealKey) -> Result<Secrets, OpenError> {
         if self.version > VERSION {
             return Err(OpenError::Newer(self.version));
         }
@@ -159,18 +159,18 @@ fn context(cluster: &str, id: u64) -> Vec<u8> {
 }
 
 /// Parses a public sealing key from hex.
-pub fn public_of_text(text: &str) -> Option<SealPublic> {
+pub fn public_key_from_hex(text: &str) -> Option<SealPublic> {
     pki::from_hex(text)?.try_into().ok()
 }
 
 /// The text form of a recovery key, which the operator keeps.
 pub fn recovery_text(key: &SealKey) -> Zeroizing<String> {
-    Zeroizing::new(format!("{RECOVERY}{}", pki::hex(key.to_bytes().as_slice())))
+    Zeroizing::new(format!("{RECOVERY_KEY_PREFIX}{}", pki::hex(key.to_bytes().as_slice())))
 }
 
 /// Reads a recovery key's text.
 pub fn recovery_key(text: &str) -> Option<SealKey> {
-    let bytes = pki::from_hex(text.trim().strip_prefix(RECOVERY)?)?;
+    let bytes = pki::from_hex(text.trim().strip_prefix(RECOVERY_KEY_PREFIX)?)?;
     Some(SealKey::from_bytes(bytes.try_into().ok()?))
 }
 
@@ -184,9 +184,9 @@ pub fn fresh() -> [u8; 32] {
 /// This node's sealing key, which is generated and saved on first use.
 pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
     let directory = data.join("member");
-    let path = directory.join(SEAL_KEY);
+    let path = directory.join(SEAL_KEY_FILE);
     match std::fs::read_to_string(&path) {
-        Ok(text) => match public_of_text(text.trim()) {
+        Ok(text) => match public_key_from_hex(text.trim()) {
             Some(bytes) => Ok(SealKey::from_bytes(bytes)),
             None => {
                 let cause = std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid sealing key");

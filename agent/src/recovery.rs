@@ -254,7 +254,8 @@ pub fn plan(
 
     if !undeclared.is_empty() {
         let flags: Vec<String> = undeclared.iter().map(|name| format!("--lost {name}")).collect();
-        let descriptions: Vec<String> = undeclared.iter().map(|name| unreached(name, members)).collect();
+        let descriptions: Vec<String> =
+            undeclared.iter().map(|name| describe_unreachable(name, members)).collect();
         return Err(RecoverError::Unreached(descriptions.join(", "), flags.join(" ")));
     }
 
@@ -275,7 +276,7 @@ pub fn plan(
 
 /// Describes an unreachable voter. One that was removed from the member list is known only by its ID until it
 /// is replaced.
-fn unreached(voter: &String, members: &[String]) -> String {
+fn describe_unreachable(voter: &String, members: &[String]) -> String {
     if members.contains(voter) {
         return voter.clone();
     }

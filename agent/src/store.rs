@@ -39,7 +39,7 @@ use deadline::Deadline;
 pub use decode::{
     all, decode_object, get, get_json, list, read_json, read_object, read_unversioned, shared_object,
 };
-use forward::Forward;
+use forward::Forwarder;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
 use read_batches::ReadBatches;
@@ -117,7 +117,7 @@ struct Inner {
     /// The peers' disk-full notices.
     full_disks: FullDisks,
     session_pool: SessionPool,
-    forward: Forward,
+    forward: Forwarder,
     read_batches: Arc<ReadBatches>,
     mesh: Mesh,
 }
@@ -139,7 +139,7 @@ impl Store {
             disk_full: running.disk_full,
             disk_hangs: running.disk_hangs,
             full_disks: FullDisks::default(),
-            forward: Forward::new(mesh.clone()),
+            forward: Forwarder::new(mesh.clone()),
             session_pool: SessionPool::new(me),
             read_batches: ReadBatches::new(),
             mesh,
@@ -260,7 +260,7 @@ impl Store {
             let store = store.clone();
             async move { store.read_index().await }
         });
-        self.until(Deadline::from_now(), answer).await?.ok()
+        self.with_deadline(Deadline::from_now(), answer).await?.ok()
     }
 
     /// The local state ([`Store::local`]) once it has reached `revision`. `None` on timeout.
@@ -331,10 +331,10 @@ impl Store {
         }
 
         let deadline = Deadline::from_now();
-        let slot = self.until(deadline, self.0.session_pool.acquire()).await;
+        let slot = self.with_deadline(deadline, self.0.session_pool.acquire()).await;
         let slot = slot.flatten().ok_or_else(|| self.no_outcome_error(false))?;
 
-        let session = self.until(deadline, slot.session(|id| self.open_session(id, deadline))).await;
+        let session = self.with_deadline(deadline, slot.session(|id| self.open_session(id, deadline))).await;
         let session = session.ok_or_else(|| self.no_outcome_error(false))??;
         let command = Command::Transact { session, sequence: slot.sequence, epoch, transaction };
         let (outcome, uncertain) = self.propose_with_retries(&command, deadline).await;
@@ -405,7 +405,7 @@ impl Store {
     async fn propose_with_retries(&self, command: &Command, deadline: Deadline) -> (Option<Outcome>, bool) {
         let mut retry = Retry::default();
         loop {
-            let attempt = self.until(deadline, self.propose(command, deadline)).await;
+            let attempt = self.with_deadline(deadline, self.propose(command, deadline)).await;
             let outcome = retry.settle(attempt.unwrap_or(Attempt::NoAnswer));
             if outcome.is_some() || deadline.has_passed(retry.uncertain() && self.is_worth_waiting()) {
                 return (outcome, retry.uncertain());
@@ -441,7 +441,7 @@ impl Store {
     /// Proposes at this node's own replica. Forwarded commands also end up here.
     pub async fn propose_here(&self, command: Command) -> Option<Outcome> {
         let deadline = Deadline::from_now();
-        self.until(deadline, self.propose_until(command, deadline)).await?
+        self.with_deadline(deadline, self.propose_until(command, deadline)).await?
     }
 
     /// Like [`Store::propose_here`], with a deadline. A command that times out may still be applied.
@@ -540,13 +540,13 @@ pub mod testing {
     use crate::identity::roster::{Member, Roster, id_of_key};
 
     /// A single-node store, with a real replica on its thread.
-    pub struct Alone {
+    pub struct SingleNodeStore {
         pub store: Store,
         mesh: Mesh,
         directory: PathBuf,
     }
 
-    impl Drop for Alone {
+    impl Drop for SingleNodeStore {
         fn drop(&mut self) {
             self.store.stop();
             self.mesh.close();
@@ -554,7 +554,7 @@ pub mod testing {
         }
     }
 
-    pub async fn alone(name: &str) -> Alone {
+    pub async fn alone(name: &str) -> SingleNodeStore {
         let alone = open(name, OpenMode::First);
         assert!(alone.store.wait_for_leader(Duration::from_secs(10)).await);
         alone.store.begin_session(None).await.unwrap();
@@ -562,11 +562,11 @@ pub mod testing {
     }
 
     /// A joining store that never receives any state.
-    pub fn joining(name: &str) -> Alone {
+    pub fn joining(name: &str) -> SingleNodeStore {
         open(name, OpenMode::Joining)
     }
 
-    fn open(name: &str, open_mode: OpenMode) -> Alone {
+    fn open(name: &str, open_mode: OpenMode) -> SingleNodeStore {
         let now = jiff::Timestamp::from_second(1_800_000_000).unwrap();
         let authority = pki::Authority::create("test").unwrap();
         let key = pki::new_key().unwrap();
@@ -616,7 +616,7 @@ pub mod testing {
         let running = start(&log, config, open_mode, send_raft, on_untrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());
 
-        Alone { store, mesh, directory }
+        SingleNodeStore { store, mesh, directory }
     }
 }
 

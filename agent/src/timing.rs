@@ -143,7 +143,7 @@ pub const REJOIN_TIMEOUT: Duration = ms(30_000);
 /// Interval at which the leader compares the replicas' states.
 pub const COMPARE_STATES: Duration = ms(60_000);
 /// Interval at which the leader closes the sessions of removed nodes.
-pub const END_SESSIONS: Duration = ms(60_000);
+pub const SESSION_CLEANUP_INTERVAL: Duration = ms(60_000);
 /// Default timeout of a watch.
 pub const WATCH_TIMEOUT: Duration = ms(1_800_000);
 /// How long an event is kept after its last occurrence, as in Kubernetes.

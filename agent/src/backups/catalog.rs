@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::BackupError;
 
 /// The tag of every snapshot that skein writes.
-pub const OURS: &str = "skein";
+pub const SKEIN_TAG: &str = "skein";
 /// The kinds of snapshots. The first two are also the names of their only files.
 pub const MANIFEST: &str = "manifest";
 pub const STATE: &str = "state";
@@ -34,7 +34,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn is_ours(&self) -> bool {
-        self.tags.iter().any(|tag| tag == OURS)
+        self.tags.iter().any(|tag| tag == SKEIN_TAG)
     }
 
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
@@ -63,7 +63,7 @@ impl Snapshot {
 }
 
 pub fn tags(cluster: &str, backup: &str, kind: &str) -> Vec<String> {
-    vec![OURS.into(), format!("cluster={cluster}"), format!("backup={backup}"), format!("kind={kind}")]
+    vec![SKEIN_TAG.into(), format!("cluster={cluster}"), format!("backup={backup}"), format!("kind={kind}")]
 }
 
 /// Everything that a backup consists of.
@@ -82,7 +82,12 @@ pub struct Manifest {
 
 impl Manifest {
     /// Fills the gaps from the previous backup, as far as its snapshots exist. Removes the blobs that it finds from `missing`.
-    pub fn take_over(&mut self, previous: &Manifest, snapshots: &[Snapshot], missing: &mut BTreeSet<Digest>) {
+    pub fn inherit_missing(
+        &mut self,
+        previous: &Manifest,
+        snapshots: &[Snapshot],
+        missing: &mut BTreeSet<Digest>,
+    ) {
         let exists = |id: &str| snapshots.iter().any(|snapshot| snapshot.id.starts_with(id));
         for volume in self.contents.volumes.iter_mut().filter(|volume| volume.copy.is_none()) {
             let earlier = previous.contents.volumes.iter().find(|earlier| earlier.name == volume.name);
@@ -108,13 +113,13 @@ impl Manifest {
         let used = copies.chain(self.blobs.keys()).chain([&self.state]);
         let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST);
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
-        tags.extend(used.map(|snapshot| format!("uses={}", short(snapshot))));
+        tags.extend(used.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
     }
 }
 
 /// restic 0.14 reports only these digits of a new snapshot.
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
@@ -131,7 +136,7 @@ pub fn find<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, Bac
 }
 
 /// The newest backup, if all are of one cluster.
-pub fn only_newest(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
+pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
     let newest: BTreeMap<&str, &Snapshot> =
         backups(snapshots).into_iter().map(|backup| (backup.tag("cluster"), backup)).collect();
     match newest.values().collect::<Vec<_>>().as_slice() {
@@ -154,7 +159,7 @@ pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &s
     let copies: BTreeSet<&str> = snapshots
         .iter()
         .filter(|snapshot| snapshot.tag("claim") == claim)
-        .map(|copy| short(&copy.id))
+        .map(|copy| short_id(&copy.id))
         .collect();
 
     backups(snapshots).into_iter().rfind(|backup| {
@@ -180,10 +185,10 @@ fn removal(
     let manifests: Vec<String> = removed.iter().map(|backup| backup.id.clone()).collect();
     let kept = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
     let used: BTreeSet<&str> =
-        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short(id))).collect();
+        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short_id(id))).collect();
     let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
     let data = snapshots.iter().filter(|snapshot| {
-        is_data(snapshot) && is_removable(snapshot) && !used.contains(short(&snapshot.id))
+        is_data(snapshot) && is_removable(snapshot) && !used.contains(short_id(&snapshot.id))
     });
 
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
@@ -210,7 +215,7 @@ pub fn retention(
 /// Removes one backup of any cluster.
 pub fn removal_of(snapshots: &[Snapshot], backup: &Snapshot, in_use: &[String]) -> Removal {
     let is_part = |snapshot: &Snapshot| {
-        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short(&snapshot.id))
+        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short_id(&snapshot.id))
     };
     removal(snapshots, &[backup], in_use, is_part)
 }
@@ -249,7 +254,7 @@ mod tests {
             let contents =
                 BackupContents { id, cluster: cluster.into(), volumes: vec![volume], ..Default::default() };
             let mut manifest = Manifest { contents, state, ..Manifest::default() };
-            manifest.take_over(&self.previous, &self.snapshots, &mut BTreeSet::new());
+            manifest.inherit_missing(&self.previous, &self.snapshots, &mut BTreeSet::new());
             self.add(format!("m{number}"), manifest.tags(0));
             self.previous = manifest;
 
@@ -270,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_of_a_volume_outlives_any_number_of_partial_backups() {
+    fn last_volume_copy_outlives_partial_backups() {
         let mut repository = Repository::default();
         assert_eq!(repository.back_up("a", 1, true), BackupResult::Complete);
 
@@ -304,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_spares_other_clusters_unknown_snapshots_and_what_they_or_restores_use() {
+    fn retention_spares_foreign_and_used_snapshots() {
         let mut repository = Repository::default();
         repository.back_up("a", 1, true);
         repository.back_up("b", 2, false);
@@ -315,7 +320,7 @@ mod tests {
         assert_eq!(repository.retain("6", 1, &["v5".into()]), "v1 s2 m2 v3 x4 v5 s6 v6 m6");
 
         assert!(
-            only_newest(&repository.snapshots)
+            newest_of_only_cluster(&repository.snapshots)
                 .unwrap_err()
                 .to_string()
                 .contains("6 (cluster a), 2 (cluster b)")
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_backup_is_kept_although_an_older_one_is_dated_later() {
+    fn current_backup_is_kept_despite_later_dates() {
         let mut repository = Repository::default();
         repository.back_up("a", 9, true);
         repository.back_up("a", 1, true);
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn only_missing_blobs_are_taken_over_and_only_from_snapshots_that_exist() {
+    fn missing_blobs_come_from_existing_snapshots() {
         let [a, b, c] = [b"a", b"b", b"c"].map(|bytes| Digest::of(bytes));
         let mut repository = Repository::default();
         repository.add("i1".into(), tags("a", "1", IMAGES));
@@ -353,7 +358,7 @@ mod tests {
 
         let mut manifest = Manifest::default();
         let mut missing = BTreeSet::from([b, c]);
-        manifest.take_over(&repository.previous, &repository.snapshots, &mut missing);
+        manifest.inherit_missing(&repository.previous, &repository.snapshots, &mut missing);
         assert_eq!((manifest.blobs, missing), (BTreeMap::from([("i1".into(), [b].into())]), [c].into()));
     }
 }

@@ -34,8 +34,8 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest start of a request up to the end of the token: `DELETE /` and a UUID.
 const TOKEN_END: usize = 8 + 36;
 /// restic opens five at a time.
-const CONNECTIONS_MAX: usize = 64;
-const CHUNK: usize = 64 << 10;
+const MAX_CONNECTIONS: usize = 64;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A listener that leads to another node's repository until it is dropped.
 pub struct Tunnel {
@@ -60,8 +60,8 @@ impl Tunnel {
             let mut connections = FuturesUnordered::new();
             loop {
                 tokio::select! {
-                    accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                        Ok((stream, _)) => connections.push(carry(&cluster, to, &token, stream)),
+                    accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                        Ok((stream, _)) => connections.push(forward(&cluster, to, &token, stream)),
                         Err(_) => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
                     },
                     Some(_) = connections.next() => {}
@@ -73,7 +73,7 @@ impl Tunnel {
     }
 }
 
-async fn carry(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream) -> io::Result<()> {
+async fn forward(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream) -> io::Result<()> {
     let mut start = [0; TOKEN_END];
     tokio::time::timeout(TOKEN_TIMEOUT, stream.read_exact(&mut start)).await??;
 
@@ -89,15 +89,17 @@ async fn carry(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream
     let mut remote = tokio::io::join(receive, send);
     remote.write_all(&start).await?;
 
-    tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut remote, CHUNK, CHUNK).await.map(drop)
+    tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut remote, CHUNK_BYTES, CHUNK_BYTES)
+        .await
+        .map(drop)
 }
 
-type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// Answers the requests of one connection from the repository in `root`.
 pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin) {
     let service = hyper::service::service_fn(|request| async {
-        Ok::<_, Infallible>(answer(root, request).await.unwrap_or_else(|error| {
+        Ok::<_, Infallible>(handle(root, request).await.unwrap_or_else(|error| {
             let code = match error.kind() {
                 io::ErrorKind::NotFound => return empty(StatusCode::NOT_FOUND),
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
@@ -113,11 +115,11 @@ pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin)
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service).await;
 }
 
-fn full(bytes: Vec<u8>) -> Answer {
+fn full(bytes: Vec<u8>) -> HttpResponse {
     Response::new(Full::from(bytes).map_err(|never| match never {}).boxed_unsync())
 }
 
-fn empty(code: StatusCode) -> Answer {
+fn empty(code: StatusCode) -> HttpResponse {
     let mut response = full(Vec::new());
     *response.status_mut() = code;
     response
@@ -131,7 +133,7 @@ enum Target {
     File(PathBuf),
 }
 
-fn target(root: &Path, path: &str) -> Option<Target> {
+fn parse_target(root: &Path, path: &str) -> Option<Target> {
     let is_id = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     Some(match *path.split('/').skip(2).collect::<Vec<_>>() {
         ["config"] => Target::Config,
@@ -142,12 +144,12 @@ fn target(root: &Path, path: &str) -> Option<Target> {
     })
 }
 
-async fn answer(root: &Path, request: Request<Incoming>) -> io::Result<Answer> {
+async fn handle(root: &Path, request: Request<Incoming>) -> io::Result<HttpResponse> {
     let config = root.join("config");
     // Nothing may be written below a mount point whose disk is missing.
     tokio::fs::metadata(&config).await?;
 
-    match (request.method().clone(), target(root, request.uri().path())) {
+    match (request.method().clone(), parse_target(root, request.uri().path())) {
         (Method::GET | Method::HEAD, Some(Target::Config)) => download(&config, request).await,
         (Method::GET | Method::HEAD, Some(Target::File(path))) => download(&path, request).await,
         (Method::POST, Some(Target::File(path))) => upload(path, request.into_body()).await,
@@ -197,23 +199,23 @@ fn list(directory: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// The first byte and the end of the part that a `Range` header asks for.
-fn range(header: &str, size: u64) -> Option<(u64, u64)> {
+fn parse_range(header: &str, size: u64) -> Option<(u64, u64)> {
     let (first, last) = header.strip_prefix("bytes=")?.split_once('-')?;
     let end = if last.is_empty() { size } else { last.parse::<u64>().ok()?.saturating_add(1).min(size) };
     Some((first.parse().ok()?, end)).filter(|(first, end)| first < end || (*first, size) == (0, 0))
 }
 
-async fn download(path: &Path, request: Request<Incoming>) -> io::Result<Answer> {
+async fn download(path: &Path, request: Request<Incoming>) -> io::Result<HttpResponse> {
     let mut file = tokio::fs::File::open(path).await?;
     let size = file.metadata().await?.len();
     let wanted = request.headers().get(RANGE).and_then(|header| header.to_str().ok());
-    let Some((first, end)) = wanted.map_or(Some((0, size)), |header| range(header, size)) else {
+    let Some((first, end)) = wanted.map_or(Some((0, size)), |header| parse_range(header, size)) else {
         return Ok(empty(StatusCode::RANGE_NOT_SATISFIABLE));
     };
 
     file.seek(SeekFrom::Start(first)).await?;
     let chunks = stream::try_unfold(file.take(end - first), |mut file| async move {
-        let mut chunk = Vec::with_capacity(CHUNK);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         let count = file.read_buf(&mut chunk).await?;
         Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
     });
@@ -228,7 +230,7 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<Answer>
 }
 
 /// The file gets its name only when it is complete and synced.
-async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<Answer> {
+async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<HttpResponse> {
     let parent = path.parent().unwrap_or(&path).to_path_buf();
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&parent).await?;
 
@@ -236,7 +238,7 @@ async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<Answer> {
     let (file, temporary) =
         clock::blocking(move || tempfile::NamedTempFile::new_in(directory)).await??.into_parts();
 
-    let mut file = tokio::io::BufWriter::with_capacity(4 * CHUNK, tokio::fs::File::from_std(file));
+    let mut file = tokio::io::BufWriter::with_capacity(4 * CHUNK_BYTES, tokio::fs::File::from_std(file));
     while let Some(frame) = body.frame().await {
         if let Some(bytes) = frame.map_err(io::Error::other)?.data_ref() {
             file.write_all(bytes).await?;
@@ -261,7 +263,7 @@ mod tests {
     #[test]
     fn only_the_files_of_a_repository_can_be_named() {
         let id = "ab".repeat(32);
-        let named = |path: &str| target(Path::new("/r"), &format!("/token/{path}"));
+        let named = |path: &str| parse_target(Path::new("/r"), &format!("/token/{path}"));
         assert_eq!(named("config"), Some(Target::Config));
         assert_eq!(named("locks/"), Some(Target::List("/r/locks".into())));
         assert_eq!(named(&format!("data/{id}")), Some(Target::File(format!("/r/data/ab/{id}").into())));
@@ -276,13 +278,13 @@ mod tests {
 
     #[test]
     fn a_range_ends_with_the_file() {
-        assert_eq!(range("bytes=0-", 10), Some((0, 10)));
-        assert_eq!(range("bytes=2-4", 10), Some((2, 5)));
-        assert_eq!(range("bytes=2-18446744073709551615", 10), Some((2, 10)));
-        assert_eq!(range("bytes=0-", 0), Some((0, 0)));
+        assert_eq!(parse_range("bytes=0-", 10), Some((0, 10)));
+        assert_eq!(parse_range("bytes=2-4", 10), Some((2, 5)));
+        assert_eq!(parse_range("bytes=2-18446744073709551615", 10), Some((2, 10)));
+        assert_eq!(parse_range("bytes=0-", 0), Some((0, 0)));
 
         for header in ["bytes=10-", "bytes=4-2", "bytes=-", "2-4"] {
-            assert_eq!(range(header, 10), None, "{header}");
+            assert_eq!(parse_range(header, 10), None, "{header}");
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::keyring::Secrets;
 use crate::store::{self, TransactionBuilder};
 
 /// A backup whose state is in a file.
-pub struct Fetched {
+pub struct FetchedBackup {
     restic: Restic,
     repository: BackupRepository,
     manifest: Manifest,
@@ -47,21 +47,25 @@ pub async fn search(
 }
 
 /// Writes the backup's cluster state to `state`.
-pub async fn fetch(config: &Config, request: ClusterRestore, state: &Path) -> Result<Fetched, BackupError> {
+pub async fn fetch(
+    config: &Config,
+    request: ClusterRestore,
+    state: &Path,
+) -> Result<FetchedBackup, BackupError> {
     let restic = open(config, &request.repository).await?;
     let snapshots = restic.snapshots().await?;
     let backup = match &request.backup {
         Some(id) => catalog::find(&snapshots, id)?,
-        None => catalog::only_newest(&snapshots)?,
+        None => catalog::newest_of_only_cluster(&snapshots)?,
     };
-    let manifest = super::manifest(&restic, backup).await?;
+    let manifest = super::read_manifest(&restic, backup).await?;
     on_disk(state.parent().unwrap_or(state), files::private_dir).await?;
 
     let keys = from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE, state).await?))?;
-    Ok(Fetched { restic, repository: request.repository, manifest, keys })
+    Ok(FetchedBackup { restic, repository: request.repository, manifest, keys })
 }
 
-impl Fetched {
+impl FetchedBackup {
     /// Adds the blobs to the image store in `data`, which nothing else may have open. Returns warnings.
     pub async fn restore_images(&self, data: &Path) -> Result<Vec<String>, BackupError> {
         let staging = data.join(restic::DIRECTORY).join("images");
@@ -115,7 +119,7 @@ impl Fetched {
             let parent = parent.to_string();
             clear_move(&mut volume);
             pending::mark(&mut volume, &parent, cluster, copy);
-            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &listed.name), stored(volume));
+            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &listed.name), encode(volume));
         }
 
         let BackupRepository { location, credentials } = &self.repository;
@@ -128,14 +132,14 @@ impl Fetched {
             not_before: clock::agreed()
                 .as_second()
                 .saturating_add_unsigned(schedule.every_s.min(u32::MAX.into())),
-            sealed: settings::seal(credentials, keys, super::nonce()),
+            sealed: settings::seal(credentials, keys, super::random_nonce()),
         };
 
         plan.put(SETTINGS, json!(new).to_string())
     }
 }
 
-fn stored(volume: api::Object) -> Vec<u8> {
+fn encode(volume: api::Object) -> Vec<u8> {
     volume.without_resource_version().to_vec()
 }
 
@@ -143,7 +147,7 @@ fn stored(volume: api::Object) -> Vec<u8> {
 pub fn end_moves(view: &View, mut plan: TransactionBuilder) -> TransactionBuilder {
     for mut volume in store::list(view, PersistentVolume::KIND, None).into_iter().filter(is_moving) {
         clear_move(&mut volume);
-        plan = plan.put(&keys::object(PersistentVolume::KIND, "", volume.name()), stored(volume));
+        plan = plan.put(&keys::object(PersistentVolume::KIND, "", volume.name()), encode(volume));
     }
     plan
 }

@@ -7,10 +7,10 @@ use api::Object;
 use api::typed::Pod;
 use jiff::SignedDuration;
 
-const TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const VELERO_TIMEOUT: Duration = Duration::from_secs(30);
 /// A hook holds up the backup of its node's other volumes.
-const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -25,10 +25,10 @@ impl Phase {
 
     /// The annotations with its command: skein's and Velero's.
     fn annotations(self) -> [String; 2] {
-        [format!("skein.dev/{}-backup", self.as_str()), self.of_velero("command")]
+        [format!("skein.dev/{}-backup", self.as_str()), self.velero_annotation("command")]
     }
 
-    fn of_velero(self, option: &str) -> String {
+    fn velero_annotation(self, option: &str) -> String {
         format!("{}.hook.backup.velero.io/{option}", self.as_str())
     }
 }
@@ -56,7 +56,7 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
 
     let option = |option: &str| match skein {
         Some(_) => pod.annotation(&format!("skein.dev/backup-{option}")),
-        None => pod.annotation(&phase.of_velero(option)),
+        None => pod.annotation(&phase.velero_annotation(option)),
     };
 
     let command = match serde_json::from_str::<Vec<String>>(text) {
@@ -72,10 +72,10 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
         container.ok_or_else(|| format!("the pod has no container {:.63}", wanted.unwrap_or("")))?;
 
     let timeout = match option("timeout").map(str::parse::<SignedDuration>) {
-        None => Some(if skein.is_some() { TIMEOUT } else { VELERO_TIMEOUT }),
+        None => Some(if skein.is_some() { DEFAULT_TIMEOUT } else { VELERO_TIMEOUT }),
         Some(parsed) => parsed.ok().and_then(|span| Duration::try_from(span).ok()),
     };
-    let timeout = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= TIMEOUT_MAX);
+    let timeout = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= MAX_TIMEOUT);
     let timeout = timeout.ok_or("its timeout must be a duration of at most 1h, such as 30s or 5m")?;
     let may_fail = match option("on-error") {
         None | Some("Fail") => false,
@@ -105,7 +105,10 @@ mod tests {
         assert_eq!(pre(json!({"skein.dev/post-backup": "x"})), Ok(None));
         let skein = pre(json!({"skein.dev/pre-backup": "[ -e a ] && b"})).unwrap().unwrap();
         let command = ["sh", "-c", "[ -e a ] && b"].map(String::from).into();
-        assert_eq!(skein, Hook { container: "first".into(), command, timeout: TIMEOUT, may_fail: false });
+        assert_eq!(
+            skein,
+            Hook { container: "first".into(), command, timeout: DEFAULT_TIMEOUT, may_fail: false }
+        );
 
         let velero = pre(json!({
             "pre.hook.backup.velero.io/command": r#"["a", "b c"]"#, "pre.hook.backup.velero.io/container": "db",

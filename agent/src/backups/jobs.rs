@@ -36,12 +36,12 @@ use crate::pods::probing;
 use crate::store::{self, read_object};
 
 /// A node is given up once it has been suspected for this long.
-const SUSPICION: Duration = Duration::from_secs(5);
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
 /// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
 const LINKS: &str = "blobs/backup";
 /// The file that lists the pods whose post-backup hook is still to run, below the data directory.
-const OWED_HOOKS: &str = "restic/hooks.json";
+const PENDING_HOOKS: &str = "restic/hooks.json";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
@@ -91,20 +91,20 @@ struct HookFailure {
 }
 
 /// A job, and the channel for its result. The job is cancelled when the receiver is dropped.
-type Order = (Job, Reply);
+type QueuedJob = (Job, Reply);
 
 /// Hands jobs to [`run`].
-pub struct Queue(mpsc::UnboundedSender<Order>);
+pub struct Queue(mpsc::UnboundedSender<QueuedJob>);
 
-pub struct Orders(mpsc::UnboundedReceiver<Order>);
+pub struct JobReceiver(mpsc::UnboundedReceiver<QueuedJob>);
 
-pub fn queue() -> (Queue, Orders) {
+pub fn queue() -> (Queue, JobReceiver) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    (Queue(sender), Orders(receiver))
+    (Queue(sender), JobReceiver(receiver))
 }
 
 /// Performs each job in a task of its own, which outlives whoever waits for it.
-pub async fn run(backups: Arc<Backups>, mut jobs: Orders) {
+pub async fn run(backups: Arc<Backups>, mut jobs: JobReceiver) {
     let recovering = backups.clone();
     clock::spawn(async move { recovering.recover().await });
 
@@ -136,9 +136,15 @@ async fn unless_cancelled<T>(
 }
 
 /// Returns when the node has been suspected for a while.
-async fn lost(mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>, node: raft_store::NodeId) {
+async fn wait_until_lost(
+    mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>,
+    node: raft_store::NodeId,
+) {
     while suspects.wait_for(|all| all.contains(&node)).await.is_ok() {
-        if tokio::time::timeout(SUSPICION, suspects.wait_for(|all| !all.contains(&node))).await.is_err() {
+        if tokio::time::timeout(SUSPICION_TIMEOUT, suspects.wait_for(|all| !all.contains(&node)))
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -146,7 +152,7 @@ async fn lost(mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>, node:
 
 impl Backups {
     /// Has a node perform a job. Dropping the future cancels it.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, node: &str, job: &Job) -> Result<T, BackupError> {
+    pub(super) async fn run_on<T: DeserializeOwned>(&self, node: &str, job: &Job) -> Result<T, BackupError> {
         let unreachable = || BackupError::Unreachable { node: node.into() };
         let id = self.cluster.roster.by_name(node).ok_or_else(unreachable)?.node_id();
         let response = if id == self.cluster.me() {
@@ -162,7 +168,7 @@ impl Backups {
 
             let response = tokio::select! {
                 response = exchange => response,
-                () = lost(self.cluster.suspects.clone(), id) => None,
+                () = wait_until_lost(self.cluster.suspects.clone(), id) => None,
             };
             if response.is_none() && is_sent && matches!(job, Job::Volumes { .. } | Job::Blobs { .. }) {
                 self.has_abandoned.store(true, Ordering::Relaxed);
@@ -209,7 +215,7 @@ impl Backups {
             Job::Prepare(repository) => json!(self.prepare(repository).await?),
             Job::Volumes { backup, revision, group } => {
                 let _saving = self.saving.lock().await;
-                let restic = self.open(&self.caught_up(revision).await?).await?;
+                let restic = self.open(&self.view_at_least(revision).await?).await?;
                 json!(self.save_group(&restic, &backup, &group, reply).await?)
             }
             Job::Blobs { backup, revision, blobs } => {
@@ -225,7 +231,7 @@ impl Backups {
         self.cluster.config.data.join(name)
     }
 
-    async fn caught_up(&self, revision: u64) -> Result<View, BackupError> {
+    async fn view_at_least(&self, revision: u64) -> Result<View, BackupError> {
         let view = self.cluster.store.at_least(Revision(revision)).await;
         view.ok_or_else(|| BackupError::Invalid(format!("{} is behind the leader", self.cluster.name())))
     }
@@ -240,7 +246,7 @@ impl Backups {
 
         let path = Path::new(&repository.location);
         if path.is_absolute()
-            && let Some(why) = on_disk(path, |path| Ok(unsuitable(path))).await?
+            && let Some(why) = on_disk(path, |path| Ok(unsuitable_reason(path))).await?
         {
             return Err(BackupError::Invalid(format!(
                 "{} on {}: {why}",
@@ -269,8 +275,8 @@ impl Backups {
             debug!(%error, "cannot remove the links of an interrupted backup");
         }
 
-        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
-            self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
+        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(PENDING_HOOKS)) {
+            self.run_post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }
     }
 
@@ -294,7 +300,7 @@ impl Backups {
             return Ok(None);
         }
 
-        let restic = self.open(&self.caught_up(revision).await?).await?;
+        let restic = self.open(&self.view_at_least(revision).await?).await?;
         let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES);
 
         // A new link changes the file's ctime.
@@ -315,11 +321,12 @@ impl Backups {
 
         if !pods.is_empty() {
             let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &pending)).await?;
+            on_disk(&self.path(PENDING_HOOKS), move |path| images::durable::write_json(path, &pending))
+                .await?;
         }
 
         for pod in &pods {
-            match self.hook(pod, Phase::Pre).await {
+            match self.run_hook(pod, Phase::Pre).await {
                 Ok(()) => {}
                 Err(HookFailure { message, is_tolerated: true }) => saved.warnings.push(message),
                 Err(HookFailure { message, is_tolerated: false }) => fatal_failure = Some(message),
@@ -337,7 +344,7 @@ impl Backups {
             saved.copies.insert(name.clone(), copy);
         }
 
-        saved.warnings.extend(self.post_hooks(&pods).await);
+        saved.warnings.extend(self.run_post_hooks(&pods).await);
         Ok(saved)
     }
 
@@ -373,20 +380,20 @@ impl Backups {
     }
 
     /// Returns the failures.
-    async fn post_hooks(&self, pods: &[Object]) -> Vec<String> {
+    async fn run_post_hooks(&self, pods: &[Object]) -> Vec<String> {
         let mut failures = Vec::new();
         for pod in pods {
-            if let Err(failure) = self.hook(pod, Phase::Post).await {
+            if let Err(failure) = self.run_hook(pod, Phase::Post).await {
                 failures.push(failure.message);
             }
         }
 
-        let _ = files::remove_file(&self.path(OWED_HOOKS));
+        let _ = files::remove_file(&self.path(PENDING_HOOKS));
         failures
     }
 
     /// Runs a pod's hook if its container is running here.
-    async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), HookFailure> {
+    async fn run_hook(&self, pod: &Object, phase: Phase) -> Result<(), HookFailure> {
         let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
         let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
 
@@ -421,7 +428,7 @@ impl Backups {
 }
 
 /// Why a directory can neither be opened as a repository nor become one.
-fn unsuitable(path: &Path) -> Option<&'static str> {
+fn unsuitable_reason(path: &Path) -> Option<&'static str> {
     let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     if path.parent().is_some_and(|parent| !parent.exists()) {
         Some("its parent directory does not exist: mount its disk, or create it")

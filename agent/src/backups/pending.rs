@@ -18,16 +18,16 @@ use serde_json::json;
 use tracing::{Instrument, debug, debug_span, info, warn};
 
 use super::volume_jobs::{CreateStaging, Publish};
-use super::{BackupError, Backups, at, selection};
+use super::{BackupError, Backups, file_error, selection};
 use crate::events::Report;
 use crate::objects::{Target, WriteOptions};
 use crate::store;
 use crate::volumes::jobs::{Remove, SyncFileSystem};
 use crate::volumes::run_job;
 
-const RETRY: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// The longest name of a directory before the suffixes of this module.
-const NAME_MAX: usize = 200;
+const MAX_NAME_LEN: usize = 200;
 
 /// The value of the annotation. A move gives the volume another path, and so ends its wait.
 #[derive(Serialize, Deserialize)]
@@ -55,21 +55,21 @@ pub async fn run(backups: Arc<Backups>) {
     let mut changes = backups.cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
     loop {
         let mut has_failed = false;
-        let volumes = marked(&changes.view(), backups.cluster.name());
+        let volumes = marked_volumes(&changes.view(), backups.cluster.name());
         for volume in volumes {
             let span = debug_span!("restore", volume = %selection::label(&volume));
-            has_failed |= !settle(&backups, volume.name()).instrument(span).await;
+            has_failed |= !restore_and_unmark(&backups, volume.name()).instrument(span).await;
         }
 
         if has_failed {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else if changes.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
+fn marked_volumes(view: &View, node: &str) -> Vec<Arc<Object>> {
     let mut volumes = store::all(view, PersistentVolume::KIND, None);
     volumes.retain(|volume| {
         volume.annotation(RESTORE_ANNOTATION).is_some() && volume_node(volume) == Some(node)
@@ -78,7 +78,7 @@ fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
 }
 
 /// Restores a volume if it waits, and removes its annotation. Returns whether that succeeded.
-async fn settle(backups: &Backups, name: &str) -> bool {
+async fn restore_and_unmark(backups: &Backups, name: &str) -> bool {
     let cluster = &backups.cluster;
     let Ok(view) = backups.view().await else { return false };
     let volume = store::get(&view, PersistentVolume::KIND, "", name);
@@ -129,16 +129,16 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
     // An earlier agent may have published the volume without syncing the rename.
     match run_job(SyncFileSystem(path.into())).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        synced => return synced.map_err(at(path)),
+        synced => return synced.map_err(file_error(path)),
     }
 
     let mut changes = backups.cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
-    let staging = beside(path, ".restoring");
+    let staging = with_suffix(path, ".restoring");
     let work = async {
-        run_job(CreateStaging(staging.clone())).await.map_err(at(&staging))?;
+        run_job(CreateStaging(staging.clone())).await.map_err(file_error(&staging))?;
         let restic = backups.open(&backups.cluster.store.view()).await?;
         restic.restore(&copy.snapshot, &staging).await?;
-        run_job(Publish { staging: staging.clone(), volume: path.into() }).await.map_err(at(path))
+        run_job(Publish { staging: staging.clone(), volume: path.into() }).await.map_err(file_error(path))
     };
 
     let result = tokio::select! {
@@ -152,7 +152,7 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
     result
 }
 
-pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()

@@ -18,31 +18,31 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tracing::debug;
 
-use super::catalog::{OURS, Snapshot};
+use super::catalog::{SKEIN_TAG, Snapshot};
 use super::directory::Tunnel;
 use super::volume_jobs::CONFINED_RESTIC;
-use super::{BackupError, at, from_json, sys};
+use super::{BackupError, file_error, from_json, sys};
 use crate::volumes;
 use crate::volumes::jobs::Resolve;
 
 /// The directory of restic's cache and temporary files, below the data directory.
 pub const DIRECTORY: &str = "restic";
-const OLDEST: (u32, u32) = (0, 14);
+const MIN_VERSION: (u32, u32) = (0, 14);
 /// The first version that restores sparse files.
-const SPARSE: (u32, u32) = (0, 15);
+const MIN_SPARSE_VERSION: (u32, u32) = (0, 15);
 /// restic is stopped if it reads and writes less than [`PROGRESS_BYTES`] in this time.
-const STALL: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The same for commands that move little data.
-const SHORT_STALL: Duration = Duration::from_secs(45);
+const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// More than an idle restic transfers to refresh its lock.
 const PROGRESS_BYTES: u64 = 64 << 10;
 /// The longest output that is read into memory.
-const OUTPUT_MAX: u64 = 256 << 20;
+const MAX_OUTPUT_BYTES: u64 = 256 << 20;
 /// How much of the error output goes into a message.
-const LINES_KEPT: usize = 4;
-const LINE_MAX: u64 = 16 << 10;
+const MAX_ERROR_LINES: usize = 4;
+const MAX_LINE_BYTES: u64 = 16 << 10;
 /// The agent's variables that restic needs to reach a server.
-const INHERITED: [&str; 9] = [
+const INHERITED_VARIABLES: [&str; 9] = [
     "PATH",
     "HTTP_PROXY",
     "HTTPS_PROXY",
@@ -55,7 +55,7 @@ const INHERITED: [&str; 9] = [
 ];
 
 /// The exit code of a command that did only part of its work.
-const INCOMPLETE: i32 = 3;
+const EXIT_INCOMPLETE: i32 = 3;
 
 /// The outcomes of a command that count as success.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,11 +92,13 @@ pub async fn version(node: &str) -> Result<(u32, u32), BackupError> {
     let text = String::from_utf8_lossy(&output.map(|output| output.stdout).unwrap_or_default()).into_owned();
     let mut numbers = text.split([' ', '.']).skip(1).map(|number| number.parse::<u32>().ok());
     let version = numbers.next().flatten().zip(numbers.next().flatten());
-    version.filter(|version| *version >= OLDEST).ok_or_else(|| BackupError::NoRestic { node: node.into() })
+    version
+        .filter(|version| *version >= MIN_VERSION)
+        .ok_or_else(|| BackupError::NoRestic { node: node.into() })
 }
 
 async fn resolve(path: &Path) -> Result<PathBuf, BackupError> {
-    volumes::run_job(Resolve(path.into())).await.map_err(at(path))
+    volumes::run_job(Resolve(path.into())).await.map_err(file_error(path))
 }
 
 impl Restic {
@@ -111,7 +113,7 @@ impl Restic {
 
         let temporary = directory.join("tmp");
         for path in [&directory, &temporary] {
-            images::files::private_dir(path).map_err(at(path))?;
+            images::files::private_dir(path).map_err(file_error(path))?;
         }
 
         let write = |pem: &String| {
@@ -119,7 +121,7 @@ impl Restic {
             std::fs::write(&file, pem).map(|()| file)
         };
         let ca = Some(&repository.credentials.ca_certificate).filter(|pem| !pem.is_empty());
-        let ca_file = ca.map(write).transpose().map_err(at(&temporary))?;
+        let ca_file = ca.map(write).transpose().map_err(file_error(&temporary))?;
 
         Ok(Restic {
             repository,
@@ -143,7 +145,7 @@ impl Restic {
         }
 
         command.args(arguments).env_clear();
-        command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.envs(INHERITED_VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
 
         let variables = [
             ("RESTIC_REPOSITORY", self.tunnel.as_ref().map_or(location, |tunnel| &tunnel.location).as_str()),
@@ -170,7 +172,7 @@ impl Restic {
     }
 
     /// A command that reads or writes a directory which a container controls.
-    fn confined(&self, directory: &Path, arguments: &[&str]) -> Command {
+    fn confined_command(&self, directory: &Path, arguments: &[&str]) -> Command {
         let launcher =
             [volumes::EXECUTABLE, runtime::helper::COMMAND, CONFINED_RESTIC, &directory.to_string_lossy()];
         self.command_with(&launcher, arguments)
@@ -198,10 +200,10 @@ impl Restic {
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
         debug!(pid, "started restic");
 
-        let mut messages = Messages::default();
+        let mut messages = ErrorOutput::default();
         let ended = tokio::select! {
             ended = async { tokio::join!(exchange(input, output), messages.read(errors), child.wait()) } => Some(ended),
-            () = stalled(pid, stall) => None,
+            () = wait_until_stalled(pid, stall) => None,
         };
         let Some((exchanged, (), status)) = ended else {
             messages.add(&format!("no progress for {} s: is the repository reachable?", stall.as_secs()));
@@ -210,7 +212,7 @@ impl Restic {
         debug!(pid, ?status, "restic has exited");
 
         let status = status.map_err(|error| failed(error.to_string()))?;
-        let only_files_vanished = status.code() == Some(INCOMPLETE) && !messages.has_unreadable;
+        let only_files_vanished = status.code() == Some(EXIT_INCOMPLETE) && !messages.has_unreadable;
         let is_done = status.success() || (accept == Accept::VanishedFiles && only_files_vanished);
         match exchanged {
             Ok(value) if is_done => Ok(value),
@@ -226,9 +228,9 @@ impl Restic {
 
     /// Checks the credentials, and creates the repository if there is none.
     pub async fn open_or_create(&self) -> Result<(), BackupError> {
-        match self.run(self.command(&["cat", "config", "--no-lock"]), SHORT_STALL).await {
+        match self.run(self.command(&["cat", "config", "--no-lock"]), SHORT_STALL_TIMEOUT).await {
             Err(BackupError::Restic { why, .. }) if why.contains("Is there a repository") => {
-                self.run(self.command(&["init"]), SHORT_STALL).await.map(drop)
+                self.run(self.command(&["init"]), SHORT_STALL_TIMEOUT).await.map(drop)
             }
             opened => opened.map(drop),
         }
@@ -240,13 +242,13 @@ impl Restic {
     /// out. In an empty PID namespace, it finds none and signals none.
     pub async fn unlock(&self) -> Result<(), BackupError> {
         let launcher = ["unshare", "--pid", "--fork", "--kill-child", "restic"];
-        self.run(self.command_with(&launcher, &["unlock"]), SHORT_STALL).await.map(drop)
+        self.run(self.command_with(&launcher, &["unlock"]), SHORT_STALL_TIMEOUT).await.map(drop)
     }
 
     /// The snapshots that any cluster has written. restic omits those that it cannot read, and still succeeds.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
-        let command = self.command(&["snapshots", "--json", "--no-lock", "--tag", OURS]);
-        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL).await?)?;
+        let command = self.command(&["snapshots", "--json", "--no-lock", "--tag", SKEIN_TAG]);
+        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL_TIMEOUT).await?)?;
         Ok(listed.unwrap_or_default())
     }
 
@@ -256,7 +258,7 @@ impl Restic {
         let mut unread = self.snapshot_ids().await?;
 
         let command = self.command(&["snapshots", "--json", "--no-lock"]);
-        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL).await?)?;
+        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL_TIMEOUT).await?)?;
         let mut snapshots = listed.unwrap_or_default();
         for snapshot in &snapshots {
             unread.remove(&snapshot.id);
@@ -274,7 +276,7 @@ impl Restic {
 
     /// The IDs of all snapshots, whether they can be read or not.
     async fn snapshot_ids(&self) -> Result<BTreeSet<String>, BackupError> {
-        let output = self.run(self.command(&["list", "snapshots", "--no-lock"]), SHORT_STALL).await?;
+        let output = self.run(self.command(&["list", "snapshots", "--no-lock"]), SHORT_STALL_TIMEOUT).await?;
         Ok(String::from_utf8_lossy(&output).lines().map(String::from).collect())
     }
 
@@ -282,10 +284,10 @@ impl Restic {
         BackupError::Restic { node: self.node.clone(), why }
     }
 
-    fn backup(&self, tags: &[String], confined: Option<&Path>) -> Command {
+    fn backup_command(&self, tags: &[String], confined: Option<&Path>) -> Command {
         let arguments = ["backup", "--json", "--host", &self.node];
         let mut command = match confined {
-            Some(directory) => self.confined(directory, &arguments),
+            Some(directory) => self.confined_command(directory, &arguments),
             None => self.command(&arguments),
         };
         command.args(tags.iter().map(|tag| format!("--tag={tag}")));
@@ -296,17 +298,18 @@ impl Restic {
     /// Saves a directory as the only entry of a snapshot. `options` are further arguments of `restic backup`.
     pub async fn save(&self, path: &Path, tags: &[String], options: &[&str]) -> Result<Saved, BackupError> {
         let path = resolve(path).await?;
-        let mut command = self.backup(tags, Some(&path));
+        let mut command = self.backup_command(tags, Some(&path));
         command.args(options);
         command.arg("--").arg(path.file_name().unwrap_or(OsStr::new("/")));
-        let output =
-            self.run_with(command, STALL, Accept::VanishedFiles, |_, output| read_all(output)).await?;
+        let output = self
+            .run_with(command, STALL_TIMEOUT, Accept::VanishedFiles, |_, output| read_all(output))
+            .await?;
 
         // restic may have seen only the symlink that a relocation leaves.
         if resolve(&path).await? != path {
             return Err(self.failure("the volume's directory was moved during the backup: try again".into()));
         }
-        summary(&output)
+        parse_summary(&output)
     }
 
     /// Saves the chunks as the file `name`, without writing them to this node's disk.
@@ -316,7 +319,7 @@ impl Restic {
         chunks: impl Iterator<Item = Vec<u8>>,
         tags: &[String],
     ) -> Result<Saved, BackupError> {
-        let mut command = self.backup(tags, None);
+        let mut command = self.backup_command(tags, None);
         command.args(["--stdin", "--stdin-filename", name]);
 
         let exchange = |mut input: ChildStdin, output| async move {
@@ -328,42 +331,42 @@ impl Restic {
             read_all(output).await
         };
 
-        summary(&self.run_with(command, STALL, Accept::OnlyComplete, exchange).await?)
+        parse_summary(&self.run_with(command, STALL_TIMEOUT, Accept::OnlyComplete, exchange).await?)
     }
 
-    fn dump(&self, snapshot: &str, name: &str) -> Command {
+    fn dump_command(&self, snapshot: &str, name: &str) -> Command {
         self.command(&["dump", "--no-lock", "--", snapshot, &format!("/{name}")])
     }
 
     /// Reads a JSON file that [`Restic::save_file`] saved.
     pub async fn read_json<T: DeserializeOwned>(&self, snapshot: &str, name: &str) -> Result<T, BackupError> {
-        from_json(&self.run(self.dump(snapshot, name), SHORT_STALL).await?)
+        from_json(&self.run(self.dump_command(snapshot, name), SHORT_STALL_TIMEOUT).await?)
     }
 
     /// Returns the first line of a saved file, and writes the rest to `rest`.
     pub async fn split_file(&self, snapshot: &str, name: &str, rest: &Path) -> Result<Vec<u8>, BackupError> {
-        let mut file = tokio::fs::File::create(rest).await.map_err(at(rest))?;
+        let mut file = tokio::fs::File::create(rest).await.map_err(file_error(rest))?;
         let exchange = |_: ChildStdin, output: ChildStdout| async move {
             let mut output = BufReader::new(output);
             let mut line = Vec::new();
-            (&mut output).take(OUTPUT_MAX).read_until(b'\n', &mut line).await?;
+            (&mut output).take(MAX_OUTPUT_BYTES).read_until(b'\n', &mut line).await?;
             tokio::io::copy_buf(&mut output, &mut file).await?;
             file.flush().await.map(|()| line)
         };
 
-        self.run_with(self.dump(snapshot, name), STALL, Accept::OnlyComplete, exchange).await
+        self.run_with(self.dump_command(snapshot, name), STALL_TIMEOUT, Accept::OnlyComplete, exchange).await
     }
 
     /// Restores what [`Restic::save`] saved into the empty directory `parent`, as its only entry.
     pub async fn restore(&self, snapshot: &str, parent: &Path) -> Result<(), BackupError> {
         let parent = resolve(parent).await?;
-        let mut command = self.confined(&parent, &["restore", "--no-lock"]);
-        if self.version >= SPARSE {
+        let mut command = self.confined_command(&parent, &["restore", "--no-lock"]);
+        if self.version >= MIN_SPARSE_VERSION {
             command.arg("--sparse");
         }
         command.arg("--target").arg(&parent).args(["--", snapshot]);
 
-        self.run(command, STALL).await?;
+        self.run(command, STALL_TIMEOUT).await?;
         Ok(())
     }
 
@@ -375,7 +378,7 @@ impl Restic {
         for chunk in snapshots.chunks(1_000) {
             let mut command = self.command(&["forget", "--"]);
             command.args(chunk);
-            self.run(command, STALL).await?;
+            self.run(command, STALL_TIMEOUT).await?;
         }
 
         // Some versions of restic succeed although they could not delete a snapshot.
@@ -390,22 +393,22 @@ impl Restic {
 
     /// Frees the space of data that no snapshot uses.
     pub async fn prune(&self) -> Result<(), BackupError> {
-        self.run(self.command(&["prune"]), STALL).await.map(drop)
+        self.run(self.command(&["prune"]), STALL_TIMEOUT).await.map(drop)
     }
 }
 
 async fn read_all(output: ChildStdout) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    output.take(OUTPUT_MAX).read_to_end(&mut bytes).await.map(|_| bytes)
+    output.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).await.map(|_| bytes)
 }
 
 /// The last line of the output of `restic backup`.
-fn summary(output: &[u8]) -> Result<Saved, BackupError> {
+fn parse_summary(output: &[u8]) -> Result<Saved, BackupError> {
     from_json(output.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default())
 }
 
 /// Returns once the process has transferred almost nothing for a whole period.
-async fn stalled(pid: u32, period: Duration) {
+async fn wait_until_stalled(pid: u32, period: Duration) {
     let transferred = || {
         let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         let counters = text.lines().filter_map(|line| line.split_once("char: ")?.1.parse::<u64>().ok());
@@ -424,17 +427,17 @@ async fn stalled(pid: u32, period: Duration) {
 
 /// The end of restic's error output.
 #[derive(Default)]
-struct Messages {
+struct ErrorOutput {
     lines: VecDeque<String>,
     /// Whether a file that still exists could not be read.
     has_unreadable: bool,
 }
 
-impl Messages {
+impl ErrorOutput {
     async fn read(&mut self, errors: ChildStderr) {
         let mut errors = BufReader::new(errors);
         let mut line = Vec::new();
-        while let Ok(1..) = (&mut errors).take(LINE_MAX).read_until(b'\n', &mut line).await {
+        while let Ok(1..) = (&mut errors).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await {
             self.add(&String::from_utf8_lossy(&line));
             line.clear();
         }
@@ -468,7 +471,7 @@ impl Messages {
 
         if !is_trace && !line.is_empty() && !self.lines.contains(&line) {
             self.lines.push_back(line);
-            self.lines.drain(..self.lines.len().saturating_sub(LINES_KEPT));
+            self.lines.drain(..self.lines.len().saturating_sub(MAX_ERROR_LINES));
         }
     }
 
@@ -484,7 +487,7 @@ mod tests {
     #[test]
     fn a_deleted_file_is_no_error_but_an_unreadable_one_is() {
         let report = |error: &str| {
-            let mut messages = Messages::default();
+            let mut messages = ErrorOutput::default();
             messages.add(&format!(
                 r#"{{"message_type":"error","error":{error},"during":"archival","item":"v/a"}}"#
             ));
@@ -498,7 +501,7 @@ mod tests {
 
     #[test]
     fn only_the_end_of_a_long_error_output_is_kept() {
-        let mut messages = Messages::default();
+        let mut messages = ErrorOutput::default();
         for number in 0..100_000 {
             messages.add(&format!("Fatal: {number}\n"));
         }
@@ -512,8 +515,8 @@ mod tests {
         let busy = start("exec cat /dev/zero >/dev/null");
         let period = Duration::from_millis(500);
         tokio::select! {
-            () = stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),
-            () = stalled(idle.id().unwrap(), 2 * period) => {}
+            () = wait_until_stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),
+            () = wait_until_stalled(idle.id().unwrap(), 2 * period) => {}
         }
     }
 }

@@ -18,7 +18,7 @@ use tracing::{Instrument, debug, debug_span};
 use super::catalog::{self, Manifest, Snapshot};
 use super::restic::Restic;
 use super::volume_jobs::Publish;
-use super::{BackupError, Backups, at, pending};
+use super::{BackupError, Backups, file_error, pending};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
@@ -52,7 +52,7 @@ impl Backups {
         restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
 
         let publish = Publish { staging: directory.clone(), volume: directory.clone() };
-        volumes::run_job(publish).await.map_err(at(&directory))
+        volumes::run_job(publish).await.map_err(file_error(&directory))
     }
 
     pub async fn restore(
@@ -79,7 +79,7 @@ impl Backups {
                 Some(id) => Some(catalog::find(&snapshots, id)?),
                 None => catalog::newest_with(&snapshots, &self.lineage(&view), &label),
             };
-            let source = source(&restic, found, &label).await?;
+            let source = find_source(&restic, found, &label).await?;
 
             let claim = store::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
@@ -87,7 +87,7 @@ impl Backups {
             if replaces {
                 origin.insert(name.clone(), source.copy.snapshot.clone());
             } else {
-                let place = place(&view, node.as_deref(), &source)?;
+                let place = choose_location(&view, node.as_deref(), &source)?;
                 to_create
                     .push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
             }
@@ -150,14 +150,14 @@ impl Backups {
     }
 }
 
-async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Result<Source, BackupError> {
+async fn find_source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Result<Source, BackupError> {
     let Some(backup) = backup else {
         let why =
             format!("no backup of this cluster has a copy of the volume {label:.320}: see 'skein backup ls'");
         return Err(BackupError::Invalid(why));
     };
 
-    let Manifest { contents, mut objects, .. } = super::manifest(restic, backup).await?;
+    let Manifest { contents, mut objects, .. } = super::read_manifest(restic, backup).await?;
     let copies = contents.volumes.into_iter().filter(|volume| volume.claim == label && volume.copy.is_some());
 
     // A released volume has the name of its former claim, which may have been created again.
@@ -174,7 +174,11 @@ async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Resu
 }
 
 /// The node of a new volume, and the parent of its directory.
-fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, String), BackupError> {
+fn choose_location(
+    view: &View,
+    wanted: Option<&str>,
+    source: &Source,
+) -> Result<(String, String), BackupError> {
     let name = wanted.unwrap_or(&source.node);
     let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
     let node = if is_down { None } else { store::get(view, Node::KIND, "", name) };

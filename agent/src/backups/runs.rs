@@ -33,11 +33,11 @@ use crate::timing;
 /// Interval between checks of whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of nodes that save volumes at the same time.
-const NODES_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_NODES: usize = 8;
 /// The number of blobs in one job, which must fit a frame of the mesh.
-const BLOBS_AT_ONCE: usize = 50_000;
+const MAX_BLOBS_PER_JOB: usize = 50_000;
 /// How many problems and warnings of a run are kept in the store.
-const LINES_MAX: usize = 20;
+const MAX_STORED_LINES: usize = 20;
 
 /// Runs while this node leads.
 pub async fn lead(backups: &Backups, epoch: Epoch) {
@@ -58,16 +58,17 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
         let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
-            record(backups, epoch, &view, history.after(ended(id, started, Err(why)), true)).await;
+            write_history(backups, epoch, &view, history.after(finished_run(id, started, Err(why)), true))
+                .await;
         } else if let Some(id) = store::get_json(&view, REQUEST).or_else(due) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
-            let is_started = record(backups, epoch, &view, running).await;
+            let is_started = write_history(backups, epoch, &view, running).await;
             drop(view);
 
             if is_started {
                 let is_over =
                     |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
-                let backup = attempt(backups, &id, now).instrument(debug_span!("backup", %id));
+                let backup = run_backup(backups, &id, now).instrument(debug_span!("backup", %id));
                 tokio::select! {
                     run = backup => finish(backups, epoch, run).await,
                     _ = changes.wait_for(is_over) => {}
@@ -81,7 +82,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
 }
 
 /// Writes the history, unless the records have changed since `view`. A backup that starts takes the request.
-async fn record(backups: &Backups, epoch: Epoch, view: &View, history: History) -> bool {
+async fn write_history(backups: &Backups, epoch: Epoch, view: &View, history: History) -> bool {
     let mut plan = TransactionBuilder::new().put(HISTORY, json!(history).to_string());
     for key in [SETTINGS, HISTORY, REQUEST] {
         plan = plan.expect_unchanged(key, view.get(key.as_bytes()));
@@ -111,21 +112,21 @@ async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
         let view = backups.cluster.store.view();
         let history = History::of(&view);
         if history.running.is_none()
-            || record(backups, epoch, &view, history.after(run.clone(), has_abandoned)).await
+            || write_history(backups, epoch, &view, history.after(run.clone(), has_abandoned)).await
         {
             return;
         }
     }
 }
 
-fn ended(id: String, started: Timestamp, saved: Result<Manifest, String>) -> BackupRun {
+fn finished_run(id: String, started: Timestamp, saved: Result<Manifest, String>) -> BackupRun {
     let (result, problems, warnings) = match saved {
         Ok(manifest) => (manifest.result(), manifest.contents.problems(), manifest.contents.warnings),
         Err(why) => (BackupResult::Failed, vec![why], Vec::new()),
     };
     let [problems, warnings] = [problems, warnings].map(|mut lines| {
-        if let Some(more @ 1..) = lines.len().checked_sub(LINES_MAX) {
-            lines.truncate(LINES_MAX);
+        if let Some(more @ 1..) = lines.len().checked_sub(MAX_STORED_LINES) {
+            lines.truncate(MAX_STORED_LINES);
             lines.push(format!("{more} more: see 'skein backup inspect {id}'"));
         }
         lines
@@ -134,20 +135,20 @@ fn ended(id: String, started: Timestamp, saved: Result<Manifest, String>) -> Bac
     BackupRun { id, started, ended: clock::agreed(), result, problems, warnings }
 }
 
-async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
+async fn run_backup(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
     let opened = async {
         let restic = backups.open(&backups.view().await?).await?;
         restic.unlock().await.map(|()| restic)
     };
     let restic = match opened.await {
         Ok(restic) => restic,
-        Err(error) => return ended(id.into(), started, Err(error.to_string())),
+        Err(error) => return finished_run(id.into(), started, Err(error.to_string())),
     };
     let saved = save(backups, &restic, id).await.map_err(|error| error.to_string());
 
     // Also after a failure, whose leftovers may be what fills the repository.
     let expired = expire(backups, &restic, id).await;
-    let mut run = ended(id.into(), started, saved);
+    let mut run = finished_run(id.into(), started, saved);
     if let Err(error) = expired {
         run.warnings.push(format!("old backups were not removed: {error}"));
     }
@@ -197,7 +198,11 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         if let Some(previous) =
             catalog::backups(&snapshots).into_iter().rfind(|snapshot| snapshot.tag("cluster") == cluster)
         {
-            manifest.take_over(&super::manifest(restic, previous).await?, &snapshots, &mut missing);
+            manifest.inherit_missing(
+                &super::read_manifest(restic, previous).await?,
+                &snapshots,
+                &mut missing,
+            );
         }
     }
 
@@ -249,7 +254,7 @@ async fn save_volumes(
     groups: BTreeMap<String, Vec<Group>>,
     contents: &mut BackupContents,
 ) {
-    let slots = Semaphore::new(NODES_AT_ONCE);
+    let slots = Semaphore::new(MAX_CONCURRENT_NODES);
     let nodes = groups
         .into_iter()
         .map(|(node, groups)| save_node(backups, &slots, (&contents.id, revision), node, groups));
@@ -284,7 +289,7 @@ async fn save_node(
         let saved = if is_lost {
             Err(BackupError::Unreachable { node: node.clone() })
         } else {
-            backups.ask::<SavedVolumes>(&node, &job).await
+            backups.run_on::<SavedVolumes>(&node, &job).await
         };
 
         match saved {
@@ -318,10 +323,10 @@ async fn save_blobs(
     let mut bytes = 0;
     let mut failures = Vec::new();
     for member in members {
-        for blobs in Vec::from_iter(missing.clone()).chunks(BLOBS_AT_ONCE) {
+        for blobs in Vec::from_iter(missing.clone()).chunks(MAX_BLOBS_PER_JOB) {
             let backup = manifest.contents.id.clone();
             let blobs = blobs.iter().copied().collect();
-            match backups.ask::<SavedBlobs>(&member.name, &Job::Blobs { backup, revision, blobs }).await {
+            match backups.run_on::<SavedBlobs>(&member.name, &Job::Blobs { backup, revision, blobs }).await {
                 Ok(Some((saved, blobs))) => {
                     missing.retain(|blob| !blobs.contains(blob));
                     bytes += saved.bytes;
@@ -344,7 +349,7 @@ async fn save_blobs(
 async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
     let snapshots = restic.snapshots_for_removal().await?;
     let view = backups.view().await?;
-    let Some(in_use) = super::in_use(&view) else { return Ok(()) };
+    let Some(in_use) = super::snapshots_in_use(&view) else { return Ok(()) };
 
     let cluster = backups.cluster.identity.cluster.as_str();
     let keep = Settings::of(&view)?.schedule.keep;

@@ -48,14 +48,14 @@ pub fn claim_of(view: &View, volume: &Object) -> Option<Object> {
 
 /// What the pods that use a claim ask for.
 #[derive(Default)]
-struct Wishes {
+struct ClaimOptions {
     is_excluded: bool,
     /// The pods that have hooks.
     pods: BTreeSet<String>,
 }
 
-fn wishes(view: &View) -> BTreeMap<String, Wishes> {
-    let mut by_claim = BTreeMap::<String, Wishes>::new();
+fn claim_options(view: &View) -> BTreeMap<String, ClaimOptions> {
+    let mut by_claim = BTreeMap::<String, ClaimOptions>::new();
     let prefix = keys::prefix(Pod::KIND, None);
     for pod in view.prefix(prefix.as_bytes(), None).filter_map(read_object) {
         let excluded = pod.annotation("backup.velero.io/backup-volumes-excludes").unwrap_or("");
@@ -79,7 +79,7 @@ fn is_excluded(claim: &Object) -> bool {
 
 pub fn select(view: &View) -> Selection {
     let mut selection = Selection::default();
-    let mut options_by_claim = wishes(view);
+    let mut options_by_claim = claim_options(view);
     let prefix = keys::prefix(PersistentVolume::KIND, None);
     for entry in view.prefix(prefix.as_bytes(), None) {
         let Some(volume) = read_object(entry) else {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn excluded_and_foreign_volumes_are_named_and_unused_ones_are_not() {
+    fn left_out_lists_excluded_and_foreign_volumes() {
         let mut entries = [
             volume("a", json!({"annotations": {"skein.dev/backup": "false"}}), |_| {}),
             volume("b", json!({"labels": {"velero.io/exclude-from-backup": "true"}}), |_| {}),

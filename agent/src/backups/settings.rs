@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_that_was_set_while_the_clock_was_ahead_starts_now() {
+    fn schedule_set_by_a_fast_clock_starts_now() {
         let settings = Settings { not_before: 400 * 86_400, ..settings(3_600) };
         assert!(settings.is_due(&History::default(), 1_000));
     }
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_pruned_soon_after_a_node_was_lost_during_a_backup() {
+    fn pruning_waits_after_a_node_was_lost() {
         let lost = run(&History::default(), 1_000, BackupResult::Partial);
         let later = run(&lost, 1_100, BackupResult::Complete);
         assert!(History::default().may_prune(1_000) && !later.may_prune(2_849) && later.may_prune(2_850));

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use runtime::helper::Job;
 use serde::{Deserialize, Serialize};
 
-use super::pending::beside;
+use super::pending::with_suffix;
 use crate::volumes::jobs::{SyncFileSystem, create_private};
 
 /// `skein volume-helper confined-restic DIRECTORY ARGUMENT…`
@@ -87,7 +87,7 @@ impl Job for Publish {
         SyncFileSystem(self.staging).run()?;
 
         // A directory cannot replace its own parent in one step.
-        let aside = beside(&self.volume, "~");
+        let aside = with_suffix(&self.volume, "~");
         files::remove_tree(&aside)?;
         fs::rename(restored, &aside)?;
         fs::rename(aside, &self.volume)?;

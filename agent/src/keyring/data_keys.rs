@@ -49,7 +49,7 @@ pub enum DataKeyError {
     #[error("the cluster's keyring cannot be opened: {0}; see 'skein cluster status'")]
     Keyring(#[from] OpenError),
     #[error("Secrets are unavailable until every node is upgraded to this release")]
-    Older,
+    ClusterTooOld,
     #[error("no node that can open the cluster's keyring is reachable; see 'skein cluster status'")]
     Unreachable,
 }
@@ -71,24 +71,24 @@ impl KeyAccess {
     pub async fn data_keys(&self) -> Result<DataKeys, DataKeyError> {
         let view = self.cluster.store.view();
         if view.version() < features::SECRETS {
-            return Err(DataKeyError::Older);
+            return Err(DataKeyError::ClusterTooOld);
         }
 
         let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
-        match self.own(&ring) {
-            Err(OpenError::NotHeld) => self.fetch(&ring).await,
+        match self.local_data_keys(&ring) {
+            Err(OpenError::NotAHolder) => self.fetch(&ring).await,
             keys => Ok(keys?),
         }
     }
 
-    fn own(&self, ring: &Ring) -> Result<DataKeys, OpenError> {
+    fn local_data_keys(&self, ring: &Ring) -> Result<DataKeys, OpenError> {
         Ok(DataKeys::new(&self.open(ring)?))
     }
 
     /// Requests the keys from their holders, starting with the leader, which is known to be alive.
     async fn fetch(&self, ring: &Ring) -> Result<DataKeys, DataKeyError> {
         let leader = self.cluster.store.leadership().borrow().leader;
-        let mut holders: Vec<NodeId> = ring.held().into_keys().collect();
+        let mut holders: Vec<NodeId> = ring.holders().into_keys().collect();
         holders.sort_by_key(|holder| Some(*holder) != leader);
 
         for holder in holders {
@@ -105,7 +105,7 @@ impl KeyAccess {
     /// Handles another member's request for the data keys.
     pub fn handle_request(&self) -> Response {
         let ring = Ring::in_view(&self.cluster.store.view()).ok_or(OpenError::Absent);
-        match ring.and_then(|ring| self.own(&ring)) {
+        match ring.and_then(|ring| self.local_data_keys(&ring)) {
             Ok(keys) => Response::DataKeys(serde_json::to_vec(&*keys.0).unwrap_or_default()),
             Err(error) => Response::Refused(error.to_string()),
         }

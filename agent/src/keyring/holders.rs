@@ -11,7 +11,7 @@ use super::seal::SealPublic;
 use crate::timing;
 
 /// Nodes, each with its public sealing key.
-pub type Keys = BTreeMap<NodeId, SealPublic>;
+pub type SealKeys = BTreeMap<NodeId, SealPublic>;
 
 /// The inputs of one decision.
 #[derive(Debug)]
@@ -21,9 +21,9 @@ pub struct Inputs<'a> {
     /// The nodes that are about to be promoted.
     pub promoting: &'a BTreeSet<NodeId>,
     /// The sealing keys on the member list.
-    pub keys: &'a Keys,
+    pub keys: &'a SealKeys,
     /// The nodes that the keyring is currently sealed to.
-    pub held: &'a Keys,
+    pub held: &'a SealKeys,
 }
 
 /// What to do with the keyring.
@@ -32,7 +32,7 @@ pub enum Step {
     Nothing,
     /// Seal it to exactly these nodes, and rotate the data key if any node lost its wrap.
     Seal {
-        to: Keys,
+        to: SealKeys,
         new_data_key: bool,
     },
 }
@@ -56,7 +56,7 @@ impl Holders {
         let grace = timing::KEYRING_GRACE.as_millis() as u64;
         let expired =
             |id: &NodeId| self.surplus_since.get(id).is_some_and(|since| now.since(*since) >= grace);
-        let mut to: Keys =
+        let mut to: SealKeys =
             inputs.held.iter().filter(|(id, _)| !expired(id)).map(|(id, key)| (*id, *key)).collect();
 
         // A voter that was removed from the member list has no key there. It keeps its wrap until it stops
@@ -69,7 +69,7 @@ impl Holders {
 }
 
 /// Whether the keyring is sealed to the current key of every node that is about to be promoted.
-pub fn may_vote(promoting: &BTreeSet<NodeId>, keys: &Keys, held: &Keys) -> bool {
+pub fn may_vote(promoting: &BTreeSet<NodeId>, keys: &SealKeys, held: &SealKeys) -> bool {
     promoting.iter().all(|id| keys.get(id).is_some_and(|key| held.get(id) == Some(key)))
 }
 
@@ -81,7 +81,7 @@ mod tests {
         list.iter().map(|id| NodeId(*id)).collect()
     }
 
-    fn keys(list: &[u64]) -> Keys {
+    fn keys(list: &[u64]) -> SealKeys {
         list.iter().map(|id| (NodeId(*id), [*id as u8; 32])).collect()
     }
 

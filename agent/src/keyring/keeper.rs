@@ -12,9 +12,9 @@ use control::features;
 use raft_store::{Epoch, Millis, NodeId, View};
 use tracing::{info, warn};
 
-use super::holders::{Holders, Inputs, Keys, Step, may_vote};
+use super::holders::{Holders, Inputs, SealKeys, Step, may_vote};
 use super::seal::{self, SealKey, SealPublic};
-use super::{KEY, OpenError, Ring, SealError, Secrets, fresh, public_of_text};
+use super::{KEY, OpenError, Ring, SealError, Secrets, fresh, public_key_from_hex};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::{Member, in_view};
@@ -25,7 +25,7 @@ use crate::timing;
 
 /// The keyring could not be changed.
 #[derive(Debug, thiserror::Error)]
-pub enum KeepError {
+pub enum KeeperError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub enum KeepError {
     #[error("the keyring could not be written: {0}")]
     Write(#[from] TransactError),
     #[error("the store has no keyring, and this node has none to write")]
-    Nothing,
+    NoKeyring,
 }
 
 /// The driver's state during one leadership term.
@@ -50,7 +50,7 @@ struct Cache {
     /// The keyring and the revision that it was read at.
     ring: Option<(u64, Arc<Ring>)>,
     /// The members' sealing keys.
-    keys: Arc<Keys>,
+    published_keys: Arc<SealKeys>,
     /// Whether the members changed.
     members: Option<PrefixChanges>,
 }
@@ -62,7 +62,7 @@ impl Cache {
             self.ring = revision.and_then(|at| Some((at, Arc::new(Ring::in_view(view)?))));
         }
         if self.members.get_or_insert_with(|| PrefixChanges::below([roster::PREFIX])).has_changed(view) {
-            self.keys = Arc::new(keys(view));
+            self.published_keys = Arc::new(published_keys(view));
         }
     }
 }
@@ -79,7 +79,7 @@ impl Keeper {
         self.cache.refresh(view);
         let result = match self.cache.ring.clone() {
             Some((_, ring)) => self.reseal(keyring, epoch, view, &ring, promoting).await,
-            None => adopt(keyring, epoch).await.map(|()| promoting.is_empty()),
+            None => store_first_keyring(keyring, epoch).await.map(|()| promoting.is_empty()),
         };
         match result {
             Ok(is_ready) => is_ready,
@@ -91,7 +91,7 @@ impl Keeper {
                 }
 
                 // A keyring that cannot be opened must not prevent adding voters.
-                matches!(error, KeepError::Open(_) | KeepError::Nothing)
+                matches!(error, KeeperError::Open(_) | KeeperError::NoKeyring)
             }
         }
     }
@@ -103,12 +103,12 @@ impl Keeper {
         view: &View,
         ring: &Ring,
         promoting: &BTreeSet<NodeId>,
-    ) -> Result<bool, KeepError> {
+    ) -> Result<bool, KeeperError> {
         let members = view.members();
         let voters = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
 
-        let keys = self.cache.keys.clone();
-        let held = ring.held();
+        let keys = self.cache.published_keys.clone();
+        let held = ring.holders();
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
             if view.version() >= features::ACCESS_CONTROL && ring.token_key().is_none() {
@@ -135,19 +135,19 @@ impl Keeper {
 }
 
 /// The sealing keys that members have published.
-fn keys(view: &View) -> Keys {
+fn published_keys(view: &View) -> SealKeys {
     let members = in_view(view);
-    members.iter().filter_map(|member| Some((member.node_id(), key_of(member)?))).collect()
+    members.iter().filter_map(|member| Some((member.node_id(), seal_key_of(member)?))).collect()
 }
 
 /// A member's sealing key, if it has published a valid one.
-pub fn key_of(member: &Member) -> Option<SealPublic> {
-    public_of_text(&member.seal_key).filter(seal::is_valid)
+pub fn seal_key_of(member: &Member) -> Option<SealPublic> {
+    public_key_from_hex(&member.seal_key).filter(seal::is_valid)
 }
 
 /// Derives the secrets of the mesh's packets from this node's sealing key.
 pub fn agreement(seal_key: seal::SealKey) -> crate::mesh::packets::Agreement {
-    Box::new(move |member| Some(seal_key.shared_with(&key_of(member)?)))
+    Box::new(move |member| Some(seal_key.shared_with(&seal_key_of(member)?)))
 }
 
 async fn write(
@@ -155,14 +155,14 @@ async fn write(
     epoch: Epoch,
     view: Option<&View>,
     secrets: &Secrets,
-    holders: &Keys,
+    holders: &SealKeys,
     recovery: Option<SealPublic>,
-) -> Result<(), KeepError> {
+) -> Result<(), KeeperError> {
     let ring = Ring::seal(&cluster.identity.cluster, secrets, holders, recovery, fresh)?;
     put(&cluster.store, epoch, view, &ring).await
 }
 
-async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> Result<(), KeepError> {
+async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> Result<(), KeeperError> {
     let entry = view.and_then(|view| view.get(KEY.as_bytes()));
     let plan = TransactionBuilder::new().expect_unchanged(KEY, entry);
     let plan = plan.put(KEY, serde_json::to_vec(ring).unwrap_or_default());
@@ -173,7 +173,7 @@ async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> R
 }
 
 /// Stores the first keyring: the one that init saved, or one built from the CA key file of an older release.
-async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
+async fn store_first_keyring(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeeperError> {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
 
@@ -185,10 +185,10 @@ async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
     }
 
     let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY)) else {
-        return Err(KeepError::Nothing);
+        return Err(KeeperError::NoKeyring);
     };
 
-    let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
+    let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, None, &Secrets::new(ca_key, fresh()), &to, None).await?;
     info!("moved the CA key from its file into the keyring");
 
@@ -199,7 +199,7 @@ async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
 const OLD_CA_KEY: &str = "ca.key";
 
 /// Removes the key files whose content is now in the store.
-fn clean_up(directory: &Path) {
+fn remove_obsolete_key_files(directory: &Path) {
     for name in [FIRST_KEYRING, OLD_CA_KEY] {
         let _ = std::fs::remove_file(directory.join(name));
     }
@@ -218,7 +218,7 @@ pub async fn publish(keyring: KeyAccess) {
     loop {
         let view = changes.view();
         if !is_cleaned_up && view.get(KEY.as_bytes()).is_some() {
-            clean_up(&directory);
+            remove_obsolete_key_files(&directory);
             is_cleaned_up = true;
         }
 
@@ -263,15 +263,15 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
 }
 
 /// Seals the keyring to a new recovery key, which invalidates the previous one.
-pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeepError> {
+pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeeperError> {
     let view = keyring.cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
-    write(&keyring.cluster, epoch, Some(&view), &secrets, &ring.held(), Some(public)).await
+    write(&keyring.cluster, epoch, Some(&view), &secrets, &ring.holders(), Some(public)).await
 }
 
 /// Opens the keyring with the recovery key when no remaining voter can, and seals it to this leader.
-pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<(), KeepError> {
+pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<(), KeeperError> {
     let cluster = &keyring.cluster;
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
@@ -280,7 +280,7 @@ pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<
     // The previous holders are no longer voters.
     secrets.rotate(fresh(), &generations_in_use(&view));
 
-    let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
+    let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, Some(&view), &secrets, &to, ring.recovery()).await?;
     info!("keyring opened with the recovery key");
 
@@ -296,7 +296,7 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
 
     let members = view.members();
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
-    let held: BTreeSet<NodeId> = ring.held().into_keys().collect();
+    let held: BTreeSet<NodeId> = ring.holders().into_keys().collect();
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
     if leader.is_some_and(|leader| !held.contains(&leader)) {
         Some(format!(

@@ -42,11 +42,11 @@ pub struct Secrets {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     #[error("the data is not an encrypted Secret in a supported format")]
-    Form,
+    Format,
     #[error("the Secret is encrypted with data key {0}, which is not in the keyring")]
     Generation(u64),
     #[error("the encrypted data was modified or belongs to another object")]
-    Damaged,
+    Corrupt,
 }
 
 impl Secrets {
@@ -123,16 +123,16 @@ impl Secrets {
 
     /// Decrypts the output of [`Secrets::seal_secret`] for this object, with any known generation.
     pub fn open_secret(&self, context: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SecretError> {
-        let (head, body) = sealed.split_at_checked(HEADER_LEN).ok_or(SecretError::Form)?;
+        let (head, body) = sealed.split_at_checked(HEADER_LEN).ok_or(SecretError::Format)?;
         let (front, nonce) = head.split_at(HEADER_LEN - NONCE_LEN);
-        let number = front.strip_prefix(MAGIC).ok_or(SecretError::Form)?;
-        let generation = u64::from_be_bytes(number.try_into().map_err(|_| SecretError::Form)?);
-        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SecretError::Form)?;
+        let number = front.strip_prefix(MAGIC).ok_or(SecretError::Format)?;
+        let generation = u64::from_be_bytes(number.try_into().map_err(|_| SecretError::Format)?);
+        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SecretError::Format)?;
         let key = self.key(generation).ok_or(SecretError::Generation(generation))?;
 
         let mut body = Zeroizing::new(body.to_vec());
         let aad = Aad::from([front, context].concat());
-        let length = key.open_in_place(nonce, aad, &mut body).map_err(|_| SecretError::Damaged)?.len();
+        let length = key.open_in_place(nonce, aad, &mut body).map_err(|_| SecretError::Corrupt)?.len();
         body.truncate(length);
 
         Ok(body)
@@ -172,7 +172,7 @@ mod tests {
         let new = secrets.seal_secret([8; 12], b"a/b", b"password").unwrap();
         assert_eq!(secrets.open_secret(b"a/b", &old).unwrap().as_slice(), b"password");
         assert_eq!(secrets.open_secret(b"a/b", &new).unwrap().as_slice(), b"password");
-        assert_eq!(secrets.open_secret(b"a/c", &new), Err(SecretError::Damaged));
+        assert_eq!(secrets.open_secret(b"a/c", &new), Err(SecretError::Corrupt));
         assert_eq!((old[11], new[11]), (1, 2), "the generation is in the header");
 
         let first = Secrets::new("key".into(), [1; 32]);

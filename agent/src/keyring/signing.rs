@@ -29,7 +29,7 @@ pub enum SignError {
     #[error("the cluster's CA key cannot be opened: {0}; see 'skein cluster status'")]
     Open(#[from] OpenError),
     #[error("the key in the keyring is not the CA key: the keyring was modified")]
-    Foreign,
+    KeyMismatch,
     #[error("{0}")]
     Pki(#[from] pki::PkiError),
     #[error("a node's certificate can be renewed only for its own key, name and address on the member list")]
@@ -47,7 +47,7 @@ pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
         certificate: keyring.cluster.identity.ca_certificate.clone(),
         key: secrets.ca_key.clone(),
     };
-    if authority.matches()? { Ok(authority) } else { Err(SignError::Foreign) }
+    if authority.matches()? { Ok(authority) } else { Err(SignError::KeyMismatch) }
 }
 
 /// Waits briefly for the first keyring to be stored.

@@ -16,7 +16,7 @@ fn fresh_from(start: u8) -> impl FnMut() -> [u8; 32] {
 
 fn ring() -> (Ring, Secrets) {
     let secrets = Secrets::new("-----BEGIN PRIVATE KEY-----".into(), [7; 32]);
-    let holders = Keys::from([(NodeId(1), key(1).public()), (NodeId(2), key(2).public())]);
+    let holders = SealKeys::from([(NodeId(1), key(1).public()), (NodeId(2), key(2).public())]);
     let ring = Ring::seal("c", &secrets, &holders, Some(key(9).public()), fresh_from(100)).unwrap();
     (ring, secrets)
 }
@@ -27,7 +27,7 @@ fn only_holders_and_the_recovery_key_can_open_the_keyring() {
     assert_eq!(ring.open("c", NodeId(1), &key(1)).as_ref(), Ok(&secrets));
     assert_eq!(ring.open("c", NodeId(2), &key(2)).as_ref(), Ok(&secrets));
     assert_eq!(ring.open_by_recovery("c", &key(9)).as_ref(), Ok(&secrets));
-    assert_eq!(ring.open("c", NodeId(3), &key(3)), Err(OpenError::NotHeld));
+    assert_eq!(ring.open("c", NodeId(3), &key(3)), Err(OpenError::NotAHolder));
     assert_eq!(ring.open("c", NodeId(1), &key(2)), Err(OpenError::Sealed));
     assert_eq!(ring.open("d", NodeId(1), &key(1)), Err(OpenError::Sealed), "another cluster");
     assert_eq!(ring.open_by_recovery("c", &key(1)), Err(OpenError::Sealed));
@@ -46,7 +46,7 @@ fn the_stored_form_round_trips_and_reveals_no_secret() {
     let text = serde_json::to_string(&ring).unwrap();
     assert_eq!(serde_json::from_str::<Ring>(&text).unwrap(), ring);
     assert!(!text.contains("PRIVATE KEY") && !text.contains("7,7,7"));
-    assert_eq!(ring.held().keys().copied().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+    assert_eq!(ring.holders().keys().copied().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
     assert_eq!(ring.recovery(), Some(key(9).public()));
 }
 
@@ -74,7 +74,7 @@ fn the_sealing_key_persists_and_only_root_can_read_it() {
     let first = own_key(&directory).unwrap().public();
     assert_eq!(own_key(&directory).unwrap().public(), first);
 
-    let mode = std::fs::metadata(directory.join("member").join(SEAL_KEY)).unwrap().permissions().mode();
+    let mode = std::fs::metadata(directory.join("member").join(SEAL_KEY_FILE)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
     std::fs::remove_dir_all(&directory).unwrap();

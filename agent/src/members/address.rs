@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)), 9);
 
 /// The delay after a failed attempt.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The new address could not be recorded.
 #[derive(Debug, thiserror::Error)]
@@ -125,7 +125,7 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
             }
             Err(error) => {
                 warn!(old = %listed, %new, %error, "this node's address changed, but the member list could not be updated yet");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -136,7 +136,7 @@ pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
     let others = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
     let others = others.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
     let old = Addresses::of(&cluster.identity);
-    let available = own();
+    let available = local_addresses();
     let local =
         choose_address(old.local, cluster.config.address, &available, others.chain([DEFAULT_ROUTE_PROBE]));
 
@@ -167,7 +167,7 @@ pub fn source_address(address: SocketAddr) -> Option<IpAddr> {
 }
 
 /// The addresses of all interfaces except loopback and skein's own.
-pub fn own() -> BTreeSet<IpAddr> {
+pub fn local_addresses() -> BTreeSet<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let others = interfaces.filter(|interface| {
         interface.interface_name != "lo" && !netfabric::is_our_link(&interface.interface_name)

@@ -13,7 +13,7 @@ use crate::identity::pki::{self, Token};
 use crate::mesh::join::{self, Greeting, JoinError};
 
 /// How many members are asked for the address that they see.
-const WITNESSES: usize = 3;
+const MAX_WITNESSES: usize = 3;
 
 /// A node's addresses do not fit its network.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub fn addresses(config: &Config, local: IpAddr) -> (IpAddr, Option<IpAddr>) {
 }
 
 fn is_local(address: IpAddr) -> bool {
-    address.is_loopback() || super::address::own().contains(&address)
+    address.is_loopback() || super::address::local_addresses().contains(&address)
 }
 
 /// Whether a node that is seen as `seen` may be listed as `advertised`. Without NAT, a machine with several
@@ -97,12 +97,12 @@ pub async fn check_join(
 /// Checks an address for this member. It passes if any of the members asked agrees, or if none responds.
 pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), AddressError> {
     let Ok(authority) = pki::certificate_der(&cluster.identity.ca_certificate) else { return Ok(()) };
-    let token = Token { ca_hash: super::join::sha(&authority), secret: String::new() };
+    let token = Token { ca_hash: super::join::sha256(&authority), secret: String::new() };
     let suspects = cluster.suspects();
     let mut others = cluster.roster.all();
     others.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));
 
-    let verdicts = join_all(others.iter().take(WITNESSES).map(async |member| {
+    let verdicts = join_all(others.iter().take(MAX_WITNESSES).map(async |member| {
         let seen = join::connect(member.address, &token, Supported::OURS).await.ok()?.greeting.seen_as?;
         Some(compare(seen, advertised, is_local))
     }));

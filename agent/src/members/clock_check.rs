@@ -37,7 +37,7 @@ pub async fn run(cluster: Arc<Cluster>) {
     let mut last_verdict = Verdict::Undecided;
 
     loop {
-        follow_voters(&cluster);
+        update_voters(&cluster);
 
         let has_changed = !is_same_kind(clock::verdict(), last_verdict);
         let lacks_readings = clock::compare(|comparison, now| comparison.lacks_readings(now));
@@ -54,7 +54,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 
 /// Lets a leader that has only just started learn whether its clock is wrong, before it acts on it.
 pub async fn prepare_to_lead(cluster: &Cluster) {
-    follow_voters(cluster);
+    update_voters(cluster);
 
     if clock::compare(|comparison, now| comparison.lacks_readings(now)) {
         let _ = tokio::time::timeout(LEADER_WAIT, read_clocks(cluster)).await;
@@ -85,7 +85,7 @@ fn is_same_kind(verdict: Verdict, other: Verdict) -> bool {
     std::mem::discriminant(&verdict) == std::mem::discriminant(&other)
 }
 
-fn follow_voters(cluster: &Cluster) {
+fn update_voters(cluster: &Cluster) {
     let view = cluster.store.view();
     let is_supported = view.version() >= features::CLOCK_CHECKS;
     let voters = if is_supported { view.members().voters.clone() } else { Vec::new() };
@@ -103,14 +103,14 @@ async fn read_clocks(cluster: &Cluster) {
 
     if voters.contains(&cluster.me()) {
         let others = voters.into_iter().filter(|voter| *voter != cluster.me());
-        join_all(others.map(|voter| read(cluster, voter, move |owner| owner == voter))).await;
+        join_all(others.map(|voter| read_from(cluster, voter, move |owner| owner == voter))).await;
     } else if let Some(leader) = cluster.store.leader() {
-        read(cluster, leader, |_| true).await;
+        read_from(cluster, leader, |_| true).await;
     }
 }
 
 /// Asks a voter, and records the clocks in its response that `is_wanted` selects.
-async fn read(cluster: &Cluster, voter: NodeId, is_wanted: impl Fn(NodeId) -> bool) {
+async fn read_from(cluster: &Cluster, voter: NodeId, is_wanted: impl Fn(NodeId) -> bool) {
     let response = tokio::time::timeout(REQUEST_TIMEOUT, cluster.mesh.request(voter, Request::Clocks)).await;
     let Ok(Ok(Response::Clocks(times))) = response else { return };
 
@@ -139,7 +139,7 @@ async fn better_leader(cluster: &Cluster) -> Option<NodeId> {
     let status = cluster.store.status().await?;
     let trusted = clock::compare(|comparison, now| comparison.trusted_voters(now));
     let view = cluster.store.view();
-    let holders = Ring::in_view(&view)?.held();
+    let holders = Ring::in_view(&view)?.holders();
     let full = cluster.store.full_disks();
 
     let is_responsive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);

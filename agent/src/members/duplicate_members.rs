@@ -75,7 +75,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         }
 
         for to in recipients(&cluster) {
-            let request = Request::Life { number, place: place([&to]) };
+            let request = Request::Life { number, place: location([&to]) };
             // The detection counts on regular announcements, so this timeout is not stretched.
             let response = cluster.mesh.request_for(to.node_id(), request, timing::MESH_REQUEST.base()).await;
             if let Ok(Response::Doubled(locations)) = response {
@@ -88,7 +88,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 }
 
 /// This process's location: its host name, and its source address towards these members.
-pub fn place<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+pub fn location<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     let address = members.into_iter().find_map(|member| source_address(member.address));
     let address = address.map_or_else(|| "no address".into(), |address| address.to_string());

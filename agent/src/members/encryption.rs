@@ -52,7 +52,7 @@ pub fn setting(view: &View) -> Setting {
 }
 
 /// Replaces the setting, unless it has changed since `view`.
-pub fn replacement(view: &View, new: &Setting) -> raft_store::Transaction {
+pub fn replace_setting(view: &View, new: &Setting) -> raft_store::Transaction {
     let unchanged = TransactionBuilder::new().expect_unchanged(SETTING, view.get(SETTING.as_bytes()));
     unchanged.put(SETTING, serde_json::to_vec(new).unwrap_or_default()).build()
 }
@@ -72,7 +72,7 @@ pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
     let reports = members
         .into_iter()
         .map(|member| (member.name.clone(), report(view, &member.name).unwrap_or_default()));
-    let waits_for = waits(&setting, &reports.collect(), port_of(setting.target(), network));
+    let waits_for = pending_nodes(&setting, &reports.collect(), port_of(setting.target(), network));
 
     let state = match setting.accepts().as_slice() {
         [None] => "off",
@@ -93,7 +93,7 @@ pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
 }
 
 /// Why the setting is not confirmed. Missing probes are mentioned only if their sender is ready to send them.
-fn waits(setting: &Setting, reports: &BTreeMap<String, Report>, port: u16) -> Vec<EncryptionWait> {
+fn pending_nodes(setting: &Setting, reports: &BTreeMap<String, Report>, port: u16) -> Vec<EncryptionWait> {
     let is_ready = |node: &&String| {
         reports.get(*node).is_some_and(|report| report.serial == setting.serial && report.problem.is_none())
     };
@@ -129,7 +129,7 @@ pub async fn lead(store: &Store, network: &ClusterNetwork, epoch: Epoch) {
         if let Some(next) = setting(&view).next()
             && status(&view, network).waits_for.is_empty()
         {
-            if store.transact(replacement(&view, &next), Some(epoch)).await.is_err() {
+            if store.transact(replace_setting(&view, &next), Some(epoch)).await.is_err() {
                 tokio::time::sleep(timing::RETRY_PAUSE).await;
                 continue;
             }
@@ -173,8 +173,11 @@ mod tests {
             ("silent", report(0, Some("outdated"), &[])),
         ];
 
-        let found =
-            waits(&Setting::encrypted(), &reports.map(|(node, report)| (node.into(), report)).into(), 7444);
+        let found = pending_nodes(
+            &Setting::encrypted(),
+            &reports.map(|(node, report)| (node.into(), report)).into(),
+            7444,
+        );
         assert_eq!(
             Vec::from_iter(
                 found.iter().map(|wait| format!("{} {} {}", wait.node, wait.reason, wait.has_failed))

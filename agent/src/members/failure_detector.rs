@@ -77,7 +77,7 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
                         info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
                     }
                     Effect::Store(write) => {
-                        next = Some(Input::Stored { succeeded: store(cluster, epoch, write).await })
+                        next = Some(Input::Stored { succeeded: perform_write(cluster, epoch, write).await })
                     }
                     Effect::Reload => next = Some(Input::Liveness(members_input(&cluster.store))),
                 }
@@ -86,10 +86,10 @@ pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
     }
 }
 
-async fn store(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
+async fn perform_write(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
     match write {
-        Write::Dead(node) => declare(cluster, epoch, node, Health::Dead).await,
-        Write::Away(node) => declare(cluster, epoch, node, Health::AgentDown).await,
+        Write::Dead(node) => mark_unreachable(cluster, epoch, node, Health::Dead).await,
+        Write::Away(node) => mark_unreachable(cluster, epoch, node, Health::AgentDown).await,
         Write::EvictionPause(on) => write_pause(&cluster.store, epoch, on).await,
     }
 }
@@ -177,7 +177,7 @@ async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) ->
 
 /// Marks a node as unreachable: its Ready condition becomes Unknown and it is tainted. Returns whether
 /// nothing is left to write.
-async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) -> bool {
+async fn mark_unreachable(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) -> bool {
     let Some(member) = cluster.roster.get(id) else { return true };
     let key = keys::object(Node::KIND, "", &member.name);
 

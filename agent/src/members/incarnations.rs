@@ -16,7 +16,7 @@ const LATE_MS: u64 = 2_500;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Incarnation {
     number: u64,
-    place: String,
+    location: String,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Incarnations {
 
     /// Records an announcement. Returns both locations if two incarnations are running as this member.
     pub fn observe(&mut self, now: u64, node: NodeId, number: u64, location: &str) -> Option<[String; 2]> {
-        let announced = Incarnation { number, place: location.to_owned() };
+        let announced = Incarnation { number, location: location.to_owned() };
         let Some(history) = self.histories.get_mut(&node) else {
             self.histories
                 .insert(node, History { current: announced, past: BTreeMap::new(), duplicates: Vec::new() });
@@ -94,7 +94,7 @@ impl Incarnations {
         }
 
         let [first, second] = history.duplicates.as_slice() else { return None };
-        Some([first.place.clone(), second.place.clone()])
+        Some([first.location.clone(), second.location.clone()])
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_superseded_incarnation_that_reappears_is_a_duplicate_and_both_are_notified() {
+    fn reappearing_incarnation_is_a_duplicate() {
         let mut incarnations = Incarnations::default();
         assert_eq!(incarnations.observe(0, NODE, 1, "host2"), None);
         assert_eq!(incarnations.observe(1_000, NODE, 2, "host4"), None);

@@ -73,7 +73,7 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     clock::fill_random(&mut bytes);
 
     let authority = pki::certificate_der(&cluster.identity.ca_certificate)?;
-    let token = Token { ca_hash: sha(&authority), secret: pki::hex(&bytes) };
+    let token = Token { ca_hash: sha256(&authority), secret: pki::hex(&bytes) };
 
     let record = TokenRecord {
         expires: clock::agreed().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
@@ -87,7 +87,7 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     Ok(token)
 }
 
-pub(super) fn sha(bytes: &[u8]) -> [u8; 32] {
+pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
     use sha2::Digest;
     sha2::Sha256::digest(bytes).into()
 }
@@ -235,12 +235,12 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
 
         let is_down = |id: NodeId| {
             let known = listed.iter().find(|other| other.node_id() == id);
-            known.is_none_or(|other| is_silent(cluster, &view, other))
+            known.is_none_or(|other| is_unreachable(cluster, &view, other))
         };
         let voters = view.members().voters.as_slice();
         check_removable(member, voters, is_down, force)?;
 
-        match cluster.store.transact(removal(&view, member, voters), None).await {
+        match cluster.store.transact(removal_transaction(&view, member, voters), None).await {
             Ok(revision) => {
                 let _ = cluster.store.at_least(revision).await;
                 tracing::info!(name, "removed from the cluster");
@@ -257,7 +257,7 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
 /// The transaction that removes a member. It fails if a voter was removed concurrently, because removals that
 /// are safe one by one may be unsafe together. It also deletes all join tokens, which anyone with access to
 /// that node may know.
-fn removal(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
+fn removal_transaction(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
     let listed = in_view(view);
     let counted = listed.iter().filter(|other| other.id == member.id || voters.contains(&other.node_id()));
     let plan = counted.fold(TransactionBuilder::new(), |plan, other| {
@@ -277,7 +277,7 @@ fn removal(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
 }
 
 /// Whether the member is unreachable, or has never been reachable.
-fn is_silent(cluster: &Cluster, view: &View, member: &Member) -> bool {
+fn is_unreachable(cluster: &Cluster, view: &View, member: &Member) -> bool {
     // Duplicates are rejected permanently, so there is no point in waiting for either.
     let is_duplicate = view.get(crate::members::duplicate_members::key(&member.name).as_bytes()).is_some();
     let dead = is_duplicate || nodes_with_health(view, Health::is_down).contains(&member.name);
@@ -442,7 +442,7 @@ mod tests {
         }
 
         let view = store.linearizable().await.unwrap();
-        let leave = |n: u8| store.transact(removal(&view, &member(n), &VOTERS), None);
+        let leave = |n: u8| store.transact(removal_transaction(&view, &member(n), &VOTERS), None);
         leave(4).await.expect("it is not a voter");
         leave(3).await.unwrap();
         assert!(

@@ -6,9 +6,9 @@ use raft_store::{Epoch, NodeId, Supported};
 use super::{join, versions};
 use crate::identity::pki::Credential;
 use crate::keyring::data_keys::KeyAccess;
-use crate::keyring::keeper::{self, KeepError};
+use crate::keyring::keeper::{self, KeeperError};
 use crate::keyring::signing;
-use crate::keyring::{KEY, public_of_text};
+use crate::keyring::{KEY, public_key_from_hex};
 use crate::mesh::wire::{JoinAnswer, JoinRequest, Request, Response};
 use crate::timing;
 
@@ -83,12 +83,14 @@ async fn handle_join(keyring: &KeyAccess, request: &JoinRequest) -> Response {
 }
 
 async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: &str) -> Response {
-    let Some(public) = public_of_text(public) else { return Response::Refused("invalid public key".into()) };
+    let Some(public) = public_key_from_hex(public) else {
+        return Response::Refused("invalid public key".into());
+    };
     match keeper::set_recovery(keyring, epoch, public).await {
         Ok(()) => Response::Done,
         // The write may have succeeded, and only the client has the key, so it must retry until the outcome
         // is known.
-        Err(KeepError::Write(_)) => Response::NotLeader,
+        Err(KeeperError::Write(_)) => Response::NotLeader,
         Err(error) => Response::Refused(error.to_string()),
     }
 }

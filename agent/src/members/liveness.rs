@@ -59,7 +59,7 @@ struct Inquiry {
     waiting: BTreeSet<NodeId>,
     unreached: BTreeSet<NodeId>,
     /// The node's kernel responded to some voter's connection.
-    kernel: bool,
+    has_kernel_responded: bool,
 }
 
 /// The core, which exists while this node is the leader. A new leader creates its own, probes again, and
@@ -77,14 +77,14 @@ pub struct Liveness {
     /// Since when no voter has reached a node that is being upgraded. A new leader starts counting again.
     silent_since: BTreeMap<NodeId, u64>,
     suspects: BTreeSet<NodeId>,
-    open: BTreeMap<NodeId, Inquiry>,
+    inquiries: BTreeMap<NodeId, Inquiry>,
     /// When a node, or only its kernel, was last reached. It is not probed again immediately, even if gossip
     /// still suspects it.
     cleared: BTreeMap<NodeId, u64>,
     paused_since: Option<u64>,
     /// When the last pause ended. Earlier failures no longer count towards a pause.
     released: Option<u64>,
-    next: u64,
+    next_inquiry: u64,
 }
 
 impl Liveness {
@@ -97,11 +97,11 @@ impl Liveness {
             upgrading: BTreeMap::new(),
             silent_since: BTreeMap::new(),
             suspects: BTreeSet::new(),
-            open: BTreeMap::new(),
+            inquiries: BTreeMap::new(),
             cleared: BTreeMap::new(),
             paused_since: None,
             released: None,
-            next: 1,
+            next_inquiry: 1,
         }
     }
 
@@ -125,7 +125,7 @@ impl Liveness {
         }
 
         self.silent_since.retain(|node, _| self.suspects.contains(node));
-        self.inquire(now, &mut effects);
+        self.open_inquiries(now, &mut effects);
         effects
     }
 
@@ -136,9 +136,9 @@ impl Liveness {
     fn update_dead(&mut self, now: u64, dead: BTreeMap<NodeId, u64>, effects: &mut Vec<Effect>) {
         let returned = self.dead.keys().any(|node| !dead.contains_key(node));
         self.dead = dead;
-        self.open.retain(|node, _| self.members.contains(node) && !self.dead.contains_key(node));
+        self.inquiries.retain(|node, _| self.members.contains(node) && !self.dead.contains_key(node));
 
-        if self.is_paused() && self.dead.len() < self.limit() {
+        if self.is_paused() && self.dead.len() < self.max_failures() {
             self.release(now, effects);
         } else if self.is_paused() && returned {
             self.pause(now, effects);
@@ -153,7 +153,8 @@ impl Liveness {
         found: Option<Found>,
         effects: &mut Vec<Effect>,
     ) {
-        let Some((node, inquiry)) = self.open.iter_mut().find(|(_, inquiry)| inquiry.number == number) else {
+        let Some((node, inquiry)) = self.inquiries.iter_mut().find(|(_, inquiry)| inquiry.number == number)
+        else {
             return;
         };
 
@@ -167,13 +168,13 @@ impl Liveness {
 
         match found {
             Some(Found::Agent) => {
-                self.open.remove(&node);
+                self.inquiries.remove(&node);
                 self.cleared.insert(node, now);
                 return;
             }
             Some(found) => {
                 inquiry.unreached.insert(voter);
-                inquiry.kernel |= found == Found::Kernel;
+                inquiry.has_kernel_responded |= found == Found::Kernel;
             }
             None => {}
         }
@@ -183,8 +184,8 @@ impl Liveness {
         }
 
         let unreached = inquiry.unreached.len();
-        let kernel = inquiry.kernel;
-        self.open.remove(&node);
+        let kernel = inquiry.has_kernel_responded;
+        self.inquiries.remove(&node);
 
         if unreached * 2 <= self.voters.len() {
             return;
@@ -228,7 +229,7 @@ impl Liveness {
         let deaths = self.dead.values().filter(|at| counts(at)).count();
 
         // Pause first, so that the pods of the failure that triggered the pause are not replaced.
-        if deaths > self.limit() {
+        if deaths > self.max_failures() {
             self.pause(now, effects);
         }
 
@@ -241,7 +242,7 @@ impl Liveness {
     }
 
     /// The number of failures within the window that does not yet pause evictions.
-    fn limit(&self) -> usize {
+    fn max_failures(&self) -> usize {
         (self.members.len() / 3).max(2)
     }
 
@@ -260,7 +261,7 @@ impl Liveness {
     }
 
     /// Opens an inquiry for every suspect that has none.
-    fn inquire(&mut self, now: u64, effects: &mut Vec<Effect>) {
+    fn open_inquiries(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let cooldown = timing::DEATH_SILENCE.base().as_millis() as u64;
         self.cleared.retain(|_, at| now.saturating_sub(*at) < cooldown);
 
@@ -270,15 +271,15 @@ impl Liveness {
             .filter(|node| {
                 self.members.contains(node)
                     && !self.dead.contains_key(node)
-                    && !self.open.contains_key(node)
+                    && !self.inquiries.contains_key(node)
                     && !self.cleared.contains_key(node)
             })
             .copied()
             .collect();
 
         for node in unprobed {
-            let number = self.next;
-            self.next += 1;
+            let number = self.next_inquiry;
+            self.next_inquiry += 1;
 
             let waiting: BTreeSet<NodeId> =
                 self.voters.iter().filter(|voter| **voter != node).copied().collect();
@@ -288,7 +289,10 @@ impl Liveness {
                 node,
             }));
 
-            self.open.insert(node, Inquiry { number, waiting, unreached: BTreeSet::new(), kernel: false });
+            self.inquiries.insert(
+                node,
+                Inquiry { number, waiting, unreached: BTreeSet::new(), has_kernel_responded: false },
+            );
         }
     }
 }
@@ -348,7 +352,7 @@ mod tests {
     /// All voters report the same about node 5. Returns what is decided, without further probes.
     fn probe(core: &mut Liveness, now: u64, found: Found) -> Vec<Effect> {
         core.handle(now, Input::Tick);
-        let inquiry = core.open[&NodeId(5)].number;
+        let inquiry = core.inquiries[&NodeId(5)].number;
         let effects = (1..=3).flat_map(|voter| report(core, now, inquiry, voter, Some(found)));
         effects.filter(|effect| !matches!(effect, Effect::Probe { .. })).collect()
     }
@@ -357,7 +361,7 @@ mod tests {
     const DEAD: [Effect; 1] = [Effect::Dead(NodeId(5))];
 
     #[test]
-    fn a_node_that_is_being_upgraded_is_dead_only_after_thirty_seconds_of_silence() {
+    fn upgrading_node_is_dead_after_thirty_seconds() {
         let mut core = suspected_during_upgrade(0, 300_000);
         assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
         core.handle(2_000, upgrading_until(300_000));
@@ -372,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn any_sign_of_life_restarts_the_timeout_of_a_node_that_is_being_upgraded() {
+    fn any_response_restarts_the_upgrade_timeout() {
         for sign in [Some(Found::Agent), Some(Found::Kernel), None] {
             let mut core = suspected_during_upgrade(0, 300_000);
             probe(&mut core, 1_000, Found::Nothing);

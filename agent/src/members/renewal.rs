@@ -25,7 +25,7 @@ use crate::mesh::wire::{Request, Response};
 /// The longest sleep, within which a clock that jumps forward is noticed.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The delay after a failed renewal. It doubles while renewed certificates are immediately due again.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Runs for as long as the process does.
 pub async fn run(keyring: KeyAccess, credential: Credential) {
@@ -35,7 +35,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
         tokio::time::sleep(MAX_SLEEP).await;
     }
 
-    let mut pause = RETRY;
+    let mut pause = RETRY_DELAY;
     let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY);
     let mut signed_for = setting(&keyring.cluster.store.startup_view().await);
     loop {
@@ -44,7 +44,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
 
         let wait = if is_current { due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
-            pause = RETRY;
+            pause = RETRY_DELAY;
             if let Ok(Err(_)) = tokio::time::timeout(wait.min(MAX_SLEEP), changes.changed()).await {
                 return;
             }
@@ -54,7 +54,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
         match renew(&keyring, &credential, is_current).await {
             // This node or the leader has not applied the newest setting yet.
             Ok(()) if !covers(&credential, &wanted) => {
-                let _ = tokio::time::timeout(RETRY, changes.changed()).await;
+                let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;
             }
             Ok(()) if due_in(&keyring.cluster, &credential).is_zero() => {
                 signed_for = wanted;
@@ -70,7 +70,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
             }
             Err(error) => {
                 warn!(%error, "certificate renewal failed; will retry");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -85,7 +85,7 @@ fn due_in(cluster: &Cluster, credential: &Credential) -> Duration {
 
     // A certificate only seems to be from the future, and clients with a correct clock still accept it.
     if now < valid_from && clock::verdict() != Verdict::Trusted {
-        return RETRY;
+        return RETRY_DELAY;
     }
     signing::renew_in(validity, now)
 }

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_may_join_if_it_supports_the_cluster_version_and_otherwise_gets_advice() {
+    fn incompatible_binary_gets_upgrade_advice() {
         let binary = |oldest, newest| Supported { oldest: Version(oldest), newest: Version(newest) };
         assert_eq!(incompatibility(Version(2), binary(1, 2)), None);
         assert!(

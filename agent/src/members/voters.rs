@@ -20,8 +20,8 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::{Member, PREFIX, Roster, in_view};
 use crate::keyring::data_keys::KeyAccess;
-use crate::keyring::holders::Keys;
-use crate::keyring::keeper::{Keeper, key_of};
+use crate::keyring::holders::SealKeys;
+use crate::keyring::keeper::{Keeper, seal_key_of};
 use crate::keyring::{self, Ring};
 use crate::store::{self, PrefixChanges};
 use control::health::{Health, nodes_with_health};
@@ -56,13 +56,13 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let nodes = keys::prefix(Node::KIND, None);
     let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, nodes.as_str()]);
     let mut members: Vec<Candidate> = Vec::new();
-    let mut holders = Keys::new();
+    let mut holders = SealKeys::new();
 
     loop {
         let view = changes.view();
         if prefix_changes.has_changed(&view) {
             members = candidates(&view);
-            holders = Ring::in_view(&view).map(|ring| ring.held()).unwrap_or_default();
+            holders = Ring::in_view(&view).map(|ring| ring.holders()).unwrap_or_default();
         }
 
         let mut interval = planner::INTERVAL;
@@ -70,7 +70,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
             let situation = Situation {
                 status: &status,
                 members: &members,
-                held: &holders,
+                holders: &holders,
                 full_disks: &cluster.store.full_disks(),
                 pinned: pinned(&view),
                 timeout_factor: crate::timing::factor(),
@@ -133,7 +133,7 @@ fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate
     let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
 
     // A new voter must be able to open the keyring. An existing one is not demoted for lacking a key.
-    let can_hold = key_of(member).is_some() || view.members().is_voter(member.node_id());
+    let can_hold = seal_key_of(member).is_some() || view.members().is_voter(member.node_id());
     Candidate {
         id: member.node_id(),
         zone: zone.unwrap_or("").to_string(),

@@ -24,7 +24,7 @@ use crate::clock::{blocking, spawn};
 use crate::cluster::Cluster;
 use crate::identity::IdentityError;
 use crate::identity::roster::{self, Member, Roster};
-use crate::keyring::public_of_text;
+use crate::keyring::public_key_from_hex;
 use crate::members::address::source_address;
 use crate::members::encryption::phases::{Generation, Phase, Setting};
 use crate::members::encryption::{self, REPORTS, Report, SETTING};
@@ -101,7 +101,7 @@ impl Tunnels {
         self.keys.clear();
         for member in roster::in_view(view) {
             for (generation, key) in encryption::report(view, &member.name).unwrap_or_default().keys {
-                let key = public_of_text(&key).map(|key| (member.name.as_str().into(), PublicKey(key)));
+                let key = public_key_from_hex(&key).map(|key| (member.name.as_str().into(), PublicKey(key)));
                 self.keys.entry(generation).or_default().extend(key);
             }
         }

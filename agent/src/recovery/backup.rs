@@ -49,7 +49,7 @@ impl Schedule {
     pub fn changed(self, change: &ScheduleChange) -> Result<Schedule, String> {
         let mut new = self;
         if let Some(text) = change.every.as_deref() {
-            new.every_s = if text == "off" { 0 } else { seconds(text)? };
+            new.every_s = if text == "off" { 0 } else { parse_interval(text)? };
         }
         if let Some(keep) = change.keep {
             new.keep = keep as usize;
@@ -67,7 +67,7 @@ impl Schedule {
     }
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
+fn parse_interval(text: &str) -> Result<u64, String> {
     let invalid = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
     let unit = text.chars().last().ok_or_else(invalid)?;
     let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| invalid())?;
@@ -156,7 +156,7 @@ impl BackupDirectory {
         newest: impl Future<Output = Option<View>>,
         now: i64,
     ) -> bool {
-        if schedule.every_s == 0 || !due(&self.list(), schedule, now) {
+        if schedule.every_s == 0 || !is_due(&self.list(), schedule, now) {
             return true;
         }
 
@@ -229,7 +229,7 @@ fn check_space(directory: &Path, bytes: u64) -> Result<(), String> {
 }
 
 /// Backups dated in the future, from a clock that was once ahead, are ignored so that they do not suppress new ones.
-fn due(created: &[i64], schedule: Schedule, now: i64) -> bool {
+fn is_due(created: &[i64], schedule: Schedule, now: i64) -> bool {
     created.iter().rfind(|at| **at <= now).is_none_or(|last| now - last >= schedule.every_s as i64)
 }
 
@@ -249,9 +249,9 @@ mod tests {
     #[test]
     fn a_backup_is_due_when_the_last_is_old_and_the_oldest_are_pruned() {
         let schedule = Schedule { every_s: 100, keep: 2 };
-        assert!(due(&[], schedule, 1_000));
-        assert!(!due(&[800, 950], schedule, 1_000));
-        assert!(due(&[800, 900], schedule, 1_000));
+        assert!(is_due(&[], schedule, 1_000));
+        assert!(!is_due(&[800, 950], schedule, 1_000));
+        assert!(is_due(&[800, 900], schedule, 1_000));
         assert_eq!(surplus(vec![1, 2, 3, 4], 2, 10), [1, 2]);
         assert_eq!(surplus(vec![1], 2, 10), Vec::<i64>::new());
     }
@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn backups_dated_in_the_future_are_ignored() {
         let schedule = Schedule { every_s: 100, keep: 2 };
-        assert!(due(&[800, 5_000], schedule, 1_000), "due according to the other backups");
-        assert!(!due(&[950, 5_000], schedule, 1_000), "not due according to the other backups");
+        assert!(is_due(&[800, 5_000], schedule, 1_000), "due according to the other backups");
+        assert!(!is_due(&[950, 5_000], schedule, 1_000), "not due according to the other backups");
         assert_eq!(surplus(vec![700, 800, 950, 5_000], 2, 1_000), [700]);
     }
 

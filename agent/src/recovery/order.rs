@@ -59,7 +59,7 @@ pub enum OrderError {
     #[error(
         "the new cluster epoch has started on this node, but its last steps failed: {0}. They are retried each time the agent starts"
     )]
-    Begun(Box<OrderError>),
+    Incomplete(Box<OrderError>),
 }
 
 fn order_path(data: &Path) -> PathBuf {
@@ -92,7 +92,7 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
     let order = serde_json::from_slice::<Order>(&text);
     let is_parsed = order.is_ok();
     let result = match order {
-        Ok(order) => follow_order(data, &stores, identity, &order),
+        Ok(order) => apply_order(data, &stores, identity, &order),
         Err(cause) => Err(IdentityError::Damaged { path: path.clone(), cause }.into()),
     };
 
@@ -102,7 +102,7 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
             let _ = std::fs::remove_file(failed_path(data));
         }
         Err(cause) if is_parsed && !stores.log().exists() => {
-            return Err(OrderError::Begun(Box::new(cause)));
+            return Err(OrderError::Incomplete(Box::new(cause)));
         }
         Err(cause) => {
             error!(%cause, "cannot start the new cluster epoch; this node stays in the old one");
@@ -122,7 +122,7 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
     Ok(())
 }
 
-fn follow_order(
+fn apply_order(
     data: &Path,
     stores: &Stores,
     identity: &mut Identity,

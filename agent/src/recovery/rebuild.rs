@@ -25,9 +25,9 @@ use crate::mesh::MeshError;
 use crate::store::StoreError;
 
 /// In `DATA`: the complete new identity, until it has replaced the old one.
-const NEXT: &str = "member.next";
+const NEXT_IDENTITY: &str = "member.next";
 /// In `DATA/member`: the new key that this node is requesting.
-const KEY: &str = "replacing.key";
+const NEW_KEY_FILE: &str = "replacing.key";
 
 /// The node cannot rejoin automatically.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub enum RebuildError {
     #[error(transparent)]
     Mesh(#[from] MeshError),
     #[error("no other node is known")]
-    Alone,
+    NoPeers,
     #[error("no leader responded within {0} s")]
     NoLeader(u64),
     #[error("the cluster rejected the request: {0}")]
@@ -80,7 +80,7 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     let others: Vec<Member> =
         identity.known.iter().filter(|member| member.name != me.name).cloned().collect();
     if others.is_empty() {
-        return Err(RebuildError::Alone);
+        return Err(RebuildError::NoPeers);
     }
 
     warn!(why, "this node's store cannot be trusted: asking to rejoin under a new identity");
@@ -89,14 +89,14 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
 
     let directory_id = stores.directory_id();
     let is_same_store = || stores.directory_id() == directory_id;
-    let new_identity = match requester::ask(identity, &key, &others, why, is_same_store).await {
+    let new_identity = match requester::request_rejoin(identity, &key, &others, why, is_same_store).await {
         Err(RebuildError::Duplicate(locations)) => {
             duplicate_members::stop_as_duplicate(&config.data, &me.name, &locations)
         }
         answer => answer?,
     };
 
-    let next = config.data.join(NEXT);
+    let next = config.data.join(NEXT_IDENTITY);
     let _ = fs::remove_dir_all(&next);
     new_identity.save_in(&next)?;
 
@@ -110,7 +110,7 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
 
 /// The key to rejoin with. It is saved before its first use, so that a retry after a lost response uses the same key.
 fn new_key(data: &Path) -> Result<String, RebuildError> {
-    let path = data.join("member").join(KEY);
+    let path = data.join("member").join(NEW_KEY_FILE);
     if let Ok(key) = fs::read_to_string(&path) {
         return Ok(key);
     }
@@ -123,7 +123,7 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
 /// Replaces the identity with the prepared one, if there is one, and moves the old store aside. Safe to
 /// repeat after a power failure at any point.
 pub fn finish(data: &Path) -> Result<(), RebuildError> {
-    let next = data.join(NEXT);
+    let next = data.join(NEXT_IDENTITY);
     let member = data.join("member");
 
     if !next.join(identity::RECORD).exists() {
@@ -136,7 +136,7 @@ pub fn finish(data: &Path) -> Result<(), RebuildError> {
         info!(kept = %kept.display(), "moved the old store aside");
     }
 
-    for name in [identity::STORE_SEEN, identity::MEMBERS, KEY] {
+    for name in [identity::STORE_SEEN, identity::MEMBERS, NEW_KEY_FILE] {
         let _ = fs::remove_file(member.join(name));
     }
 

@@ -15,7 +15,7 @@ use tracing::{Instrument, debug_span, info};
 use super::host_network::{self, Origin};
 use super::wiring::start;
 use super::{RunError, SetupResponse, membership, own_name, restore};
-use crate::backups::disaster::{self, Fetched};
+use crate::backups::disaster::{self, FetchedBackup};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -45,7 +45,7 @@ struct NewCluster {
 impl NewCluster {
     /// Saves the sealed keyring, which this node writes to the store once it is the leader.
     fn seal(&self, config: &Config) -> Result<(), RunError> {
-        let to = holders::Keys::from([(self.identity.member.node_id(), self.seal_key.public())]);
+        let to = holders::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
         let recovery = Some(self.recovery_key.public());
         let ring = Ring::seal(&self.identity.cluster, &self.secrets, &to, recovery, keyring::fresh)?;
         Ok(keyring::write_first(&config.data, &ring)?)
@@ -155,16 +155,16 @@ async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     let mut views = cluster.store.views();
     let raised = async { drop(views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await) };
     tokio::time::timeout(timing::LEADER_REQUEST, raised).await.map_err(|_| RunError::NoLeader)?;
-    let transaction = encryption::replacement(&cluster.store.view(), &Setting::encrypted());
+    let transaction = encryption::replace_setting(&cluster.store.view(), &Setting::encrypted());
     cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::First)
 }
 
 /// Where the data keys of a restored state come from.
 #[derive(Clone, Copy)]
-pub(super) enum Keys<'a> {
+pub(super) enum SealKeys<'a> {
     /// Its own keyring. Without a recovery key, they are lost.
     Recovery(Option<&'a SealKey>),
-    Repository(&'a Fetched),
+    Repository(&'a FetchedBackup),
 }
 
 pub(super) async fn restore_from_repository(
@@ -175,7 +175,8 @@ pub(super) async fn restore_from_repository(
     let state = Upload(config.data.join("uploads").join(clock::uuid()));
     let span = debug_span!("restore", backup = request.backup);
     let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
-    let (server, answer) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
+    let (server, answer) =
+        restore_cluster(config, &state, Some(name), SealKeys::Repository(&fetched)).await?;
     Ok((server, SetupResponse { backup: fetched.id().into(), ..answer }))
 }
 
@@ -183,7 +184,7 @@ pub(super) async fn restore_cluster(
     config: &Config,
     upload: &Upload,
     name: Option<String>,
-    keys: Keys<'_>,
+    keys: SealKeys<'_>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let backup = restore::Backup::read(&upload.0)?;
     let mut warnings = host_network::check(backup.network(), Origin::Cluster).await?;
@@ -198,7 +199,7 @@ pub(super) async fn restore_cluster(
 
     let mut new = generate(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
-    if let Keys::Repository(fetched) = keys {
+    if let SealKeys::Repository(fetched) = keys {
         warnings.extend(fetched.restore_images(&config.data).await?);
         warnings.extend(fetched.warnings());
         new.secrets.import_data_keys(&fetched.keys, keyring::fresh());
@@ -207,7 +208,7 @@ pub(super) async fn restore_cluster(
     }
 
     let restored = backup.restore(&config.data, &new.identity, changes.build())?;
-    if let Keys::Recovery(Some(key)) = keys {
+    if let SealKeys::Recovery(Some(key)) = keys {
         let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old = ring.open_by_recovery(&restored.cluster, key)?;
         new.secrets.import_data_keys(&old, keyring::fresh());
@@ -238,7 +239,7 @@ pub(super) async fn restore_cluster(
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
 
     answer.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
-    answer.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
+    answer.secrets_kept = Some(!matches!(keys, SealKeys::Recovery(None)));
     answer.warnings = warnings;
     answer.from = restored.cluster;
     answer.objects = Some(restored.objects);

@@ -34,7 +34,11 @@ impl Store {
     }
 
     /// The result of `work`, or `None` on timeout.
-    pub(super) async fn until<T>(&self, deadline: Deadline, work: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn with_deadline<T>(
+        &self,
+        deadline: Deadline,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let timeout = async {
             tokio::time::sleep(Duration::from_millis(deadline.0.saturating_sub(clock::millis()))).await;
             while !deadline.has_passed(self.is_worth_waiting()) {

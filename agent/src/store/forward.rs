@@ -17,7 +17,7 @@ use crate::mesh::wire::{self, Forwarded, Request, Settled};
 use crate::mesh::{Class, Mesh};
 
 /// The maximum number of commands in one write.
-const BURST: usize = 256;
+const MAX_BURST: usize = 256;
 
 type Queued = (Vec<u8>, oneshot::Sender<Attempt>);
 
@@ -25,17 +25,17 @@ type Queued = (Vec<u8>, oneshot::Sender<Attempt>);
 pub type Leader = (NodeId, u64);
 
 /// The stream to the last known leader.
-pub struct Forward {
+pub struct Forwarder {
     mesh: Mesh,
     /// The runtime that serves the streams, whichever runtime sent the first command.
     workers: Handle,
     stream: Mutex<Option<(Leader, mpsc::UnboundedSender<Queued>)>>,
 }
 
-impl Forward {
+impl Forwarder {
     /// Must be called on the runtime that is to serve the streams.
-    pub fn new(mesh: Mesh) -> Forward {
-        Forward { mesh, workers: Handle::current(), stream: Mutex::default() }
+    pub fn new(mesh: Mesh) -> Forwarder {
+        Forwarder { mesh, workers: Handle::current(), stream: Mutex::default() }
     }
 
     /// Proposes at the leader, and waits for the outcome or the end of the stream.
@@ -88,7 +88,7 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
     let mut bytes = Vec::new();
     loop {
         tokio::select! {
-            count = queued.recv_many(&mut burst, BURST) => {
+            count = queued.recv_many(&mut burst, MAX_BURST) => {
                 if count == 0 {
                     break;
                 }

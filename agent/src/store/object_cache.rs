@@ -19,7 +19,7 @@ type Read<T> = dyn Fn(&Object) -> Option<T> + Send + Sync;
 pub struct ObjectCache<T> {
     prefix: String,
     read: Box<Read<T>>,
-    found: BTreeMap<Key, T>,
+    values: BTreeMap<Key, T>,
     seen: Option<Revision>,
 }
 
@@ -28,42 +28,42 @@ impl<T: PartialEq> ObjectCache<T> {
         ObjectCache {
             prefix: keys::prefix(kind, None),
             read: Box::new(read),
-            found: BTreeMap::new(),
+            values: BTreeMap::new(),
             seen: None,
         }
     }
 
     pub fn get(&self, key: &Key) -> Option<&T> {
-        self.found.get(key)
+        self.values.get(key)
     }
 
     /// All of them, in the order of their keys.
     pub fn entries(&self) -> impl Iterator<Item = (&Key, &T)> {
-        self.found.iter()
+        self.values.iter()
     }
 
     pub fn all(&self) -> impl Iterator<Item = &T> {
-        self.found.values()
+        self.values.values()
     }
 
     /// Advances to this view. Calls `on_change` with the old and new value of each changed object.
     pub fn follow(&mut self, view: &View, mut on_change: impl FnMut(&Key, Option<&T>, Option<&T>)) {
-        for key in self.touched(view) {
+        for key in self.changed_keys(view) {
             let current = view.get(&key).and_then(shared_object).as_deref().and_then(&self.read);
-            if self.found.get(&key) == current.as_ref() {
+            if self.values.get(&key) == current.as_ref() {
                 continue;
             }
 
             let before = match current {
-                Some(current) => self.found.insert(key.clone(), current),
-                None => self.found.remove(&key),
+                Some(current) => self.values.insert(key.clone(), current),
+                None => self.values.remove(&key),
             };
-            on_change(&key, before.as_ref(), self.found.get(&key));
+            on_change(&key, before.as_ref(), self.values.get(&key));
         }
     }
 
     /// The keys that may have changed since the last view.
-    fn touched(&mut self, view: &View) -> BTreeSet<Key> {
+    fn changed_keys(&mut self, view: &View) -> BTreeSet<Key> {
         let prefix = self.prefix.as_bytes();
         let seen = self.seen.replace(view.revision()).filter(|seen| *seen <= view.revision());
         match seen.map(|seen| view.changes(seen)) {
@@ -73,7 +73,7 @@ impl<T: PartialEq> ObjectCache<T> {
             }
             _ => {
                 let stored = view.prefix(prefix, None).map(|entry| entry.key().to_vec());
-                stored.chain(self.found.keys().cloned()).collect()
+                stored.chain(self.values.keys().cloned()).collect()
             }
         }
     }

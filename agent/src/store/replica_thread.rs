@@ -26,7 +26,7 @@ use crate::clock;
 use crate::mesh::{Mesh, Timers};
 
 /// The most requests in one round, so that a flood of them cannot delay heartbeats.
-const ROUND_REQUESTS: usize = 2_048;
+const MAX_REQUESTS_PER_ROUND: usize = 2_048;
 
 /// The leader, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -121,7 +121,7 @@ pub fn start(
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
 
-    let thread = Thread {
+    let thread = ReplicaDriver {
         replica,
         disk_jobs,
         views: view_sender,
@@ -133,11 +133,11 @@ pub fn start(
         disk_full: full_sender,
         disk_hangs: hang_sender,
         job_timer: JobTimer::default(),
-        sends: send_raft,
-        distrusted: on_untrusted,
+        send_raft,
+        on_untrusted,
         proposals: HashMap::new(),
         reads: HashMap::new(),
-        next: 1,
+        next_id: 1,
         ticks: Ticks::new(clock::millis()),
         received_message: false,
         is_leader: false,
@@ -180,7 +180,7 @@ fn open_replica(
     }
 }
 
-struct Thread {
+struct ReplicaDriver {
     replica: Replica<FileDisk>,
     disk_jobs: Sender<DiskJob<FileDisk>>,
     views: watch::Sender<View>,
@@ -193,12 +193,12 @@ struct Thread {
     disk_full: watch::Sender<bool>,
     disk_hangs: watch::Sender<bool>,
     job_timer: JobTimer,
-    sends: RaftSender,
-    distrusted: OnUntrusted,
+    send_raft: RaftSender,
+    on_untrusted: OnUntrusted,
     /// The callers that are waiting for an outcome, each with its deadline (in milliseconds of the clock).
     proposals: HashMap<u64, (u64, oneshot::Sender<Outcome>)>,
     reads: HashMap<u64, oneshot::Sender<Result<(), String>>>,
-    next: u64,
+    next_id: u64,
     ticks: Ticks,
     /// Whether this round's batch contains a message from a member.
     received_message: bool,
@@ -216,7 +216,7 @@ async fn yield_twice() {
     }
 }
 
-impl Thread {
+impl ReplicaDriver {
     async fn run(mut self, mut requests: UnboundedReceiver<ReplicaRequest>, timers: Timers) {
         let mut alarm = timers.after(Duration::ZERO);
         // A sole voter elects itself in its first round.
@@ -227,7 +227,7 @@ impl Thread {
             let wait = Duration::from_millis(self.ticks.wait(now));
             let due = self.replica.due().map(|due| Duration::from_millis(due.0.saturating_sub(now)));
             let wait = due.map_or(wait, |due| wait.min(due));
-            self.ticks.listen(now, wait.as_millis() as u64);
+            self.ticks.start_waiting(now, wait.as_millis() as u64);
 
             if due.is_some_and(|due| due.is_zero()) && requests.is_empty() {
                 // No timer, because even the shortest takes a millisecond or two.
@@ -243,7 +243,7 @@ impl Thread {
                 match request {
                     Some(Some(ReplicaRequest::Stop) | None) => return,
                     Some(Some(request)) => {
-                        if self.ticks.woke(clock::millis()) {
+                        if self.ticks.stop_waiting(clock::millis()) {
                             yield_twice().await;
                         }
 
@@ -254,7 +254,7 @@ impl Thread {
                 }
             }
 
-            for _ in 1..ROUND_REQUESTS {
+            for _ in 1..MAX_REQUESTS_PER_ROUND {
                 match requests.try_recv() {
                     Ok(ReplicaRequest::Stop) => return,
                     Ok(request) => self.handle_request(request),
@@ -264,7 +264,7 @@ impl Thread {
 
             let now = clock::millis();
             let received_message = std::mem::take(&mut self.received_message);
-            let passed = self.ticks.after(now, received_message, self.is_leader);
+            let passed = self.ticks.after_input(now, received_message, self.is_leader);
             self.tick(now, passed);
             self.round().await;
 
@@ -277,7 +277,7 @@ impl Thread {
 
     /// A timer is due and no request is pending, so first let the connections deliver what has arrived.
     async fn poll_connections(&mut self, requests: &UnboundedReceiver<ReplicaRequest>) {
-        self.ticks.woke(clock::millis());
+        self.ticks.stop_waiting(clock::millis());
         yield_twice().await;
         if !requests.is_empty() {
             self.count_silence();
@@ -287,7 +287,7 @@ impl Thread {
     /// Applies the ticks of the silence that preceded a new input.
     fn count_silence(&mut self) {
         let now = clock::millis();
-        let silent = self.ticks.before(now);
+        let silent = self.ticks.before_input(now);
         self.tick(now, silent);
     }
 
@@ -370,15 +370,15 @@ impl Thread {
     fn fail(&self, fatal: &Fatal) -> ! {
         error!(%fatal, "the store has failed; the agent is exiting to avoid serving wrong data");
         if let Fatal::RolledBack { .. } = fatal {
-            (self.distrusted)(&fatal.to_string());
+            (self.on_untrusted)(&fatal.to_string());
         }
         std::process::exit(70);
     }
 
     fn handle_request(&mut self, request: ReplicaRequest) {
         let now = Millis(clock::millis());
-        let id = self.next;
-        self.next += 1;
+        let id = self.next_id;
+        self.next_id += 1;
 
         match request {
             ReplicaRequest::Input(input) => {
@@ -416,7 +416,7 @@ impl Thread {
     fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Send { to, bytes, bulk } => {
-                (self.sends)(Outgoing { to, bytes, bulk });
+                (self.send_raft)(Outgoing { to, bytes, bulk });
             }
             Effect::Answer { id, outcome } => {
                 if let Some((_, reply)) = self.proposals.remove(&id.0) {

@@ -9,7 +9,7 @@ use crate::timing;
 /// Runs while this node is the leader.
 pub async fn run(store: &Store) {
     loop {
-        tokio::time::sleep(timing::END_SESSIONS).await;
+        tokio::time::sleep(timing::SESSION_CLEANUP_INTERVAL).await;
         let view = store.view();
         let members: Vec<_> = in_view(&view).iter().map(Member::node_id).collect();
         let ended = store.close_sessions_of_non_members(&view, &members).await;

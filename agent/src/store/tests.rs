@@ -76,7 +76,7 @@ async fn a_woken_driver_sees_the_state_that_woke_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn drivers_never_fall_behind_the_history_however_large_stream_values_are() {
+async fn drivers_keep_up_with_large_stream_values() {
     let alone = testing::alone("store-drivers-behind").await;
     // The history does not shrink gradually: one large value displaces all the small ones.
     for at in 0..200 {

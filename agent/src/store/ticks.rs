@@ -18,14 +18,14 @@ pub struct Ticks {
     last: u64,
     last_message: u64,
     /// When the thread last stopped waiting for input, and when its current wait is due to end.
-    listened: u64,
-    until: u64,
+    last_woke: u64,
+    wait_ends: u64,
     stalled: bool,
 }
 
 impl Ticks {
     pub fn new(now: u64) -> Ticks {
-        Ticks { last: now, last_message: 0, listened: now, until: now, stalled: false }
+        Ticks { last: now, last_message: 0, last_woke: now, wait_ends: now, stalled: false }
     }
 
     /// Milliseconds until the next ticks are due.
@@ -36,27 +36,27 @@ impl Ticks {
     }
 
     /// The thread starts waiting for input, for at most `wait` milliseconds.
-    pub fn listen(&mut self, now: u64, wait: u64) {
-        self.stalled = now > self.listened + TICK_MS;
-        self.until = now + wait;
+    pub fn start_waiting(&mut self, now: u64, wait: u64) {
+        self.stalled = now > self.last_woke + TICK_MS;
+        self.wait_ends = now + wait;
     }
 
     /// The thread stops waiting. Returns whether it was stalled, either before the wait or beyond its end.
-    pub fn woke(&mut self, now: u64) -> bool {
-        self.listened = now;
-        self.stalled |= now > self.until + TICK_MS;
+    pub fn stop_waiting(&mut self, now: u64) -> bool {
+        self.last_woke = now;
+        self.stalled |= now > self.wait_ends + TICK_MS;
         self.stalled
     }
 
     /// Input has arrived. Returns the ticks to apply before it: those of a silence during which the thread
     /// was not stalled.
-    pub fn before(&mut self, now: u64) -> u64 {
+    pub fn before_input(&mut self, now: u64) -> u64 {
         if self.stalled { 0 } else { self.take_elapsed(now) }
     }
 
     /// All input has been handled. Returns the ticks to apply now. `received` says whether a member sent a
     /// message. A leader's ticks drive its heartbeats, so they are not discarded.
-    pub fn after(&mut self, now: u64, received: bool, is_leader: bool) -> u64 {
+    pub fn after_input(&mut self, now: u64, received: bool, is_leader: bool) -> u64 {
         if received {
             self.last_message = now;
         }
@@ -82,15 +82,15 @@ mod tests {
     /// A follower that has just heard from its leader.
     fn idle_follower() -> Ticks {
         let mut ticks = Ticks::new(0);
-        ticks.listen(0, 0);
-        ticks.woke(0);
-        ticks.after(0, true, false);
+        ticks.start_waiting(0, 0);
+        ticks.stop_waiting(0);
+        ticks.after_input(0, true, false);
         ticks
     }
 
     fn listened(ticks: &mut Ticks, from: u64, wait: u64, to: u64) -> bool {
-        ticks.listen(from, wait);
-        ticks.woke(to)
+        ticks.start_waiting(from, wait);
+        ticks.stop_waiting(to)
     }
 
     #[test]
@@ -99,36 +99,36 @@ mod tests {
         let wait = ticks.wait(0);
         assert_eq!(wait, HEARTBEAT_MS);
         assert!(!listened(&mut ticks, 0, wait, 174));
-        assert_eq!(ticks.before(174), 6);
-        assert_eq!(ticks.after(174, true, false), 0, "no tick brings the election forward");
+        assert_eq!(ticks.before_input(174), 6);
+        assert_eq!(ticks.after_input(174, true, false), 0, "no tick brings the election forward");
     }
 
     #[test]
     fn an_alarm_that_is_a_little_late_loses_no_time() {
         let mut ticks = idle_follower();
         assert!(!listened(&mut ticks, 0, 175, 190));
-        assert_eq!(ticks.after(190, false, false), 7);
+        assert_eq!(ticks.after_input(190, false, false), 7);
 
         let wait = ticks.wait(190);
         assert!(!listened(&mut ticks, 190, wait, 201));
-        assert_eq!(ticks.after(201, false, false), 1);
+        assert_eq!(ticks.after_input(201, false, false), 1);
     }
 
     #[test]
     fn a_stall_is_not_silence_if_a_message_arrived_meanwhile() {
         let mut ticks = idle_follower();
         assert!(listened(&mut ticks, 0, 175, 2_000));
-        assert_eq!(ticks.before(2_000), 0);
-        assert_eq!(ticks.after(2_000, true, false), 0);
+        assert_eq!(ticks.before_input(2_000), 0);
+        assert_eq!(ticks.after_input(2_000, true, false), 0);
         assert!(!listened(&mut ticks, 2_000, 175, 2_050));
-        assert_eq!(ticks.before(2_050), 2, "ticks count again after the stall");
+        assert_eq!(ticks.before_input(2_050), 2, "ticks count again after the stall");
     }
 
     #[test]
     fn a_stall_without_messages_counts_only_a_few_ticks() {
         let mut ticks = idle_follower();
         assert!(listened(&mut ticks, 0, 175, 2_000));
-        assert_eq!(ticks.after(2_000, false, false), MAX_TICKS);
+        assert_eq!(ticks.after_input(2_000, false, false), MAX_TICKS);
     }
 
     #[test]
@@ -139,8 +139,8 @@ mod tests {
 
             // The next round takes 150 ms, and a local request is pending when it ends.
             assert!(listened(&mut ticks, 160, 15, 160));
-            assert_eq!(ticks.before(160), 0);
-            assert_eq!(ticks.after(160, received, false), if received { 0 } else { 6 });
+            assert_eq!(ticks.before_input(160), 0);
+            assert_eq!(ticks.after_input(160, received, false), if received { 0 } else { 6 });
         }
     }
 
@@ -148,8 +148,8 @@ mod tests {
     fn a_leader_that_was_late_sends_its_heartbeat() {
         let mut ticks = idle_follower();
         assert!(listened(&mut ticks, 0, 100, 400));
-        assert_eq!(ticks.before(400), 0);
-        assert_eq!(ticks.after(400, true, true), MAX_TICKS);
+        assert_eq!(ticks.before_input(400), 0);
+        assert_eq!(ticks.after_input(400, true, true), MAX_TICKS);
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
         for now in [175, 350] {
             assert_eq!(ticks.wait(now - 175), 175);
             assert!(!listened(&mut ticks, now - 175, 175, now));
-            assert_eq!(ticks.after(now, false, false), BATCH_TICKS);
+            assert_eq!(ticks.after_input(now, false, false), BATCH_TICKS);
         }
 
         assert_eq!(ticks.wait(350), TICK_MS);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use agent::keyring::pki;
 use agent::keyring::seal::SealKey;
-use agent::keyring::{Ring, Secrets, public_of_text, recovery_key};
+use agent::keyring::{Ring, Secrets, public_key_from_hex, recovery_key};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nix::sys::signal::Signal;
@@ -46,7 +46,7 @@ fn own_key(world: &World, index: usize) -> (SealKey, NodeId) {
         serde_json::from_slice(&std::fs::read(member.join("identity.json")).unwrap()).unwrap();
 
     (
-        SealKey::from_bytes(public_of_text(text.trim()).unwrap()),
+        SealKey::from_bytes(public_key_from_hex(text.trim()).unwrap()),
         NodeId(identity["member"]["id"].as_u64().unwrap()),
     )
 }
@@ -146,7 +146,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     });
 
     let (bytes, ring, cluster) = backup(&world, 0);
-    let holder = ring.held().into_keys().next().unwrap();
+    let holder = ring.holders().into_keys().next().unwrap();
     let holder = (0..4).map(|index| own_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
     let secrets = ring.open(&cluster, holder.1, &holder.0).unwrap();
     assert!(secrets.generation() > 1);

@@ -165,7 +165,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
 
     let claims = spec.claims(view, clock::agreed(), clock::uuid())?;
     let ring = Ring::in_view(view).ok_or_else(|| unavailable(&OpenError::Absent))?;
-    if ring.held().contains_key(&keyring.cluster.me()) {
+    if ring.holders().contains_key(&keyring.cluster.me()) {
         return sign(keyring, &ring, &claims);
     }
 
@@ -173,7 +173,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
     let request = Request::SignToken(serde_json::to_vec(&request).unwrap_or_default());
     let suspects = keyring.cluster.suspects();
     let leader = keyring.cluster.store.leader();
-    let mut holders: Vec<NodeId> = ring.held().into_keys().collect();
+    let mut holders: Vec<NodeId> = ring.holders().into_keys().collect();
     holders.sort_by_key(|holder| (suspects.contains(holder), Some(*holder) != leader));
 
     let mut failure = unavailable(&"no node that can open the keyring is reachable");

@@ -11,7 +11,7 @@ use super::claims::{Claims, DIGEST_FIELD, ISSUER, Reference, digest};
 use super::issue::{BoundKind, TokenSpec};
 use super::verify::{Rejection, Verifier};
 use super::*;
-use crate::keyring::holders::Keys;
+use crate::keyring::holders::SealKeys;
 use crate::keyring::token_key::TokenKey;
 use crate::keyring::{self, Ring, Secrets};
 use crate::store::TransactionBuilder;
@@ -27,7 +27,7 @@ struct Fixture {
 fn new_key() -> (TokenKey, Vec<u8>) {
     let mut secrets = Secrets::new(String::new(), [1; 32]);
     secrets.ensure_token_key();
-    let ring = Ring::seal("c", &secrets, &Keys::new(), None, keyring::fresh).unwrap();
+    let ring = Ring::seal("c", &secrets, &SealKeys::new(), None, keyring::fresh).unwrap();
     let key = TokenKey::from_pem(secrets.service_account_key.as_ref().unwrap()).unwrap();
     (key, serde_json::to_vec(&ring).unwrap())
 }

@@ -31,7 +31,7 @@ fn off_by(offset_ms: i64) -> Suspicion {
 }
 
 #[test]
-fn a_voter_that_differs_from_the_others_uses_their_time_as_soon_as_it_jumps() {
+fn jumping_clock_yields_to_the_voters_at_once() {
     let comparison = comparison(1, &[None, Some(0), Some(0)]);
 
     let close = comparison.judge(at(59_000));

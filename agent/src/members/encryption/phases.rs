@@ -106,15 +106,15 @@ impl Setting {
         first.flat_map(|port| [port, port.saturating_add(1)]).collect()
     }
 
-    fn then(&self, phase: Phase) -> Setting {
+    fn with_next_phase(&self, phase: Phase) -> Setting {
         Setting { serial: self.serial + 1, phase }
     }
 
     /// The setting that follows once every node has confirmed this one.
     pub fn next(&self) -> Option<Setting> {
         match self.phase {
-            Phase::Prepare { from, to } => Some(self.then(Phase::Switch { from, to })),
-            Phase::Switch { to, .. } => Some(self.then(Phase::Only { to })),
+            Phase::Prepare { from, to } => Some(self.with_next_phase(Phase::Switch { from, to })),
+            Phase::Switch { to, .. } => Some(self.with_next_phase(Phase::Only { to })),
             Phase::Only { .. } => None,
         }
     }
@@ -129,7 +129,7 @@ impl Setting {
         }
 
         let id = self.serial + 1;
-        let begin = |to| Ok(self.then(Phase::Prepare { from: self.target(), to }));
+        let begin = |to| Ok(self.with_next_phase(Phase::Prepare { from: self.target(), to }));
         match (action, self.accepts().as_slice()) {
             (On | Rotate, [Some(_), Some(_)]) | (On, [.., Some(_)]) | (Off, [.., None]) => Ok(*self),
             (On, [None]) => {
@@ -146,9 +146,9 @@ impl Setting {
     fn reversed(&self) -> Result<Setting, Refusal> {
         match self.phase {
             // No node sends on the new transport yet.
-            Phase::Prepare { from, .. } => Ok(self.then(Phase::Only { to: from })),
+            Phase::Prepare { from, .. } => Ok(self.with_next_phase(Phase::Only { to: from })),
             // Every node still accepts both.
-            Phase::Switch { from, to } => Ok(self.then(Phase::Switch { from: to, to: from })),
+            Phase::Switch { from, to } => Ok(self.with_next_phase(Phase::Switch { from: to, to: from })),
             Phase::Only { .. } => Err(Refusal::NothingToCancel),
         }
     }

@@ -15,7 +15,7 @@ use crate::store::Store;
 use crate::timing;
 
 /// How many voters are asked to relay a request that the node did not answer.
-const RELAYS: usize = 2;
+const MAX_RELAYS: usize = 2;
 
 /// The progress of those nodes that respond.
 pub async fn collect(cluster: &Cluster, view: &View, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Progress> {
@@ -24,9 +24,9 @@ pub async fn collect(cluster: &Cluster, view: &View, nodes: Vec<NodeId>) -> BTre
     }
 
     let responses = nodes.into_iter().map(async |node| {
-        let progress = match ask(cluster, node).await {
+        let progress = match query(cluster, node).await {
             Some(progress) => progress,
-            None => ask_through_voters(cluster, view, node).await?,
+            None => query_through_voters(cluster, view, node).await?,
         };
         Some((node, progress))
     });
@@ -42,24 +42,24 @@ pub async fn collect(cluster: &Cluster, view: &View, nodes: Vec<NodeId>) -> BTre
 
 /// Responds to [`Request::Progress`].
 pub async fn answer(cluster: &Cluster, node: NodeId) -> Response {
-    ask(cluster, node).await.map_or(Response::NotYet, Response::Progress)
+    query(cluster, node).await.map_or(Response::NotYet, Response::Progress)
 }
 
-async fn ask(cluster: &Cluster, node: NodeId) -> Option<Progress> {
+async fn query(cluster: &Cluster, node: NodeId) -> Option<Progress> {
     if node == cluster.me() {
-        return Some(own(&cluster.store).await);
+        return Some(local_progress(&cluster.store).await);
     }
     request(cluster, node, node, timing::PROGRESS_REQUEST.get()).await
 }
 
-async fn ask_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> Option<Progress> {
+async fn query_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> Option<Progress> {
     let suspects = cluster.suspects();
     let voters = view.members().voters.iter().copied();
     let relays = voters.filter(|voter| *voter != node && *voter != cluster.me() && !suspects.contains(voter));
 
     let limit = 2 * timing::PROGRESS_REQUEST.get();
     let relayed = |relay| Box::pin(async move { request(cluster, relay, node, limit).await.ok_or(()) });
-    let requests: Vec<_> = relays.take(RELAYS).map(relayed).collect();
+    let requests: Vec<_> = relays.take(MAX_RELAYS).map(relayed).collect();
     if requests.is_empty() {
         return None;
     }
@@ -75,7 +75,7 @@ async fn request(cluster: &Cluster, to: NodeId, node: NodeId, limit: Duration) -
     }
 }
 
-async fn own(store: &Store) -> Progress {
+async fn local_progress(store: &Store) -> Progress {
     // A stalled disk can block the replica's thread during a snapshot, and the response must not depend on it.
     let limit = timing::PROGRESS_REQUEST.get() / 4;
     let is_loading_snapshot = timeout(limit, store.is_loading_snapshot()).await.unwrap_or(false);

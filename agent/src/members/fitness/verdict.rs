@@ -26,7 +26,7 @@ const RECOVERY_MS: u64 = 10_000;
 /// A node is asked for its progress once it has not confirmed an entry for this long.
 const ASK_AFTER_MS: u64 = 2_000;
 /// The most that one round counts. After a longer gap, it was the leader that did not run.
-const LONGEST_ROUND_MS: u64 = 5_000;
+const MAX_ROUND_MS: u64 = 5_000;
 
 /// The evidence of one round.
 #[derive(Debug, Clone)]
@@ -118,7 +118,7 @@ impl Fitness {
     /// `now` is in milliseconds of the driver's monotonic clock.
     pub fn handle(&mut self, now: u64, round: &Round) -> Vec<Effect> {
         let elapsed = now.saturating_sub(self.last_round.replace(now).unwrap_or(now));
-        self.now += (elapsed / u64::from(round.timeout_factor.max(1))).min(LONGEST_ROUND_MS);
+        self.now += (elapsed / u64::from(round.timeout_factor.max(1))).min(MAX_ROUND_MS);
         self.nodes.retain(|id, _| round.nodes.contains_key(id));
 
         let network_faults = network_faults(&round.nodes);

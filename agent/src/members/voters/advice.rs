@@ -17,48 +17,48 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option
     };
     let members = view.members();
 
-    Votes { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
+    VoterSets { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
         eligible(view),
         has_leader,
         name,
     )
 }
 
-struct Votes<'a> {
+struct VoterSets<'a> {
     voters: &'a [NodeId],
     /// The previous voters during a joint configuration, of which a majority is needed too.
     outgoing: &'a [NodeId],
     alive: &'a BTreeSet<NodeId>,
 }
 
-impl Votes<'_> {
+impl VoterSets<'_> {
     fn sets(&self) -> impl Iterator<Item = &[NodeId]> {
         [self.voters, self.outgoing].into_iter().filter(|set| !set.is_empty())
     }
 
-    fn up(&self, set: &[NodeId]) -> usize {
+    fn alive_count(&self, set: &[NodeId]) -> usize {
         set.iter().filter(|id| self.alive.contains(id)).count()
     }
 
     /// The live voters without which a set would lose its majority.
     fn indispensable(&self) -> BTreeSet<NodeId> {
-        let tight = self.sets().filter(|set| self.up(set).saturating_sub(1) * 2 <= set.len());
+        let tight = self.sets().filter(|set| self.alive_count(set).saturating_sub(1) * 2 <= set.len());
         tight.flatten().copied().filter(|id| self.alive.contains(id)).collect()
     }
 
     fn advice(&self, eligible: usize, has_leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
         let names = |ids: BTreeSet<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(" or ");
         let is_changing = !self.outgoing.is_empty();
-        let alive = self.up(self.voters);
+        let alive = self.alive_count(self.voters);
 
-        if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
+        if let Some(set) = self.sets().find(|set| self.alive_count(set) * 2 <= set.len()) {
             let during = if is_changing { " during a change of voters" } else { "" };
             return Some(format!(
                 "{} of {} voters are reachable{during}, which is not a quorum: writes fail and fenced pods \
                  pause. Other running pods continue, but a rebooted node starts at most its DaemonSet pods and the \
                  containers that cannot move. Start or reconnect the other voters; if they are permanently lost and \
                  no other node shows a leader, run 'skein cluster recover' for instructions",
-                self.up(set),
+                self.alive_count(set),
                 set.len()
             ));
         }
@@ -103,7 +103,7 @@ mod tests {
         let voters = ids(voters);
         let outgoing = ids(outgoing);
         let alive = ids(alive).into_iter().collect();
-        let votes = Votes { voters: &voters, outgoing: &outgoing, alive: &alive };
+        let votes = VoterSets { voters: &voters, outgoing: &outgoing, alive: &alive };
         votes.advice(eligible, true, |id| format!("host{}", id.0)).unwrap_or_default()
     }
 

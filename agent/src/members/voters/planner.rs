@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_store::autopilot::{Autopilot, Candidate, Next};
 use raft_store::{MemberChange, Millis, NodeId, Status};
 
-use crate::keyring::holders::Keys;
+use crate::keyring::holders::SealKeys;
 
 /// The polling interval while a change is in progress. A learner catches up without any change to the state.
 pub const INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +22,7 @@ pub struct Situation<'a> {
     pub status: &'a Status,
     pub members: &'a [Candidate],
     /// The nodes that the keyring is sealed to.
-    pub held: &'a Keys,
+    pub holders: &'a SealKeys,
     /// The nodes that have announced a full disk. Their Nodes report it too, but only if that could still be written.
     pub full_disks: &'a BTreeSet<NodeId>,
     /// The operator's fixed number of voters.
@@ -66,7 +66,8 @@ impl Planner {
         let responds = |id| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
         let is_available =
             |id| if status.voters.contains(&id) { responds(id) } else { !self.autopilot.rests(id) };
-        let members = preferring_holders(&members, situation.held, status.id, &status.voters, is_available);
+        let members =
+            preferring_holders(&members, situation.holders, status.id, &status.voters, is_available);
 
         let next = self.autopilot.next(now, &members, situation.pinned, status);
         Proposal { next, is_settled: is_settled(status, &members) }
@@ -123,7 +124,7 @@ fn is_settled(status: &Status, members: &[Candidate]) -> bool {
 /// a voter.
 fn preferring_holders(
     members: &[Candidate],
-    holders: &Keys,
+    holders: &SealKeys,
     leader: NodeId,
     voters: &[NodeId],
     is_available: impl Fn(NodeId) -> bool,

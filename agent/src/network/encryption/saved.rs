@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::{self, IdentityError, pki};
 use crate::keyring::seal::SealKey;
-use crate::keyring::{fresh, public_of_text};
+use crate::keyring::{fresh, public_key_from_hex};
 use crate::members::encryption::phases::Setting;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Saved {
     }
 
     pub fn key(&self, generation: u64) -> Option<SealKey> {
-        self.keys.get(&generation).and_then(|text| public_of_text(text)).map(SealKey::from_bytes)
+        self.keys.get(&generation).and_then(|text| public_key_from_hex(text)).map(SealKey::from_bytes)
     }
 
     /// The public keys in hex, by generation.

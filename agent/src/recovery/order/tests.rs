@@ -36,7 +36,7 @@ fn identity(data: &Path) -> Identity {
 }
 
 /// A store with two members and one object.
-fn store(data: &Path, identity: &Identity) {
+fn create_store(data: &Path, identity: &Identity) {
     let disk = FileDisk::open(&data.join("store").join("log")).unwrap();
     let mut replica = Replica::create_first(disk, config(identity, 0)).unwrap();
     replica.advance(Millis(1)).unwrap();
@@ -69,21 +69,21 @@ fn lead() -> Order {
     Order::Lead { epoch: 1 << 32, lost: vec!["b".into()], last: (1, 4), commit: 4, at: "now".into() }
 }
 
-fn opened(data: &Path, identity: &Identity) -> View {
+fn open_view(data: &Path, identity: &Identity) -> View {
     let disk = FileDisk::open(&data.join("store").join("log")).unwrap();
     Replica::open(disk, config(identity, identity.epoch)).unwrap().view()
 }
 
 #[test]
-fn a_new_epoch_starts_from_the_log_without_lost_nodes_and_keeps_the_old_store() {
+fn new_epoch_drops_lost_nodes_and_keeps_the_store() {
     let data = directory("lead");
     let mut identity = identity(&data);
-    store(&data, &identity);
+    create_store(&data, &identity);
     save(&data, &lead()).unwrap();
     execute(&data, &mut identity).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().epoch, 1 << 32);
 
-    let view = opened(&data, &identity);
+    let view = open_view(&data, &identity);
     assert_eq!(in_view(&view), [member("a", 1)]);
     assert!(view.get(b"o/thing").is_some() && view.get(b"t/token").is_none());
     assert!(view.get(b"s/recovered/1").is_some());
@@ -98,12 +98,12 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
     for cut in 0..5 {
         let data = directory(&format!("cut{cut}"));
         let before = identity(&data);
-        store(&data, &before);
+        create_store(&data, &before);
         save(&data, &lead()).unwrap();
 
         let stores = Stores::in_data_dir(&data);
         let mut identity = before.clone();
-        follow_order(&data, &stores, &mut identity, &lead()).unwrap();
+        apply_order(&data, &stores, &mut identity, &lead()).unwrap();
 
         // Undo the last steps, to simulate an interrupted attempt.
         if cut < 4 {
@@ -125,7 +125,7 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
         }
 
         execute(&data, &mut identity).unwrap();
-        let view = opened(&data, &identity);
+        let view = open_view(&data, &identity);
         assert_eq!(identity.epoch, 1 << 32, "cut {cut}");
         assert!(view.get(b"o/thing").is_some(), "cut {cut}");
         assert!(data.join("store/log.epoch-0").exists() && !order_path(&data).exists(), "cut {cut}");
@@ -138,7 +138,7 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
 fn a_following_node_moves_its_store_aside_and_waits_for_a_snapshot() {
     let data = directory("follow");
     let mut identity = identity(&data);
-    store(&data, &identity);
+    create_store(&data, &identity);
     std::fs::write(data.join("member").join("store-seen"), b"").unwrap();
 
     let members = vec![member("a", 1), member("c", 3)];

@@ -66,7 +66,7 @@ fn next(waited_ms: u64, replies: &[Reply]) -> Next {
 }
 
 /// Repeats the request until it is decided, as long as the untrusted store is still in place.
-pub(super) async fn ask(
+pub(super) async fn request_rejoin(
     identity: &Identity,
     key: &str,
     others: &[Member],
@@ -76,21 +76,21 @@ pub(super) async fn ask(
     let request = Request::Replace {
         signing_request: pki::signing_request(key)?,
         life: clock::random_u64(),
-        place: crate::members::duplicate_members::place(others),
+        place: crate::members::duplicate_members::location(others),
         why: why.to_owned(),
     };
 
     let mut keys = [identity.clone(), with_new_key(identity, key)?];
     let mut last_progress = clock::millis();
     loop {
-        let mesh = open(&keys[0], others).await?;
+        let mesh = start_mesh(&keys[0], others).await?;
         loop {
             if !is_same_store() {
                 mesh.shutdown().await;
                 return Err(RebuildError::Mounted);
             }
 
-            let replies = round(&mesh, others, &request).await;
+            let replies = request_from_all(&mesh, others, &request).await;
             if replies.contains(&Reply::NotYet) {
                 last_progress = clock::millis();
             }
@@ -151,7 +151,7 @@ fn with_new_key(identity: &Identity, key: &str) -> Result<Identity, RebuildError
 }
 
 /// Starts a temporary mesh for the request. The previous mesh may still be releasing the port.
-async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildError> {
+async fn start_mesh(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildError> {
     let credential = Credential::new(identity)?;
     let roster = Roster::default();
     roster.replace(others.iter().chain([&identity.member]).cloned().collect());
@@ -168,11 +168,11 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
         }
     }
 
-    Err(RebuildError::Alone)
+    Err(RebuildError::NoPeers)
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: all tasks are awaited here")]
-async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
+async fn request_from_all(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
     let mut tasks = tokio::task::JoinSet::new();
     for other in others {
         let mesh = mesh.clone();

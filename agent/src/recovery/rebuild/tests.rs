@@ -30,7 +30,7 @@ fn identity(id: u64) -> Identity {
     }
 }
 
-fn machine(name: &str) -> PathBuf {
+fn data_directory(name: &str) -> PathBuf {
     let data = std::env::temp_dir().join(format!("skein-rebuild-{name}-{}", std::process::id()));
     let _ = fs::remove_dir_all(&data);
     identity(1).save(&data).unwrap();
@@ -44,35 +44,35 @@ fn machine(name: &str) -> PathBuf {
     data
 }
 
-fn aside(data: &Path) -> Vec<PathBuf> {
+fn set_aside_stores(data: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(data.join("store")).unwrap().flatten().map(|entry| entry.path());
     all.filter(|path| path.to_string_lossy().contains("log.set-aside-")).collect()
 }
 
 #[test]
 fn a_new_identity_replaces_the_old_one_and_the_old_store_is_kept() {
-    let data = machine("whole");
+    let data = data_directory("whole");
     finish(&data).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().member.id, 1, "no new identity is prepared");
 
-    identity(2).save_in(&data.join(NEXT)).unwrap();
+    identity(2).save_in(&data.join(NEXT_IDENTITY)).unwrap();
     finish(&data).unwrap();
     let loaded = Identity::load(&data).unwrap().unwrap();
     assert_eq!((loaded.member.id, loaded.key.as_str()), (2, "key 2"));
     assert!(!data.join("store/log").exists() && !data.join("member/store-seen").exists());
     assert!(data.join("member/seal.key").exists(), "the node's sealing key is kept");
-    assert_eq!(fs::read_to_string(aside(&data)[0].join("log-0")).unwrap(), "store/log/log-0");
+    assert_eq!(fs::read_to_string(set_aside_stores(&data)[0].join("log-0")).unwrap(), "store/log/log-0");
 
     finish(&data).unwrap();
-    assert_eq!(aside(&data).len(), 1);
+    assert_eq!(set_aside_stores(&data).len(), 1);
 
     fs::remove_dir_all(&data).unwrap();
 }
 
 #[test]
-fn a_partial_identity_is_ignored_and_an_interrupted_replacement_is_completed() {
-    let data = machine("half");
-    let next = data.join(NEXT);
+fn replacement_survives_power_failures() {
+    let data = data_directory("half");
+    let next = data.join(NEXT_IDENTITY);
     identity(2).save_in(&next).unwrap();
     fs::remove_file(next.join(identity::RECORD)).unwrap();
     finish(&data).unwrap();
@@ -86,7 +86,7 @@ fn a_partial_identity_is_ignored_and_an_interrupted_replacement_is_completed() {
     finish(&data).unwrap();
     let loaded = Identity::load(&data).unwrap().unwrap();
     assert_eq!((loaded.member.id, loaded.certificate.as_str()), (2, "certificate 2"));
-    assert_eq!(aside(&data).len(), 1);
+    assert_eq!(set_aside_stores(&data).len(), 1);
 
     fs::remove_dir_all(&data).unwrap();
 }

@@ -44,7 +44,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
             check_port(port.unwrap_or(phases::DEFAULT_PORT), cluster.network().vxlan_port, &in_view(&view))?;
         }
 
-        match cluster.store.transact(encryption::replacement(&view, &new), None).await {
+        match cluster.store.transact(encryption::replace_setting(&view, &new), None).await {
             Ok(_) => return status(cluster).await,
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),

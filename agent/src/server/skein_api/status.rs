@@ -147,7 +147,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
 fn keyring(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
     let ring = Ring::in_view(view);
     KeyringStatus {
-        holders: ring.iter().flat_map(|ring| ring.held().into_keys()).map(&name).collect(),
+        holders: ring.iter().flat_map(|ring| ring.holders().into_keys()).map(&name).collect(),
         generation: ring.as_ref().map(|ring| ring.generation),
         recovery_key: ring.as_ref().is_some_and(|ring| ring.recovery().is_some()),
         note: keeper::note(view, leader, name),

@@ -192,7 +192,7 @@ impl Simulation {
 }
 
 #[test]
-fn no_death_is_stored_before_its_eviction_pause_and_every_failure_is_stored_in_the_end() {
+fn deaths_are_stored_after_their_eviction_pause() {
     let mut pauses = 0;
 
     for seed in crate::testing::seeds(40) {
@@ -212,7 +212,7 @@ fn no_death_is_stored_before_its_eviction_pause_and_every_failure_is_stored_in_t
 }
 
 #[test]
-fn the_simulation_detects_a_death_that_is_stored_after_a_failed_pause() {
+fn simulation_detects_a_death_after_a_lost_pause() {
     let fails = |seed| Simulation { hides_failed_writes: true, ..Simulation::new(seed) }.run(600).is_err();
 
     assert!(crate::testing::seeds(40).any(fails));

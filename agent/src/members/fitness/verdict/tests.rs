@@ -159,7 +159,7 @@ impl Node {
 }
 
 #[test]
-fn a_full_store_is_unfit_after_three_seconds_and_fit_ten_seconds_after_it_has_caught_up() {
+fn full_store_is_unfit_until_it_catches_up() {
     let mut model = Model::of(3);
     model.nodes[1].observation.is_store_full = true;
     assert_eq!(model.seconds_until(1, Some(Cause::StoreFull)), 4);
@@ -172,7 +172,7 @@ fn a_full_store_is_unfit_after_three_seconds_and_fit_ten_seconds_after_it_has_ca
 }
 
 #[test]
-fn a_disk_that_takes_a_minute_per_sync_is_unfit_and_stays_so_although_it_catches_up() {
+fn very_slow_disk_stays_unfit() {
     for is_busy in [true, false] {
         let mut model = Model::of(3);
         model.nodes[2].sync_ms = 60 * SECOND_MS;
@@ -202,7 +202,7 @@ fn slow_disks_snapshots_and_restarts_make_no_node_unfit() {
 }
 
 #[test]
-fn a_node_that_never_finishes_loading_or_never_responds_is_unfit_after_three_minutes() {
+fn loading_or_silent_node_is_unfit_eventually() {
     let mut model = Model::of(3);
     model.nodes[1].loading_until = u64::MAX;
     model.nodes[2].silent_until = u64::MAX;
@@ -212,7 +212,7 @@ fn a_node_that_never_finishes_loading_or_never_responds_is_unfit_after_three_min
 }
 
 #[test]
-fn the_time_in_which_the_leader_did_not_run_is_not_held_against_a_node() {
+fn leader_pause_does_not_count_against_a_node() {
     let mut model = Model::of(3);
     model.nodes[1].silent_until = model.now + 3_700 * SECOND_MS;
     model.run(10);
@@ -349,7 +349,7 @@ struct Simulation {
     /// Each node's fault, and when that began.
     faults: Vec<(Fault, u64)>,
     /// When each node last had a harmful fault.
-    last_harmed: Vec<Option<u64>>,
+    last_faulty: Vec<Option<u64>>,
     /// When each node last became unfit.
     unfit_since: Vec<u64>,
     /// When the leader last changed or lost a write.
@@ -365,7 +365,7 @@ impl Simulation {
             model: Model::of(count),
             random,
             faults: vec![(Fault::Harmless, 0); count],
-            last_harmed: vec![None; count],
+            last_faulty: vec![None; count],
             unfit_since: vec![0; count],
             last_disturbed: 0,
         }
@@ -436,9 +436,9 @@ impl Simulation {
             |what: &str| Err(format!("node {index} with {fault:?} is {verdict:?} at {now} ms: {what}"));
 
         if fault != Fault::Harmless {
-            self.last_harmed[index] = Some(now);
+            self.last_faulty[index] = Some(now);
         }
-        let had_recent_fault = self.last_harmed[index].is_some_and(|at| now - at <= LOADING_MS);
+        let had_recent_fault = self.last_faulty[index].is_some_and(|at| now - at <= LOADING_MS);
         // Its peers cannot reach a node if all of them are isolated, so that is no harmless state.
         let is_cut_off = !self.model.nodes[index].observation.unreachable_peers.is_empty();
 

@@ -29,7 +29,7 @@ struct Simulation {
     leader: NodeId,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
-    held: Keys,
+    holders: SealKeys,
     has_faults: bool,
     /// A planted bug: the driver reports the keyring as sealed when it is not.
     ignores_keyring: bool,
@@ -47,7 +47,7 @@ impl Simulation {
             timeout_factor: 1,
             nodes: (1..=nodes).map(|id| (NodeId(id), State::Fit)).collect(),
             leader: NodeId(1),
-            held: voters.iter().map(|id| (*id, [0; 32])).collect(),
+            holders: voters.iter().map(|id| (*id, [0; 32])).collect(),
             voters,
             learners: BTreeSet::new(),
             has_faults: true,
@@ -131,7 +131,7 @@ impl Simulation {
         let situation = Situation {
             status: &self.status(),
             members: &members,
-            held: &self.held,
+            holders: &self.holders,
             full_disks: &full.map(|(id, _)| *id).collect(),
             pinned: None,
             timeout_factor: self.timeout_factor,
@@ -148,13 +148,13 @@ impl Simulation {
         let proposal = self.propose();
         let is_sealed = !self.fault_one_in(2);
         if is_sealed {
-            self.held = self.voters.union(&proposal.promoting()).map(|id| (*id, [0; 32])).collect();
+            self.holders = self.voters.union(&proposal.promoting()).map(|id| (*id, [0; 32])).collect();
         }
 
         let plan = proposal.approve(is_sealed || self.ignores_keyring);
         match &plan.next {
             Next::Nothing => {}
-            Next::HandOver(successor) if self.nodes[successor] != State::Fit && self.has_better_heir() => {
+            Next::HandOver(successor) if self.nodes[successor] != State::Fit && self.has_fit_successor() => {
                 return Err(format!("leadership goes to {successor}, which is {:?}", self.nodes[successor]));
             }
             Next::HandOver(successor) => self.elect(*successor),
@@ -163,7 +163,7 @@ impl Simulation {
         Ok(plan)
     }
 
-    fn has_better_heir(&self) -> bool {
+    fn has_fit_successor(&self) -> bool {
         self.fit_voters().iter().any(|id| *id != self.leader)
     }
 
@@ -173,7 +173,7 @@ impl Simulation {
                 MemberChange::AddLearner(id) => {
                     self.learners.insert(id);
                 }
-                MemberChange::AddVoter(id) if !self.held.contains_key(&id) => {
+                MemberChange::AddVoter(id) if !self.holders.contains_key(&id) => {
                     return Err(format!("{id} is promoted, but cannot open the keyring"));
                 }
                 MemberChange::AddVoter(id) if self.nodes[&id] != State::Fit => {
@@ -205,7 +205,7 @@ impl Simulation {
 }
 
 #[test]
-fn only_fit_nodes_that_can_open_the_keyring_are_promoted_and_they_replace_the_unfit() {
+fn only_fit_keyring_holders_are_promoted() {
     let mut promotions = 0;
 
     for seed in crate::testing::seeds(40) {

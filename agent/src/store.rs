@@ -39,7 +39,7 @@ use deadline::Deadline;
 pub use decode::{
     all, decode_object, get, get_json, list, read_json, read_object, read_unversioned, shared_object,
 };
-use forward::Forward;
+use forward::Forwarder;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
 use read_batches::ReadBatches;
@@ -117,7 +117,7 @@ struct Inner {
     /// The peers' disk-full notices.
     full_disks: FullDisks,
     session_pool: SessionPool,
-    forward: Forward,
+    forward: Forwarder,
     read_batches: Arc<ReadBatches>,
     mesh: Mesh,
 }
@@ -139,7 +139,7 @@ impl Store {
             disk_full: running.disk_full,
             disk_hangs: running.disk_hangs,
             full_disks: FullDisks::default(),
-            forward: Forward::new(mesh.clone()),
+            forward: Forwarder::new(mesh.clone()),
             session_pool: SessionPool::new(me),
             read_batches: ReadBatches::new(),
             mesh,
@@ -213,7 +213,9 @@ impl Store {
     /// The nodes that are known to have a full disk.
     pub fn full_disks(&self) -> BTreeSet<NodeId> {
         let mut full = self.0.full_disks.full(clock::millis());
-        full.extend(self.0.disk_full.borrow().then_some(self.0.me));
+        if *self.0.disk_full.borrow() {
+            full.insert(self.0.me);
+        }
         full
     }
 
@@ -258,7 +260,7 @@ impl Store {
             let store = store.clone();
             async move { store.read_index().await }
         });
-        self.until(Deadline::from_now(), answer).await?.ok()
+        self.with_deadline(Deadline::from_now(), answer).await?.ok()
     }
 
     /// The local state ([`Store::local`]) once it has reached `revision`. `None` on timeout.
@@ -307,8 +309,8 @@ impl Store {
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
         let began = clock::monotonic();
-        let done = self.transact_within(transaction, epoch).await;
-        let result = match done {
+        let outcome = self.transact_within(transaction, epoch).await;
+        let result = match outcome {
             Ok(_) => "applied",
             Err(TransactError::CompareFailed { .. }) => "conflict",
             Err(_) => "failed",
@@ -316,7 +318,7 @@ impl Store {
 
         let seconds = (clock::monotonic() - began).as_secs_f64();
         crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result)]).observe(seconds);
-        done
+        outcome
     }
 
     async fn transact_within(
@@ -329,10 +331,10 @@ impl Store {
         }
 
         let deadline = Deadline::from_now();
-        let slot = self.until(deadline, self.0.session_pool.acquire()).await;
+        let slot = self.with_deadline(deadline, self.0.session_pool.acquire()).await;
         let slot = slot.flatten().ok_or_else(|| self.no_outcome_error(false))?;
 
-        let session = self.until(deadline, slot.session(|id| self.open_session(id, deadline))).await;
+        let session = self.with_deadline(deadline, slot.session(|id| self.open_session(id, deadline))).await;
         let session = session.ok_or_else(|| self.no_outcome_error(false))??;
         let command = Command::Transact { session, sequence: slot.sequence, epoch, transaction };
         let (outcome, uncertain) = self.propose_with_retries(&command, deadline).await;
@@ -375,10 +377,15 @@ impl Store {
     /// only on the leader. Sessions and members come from the same view, because a joining node is a member
     /// before it opens a session.
     pub async fn close_sessions_of_non_members(&self, view: &View, members: &[NodeId]) -> usize {
+        // An empty list means that the members are not known.
+        if members.is_empty() {
+            return 0;
+        }
+
         let is_orphaned = |session: &SessionId| session_pool::belongs_to_non_member(*session, members);
         let orphaned: Vec<SessionId> = view.sessions().filter(is_orphaned).collect();
         let mut closed = 0;
-        for session in orphaned.into_iter().filter(|_| !members.is_empty()) {
+        for session in orphaned {
             let outcome = self.propose_here(Command::CloseSession { session }).await;
             closed += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
         }
@@ -398,7 +405,7 @@ impl Store {
     async fn propose_with_retries(&self, command: &Command, deadline: Deadline) -> (Option<Outcome>, bool) {
         let mut retry = Retry::default();
         loop {
-            let attempt = self.until(deadline, self.propose(command, deadline)).await;
+            let attempt = self.with_deadline(deadline, self.propose(command, deadline)).await;
             let outcome = retry.settle(attempt.unwrap_or(Attempt::NoAnswer));
             if outcome.is_some() || deadline.has_passed(retry.uncertain() && self.is_worth_waiting()) {
                 return (outcome, retry.uncertain());
@@ -434,7 +441,7 @@ impl Store {
     /// Proposes at this node's own replica. Forwarded commands also end up here.
     pub async fn propose_here(&self, command: Command) -> Option<Outcome> {
         let deadline = Deadline::from_now();
-        self.until(deadline, self.propose_until(command, deadline)).await?
+        self.with_deadline(deadline, self.propose_until(command, deadline)).await?
     }
 
     /// Like [`Store::propose_here`], with a deadline. A command that times out may still be applied.
@@ -533,13 +540,13 @@ pub mod testing {
     use crate::identity::roster::{Member, Roster, id_of_key};
 
     /// A single-node store, with a real replica on its thread.
-    pub struct Alone {
+    pub struct SingleNodeStore {
         pub store: Store,
         mesh: Mesh,
         directory: PathBuf,
     }
 
-    impl Drop for Alone {
+    impl Drop for SingleNodeStore {
         fn drop(&mut self) {
             self.store.stop();
             self.mesh.close();
@@ -547,7 +554,7 @@ pub mod testing {
         }
     }
 
-    pub async fn alone(name: &str) -> Alone {
+    pub async fn alone(name: &str) -> SingleNodeStore {
         let alone = open(name, OpenMode::First);
         assert!(alone.store.wait_for_leader(Duration::from_secs(10)).await);
         alone.store.begin_session(None).await.unwrap();
@@ -555,11 +562,11 @@ pub mod testing {
     }
 
     /// A joining store that never receives any state.
-    pub fn joining(name: &str) -> Alone {
+    pub fn joining(name: &str) -> SingleNodeStore {
         open(name, OpenMode::Joining)
     }
 
-    fn open(name: &str, open_mode: OpenMode) -> Alone {
+    fn open(name: &str, open_mode: OpenMode) -> SingleNodeStore {
         let now = jiff::Timestamp::from_second(1_800_000_000).unwrap();
         let authority = pki::Authority::create("test").unwrap();
         let key = pki::new_key().unwrap();
@@ -603,13 +610,13 @@ pub mod testing {
         let me = identity.member.node_id();
         let seed = clock::random_u64();
         let config = Config::new(me, identity.store_id(0), seed);
-        let sends = Box::new(drop);
-        let distrusted = Box::new(|_: &str| ());
+        let send_raft = Box::new(drop);
+        let on_untrusted = Box::new(|_: &str| ());
         let log = directory.join("log");
-        let running = start(&log, config, open_mode, sends, distrusted, &mesh).unwrap();
+        let running = start(&log, config, open_mode, send_raft, on_untrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());
 
-        Alone { store, mesh, directory }
+        SingleNodeStore { store, mesh, directory }
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::BackupError;
 
 /// The tag of every snapshot that skein writes.
-pub const OURS: &str = "skein";
+pub const SKEIN_TAG: &str = "skein";
 /// The kinds of snapshots. The first two are also the names of their only files.
 pub const MANIFEST: &str = "manifest";
 pub const STATE: &str = "state";
@@ -34,7 +34,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn is_ours(&self) -> bool {
-        self.tags.iter().any(|tag| tag == OURS)
+        self.tags.iter().any(|tag| tag == SKEIN_TAG)
     }
 
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
@@ -63,7 +63,7 @@ impl Snapshot {
 }
 
 pub fn tags(cluster: &str, backup: &str, kind: &str) -> Vec<String> {
-    vec![OURS.into(), format!("cluster={cluster}"), format!("backup={backup}"), format!("kind={kind}")]
+    vec![SKEIN_TAG.into(), format!("cluster={cluster}"), format!("backup={backup}"), format!("kind={kind}")]
 }
 
 /// Everything that a backup consists of.
@@ -82,7 +82,12 @@ pub struct Manifest {
 
 impl Manifest {
     /// Fills the gaps from the previous backup, as far as its snapshots exist. Removes the blobs that it finds from `missing`.
-    pub fn take_over(&mut self, previous: &Manifest, snapshots: &[Snapshot], missing: &mut BTreeSet<Digest>) {
+    pub fn inherit_missing(
+        &mut self,
+        previous: &Manifest,
+        snapshots: &[Snapshot],
+        missing: &mut BTreeSet<Digest>,
+    ) {
         let exists = |id: &str| snapshots.iter().any(|snapshot| snapshot.id.starts_with(id));
         for volume in self.contents.volumes.iter_mut().filter(|volume| volume.copy.is_none()) {
             let earlier = previous.contents.volumes.iter().find(|earlier| earlier.name == volume.name);
@@ -108,13 +113,13 @@ impl Manifest {
         let used = copies.chain(self.blobs.keys()).chain([&self.state]);
         let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST);
         tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
-        tags.extend(used.map(|snapshot| format!("uses={}", short(snapshot))));
+        tags.extend(used.map(|snapshot| format!("uses={}", short_id(snapshot))));
         tags
     }
 }
 
 /// restic 0.14 reports only these digits of a new snapshot.
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
@@ -131,15 +136,16 @@ pub fn find<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, Bac
 }
 
 /// The newest backup, if all are of one cluster.
-pub fn only_newest(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
+pub fn newest_of_only_cluster(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
     let newest: BTreeMap<&str, &Snapshot> =
         backups(snapshots).into_iter().map(|backup| (backup.tag("cluster"), backup)).collect();
     match newest.values().collect::<Vec<_>>().as_slice() {
         [] => Err(BackupError::Invalid("the repository holds no backup".into())),
         [only] => Ok(only),
         several => {
-            let named =
-                several.iter().map(|one| format!("{} (cluster {})", one.tag("backup"), one.tag("cluster")));
+            let named = several
+                .iter()
+                .map(|backup| format!("{} (cluster {})", backup.tag("backup"), backup.tag("cluster")));
             Err(BackupError::Invalid(format!(
                 "the repository holds backups of several clusters: name one. The newest of each: {}",
                 named.collect::<Vec<_>>().join(", ")
@@ -153,7 +159,7 @@ pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &s
     let copies: BTreeSet<&str> = snapshots
         .iter()
         .filter(|snapshot| snapshot.tag("claim") == claim)
-        .map(|copy| short(&copy.id))
+        .map(|copy| short_id(&copy.id))
         .collect();
 
     backups(snapshots).into_iter().rfind(|backup| {
@@ -169,19 +175,21 @@ pub struct Removal {
     pub data: Vec<String>,
 }
 
-/// Removes these backups, and the snapshots among `may_go` that neither another backup nor a restore (`in_use`) needs.
+/// Removes these backups, and the removable snapshots that neither another backup nor a restore (`in_use`) needs.
 fn removal(
     snapshots: &[Snapshot],
     removed: &[&Snapshot],
     in_use: &[String],
-    may_go: impl Fn(&Snapshot) -> bool,
+    is_removable: impl Fn(&Snapshot) -> bool,
 ) -> Removal {
     let manifests: Vec<String> = removed.iter().map(|backup| backup.id.clone()).collect();
     let kept = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
     let used: BTreeSet<&str> =
-        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short(id))).collect();
+        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short_id(id))).collect();
     let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
-    let data = snapshots.iter().filter(|one| is_data(one) && may_go(one) && !used.contains(short(&one.id)));
+    let data = snapshots.iter().filter(|snapshot| {
+        is_data(snapshot) && is_removable(snapshot) && !used.contains(short_id(&snapshot.id))
+    });
 
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
 }
@@ -194,20 +202,20 @@ pub fn retention(
     keep: usize,
     in_use: &[String],
 ) -> Removal {
-    let mut own: Vec<_> =
-        backups(snapshots).into_iter().filter(|one| one.tag("cluster") == cluster).collect();
+    let mut expired: Vec<_> =
+        backups(snapshots).into_iter().filter(|backup| backup.tag("cluster") == cluster).collect();
 
     // A backup that is dated after the current one comes from a clock that was ahead, and must not displace newer ones.
-    let now = own.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
-    own.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
-    own.truncate(own.len().saturating_sub(keep));
-    removal(snapshots, &own, in_use, |snapshot| snapshot.tag("cluster") == cluster)
+    let now = expired.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
+    expired.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
+    expired.truncate(expired.len().saturating_sub(keep));
+    removal(snapshots, &expired, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }
 
 /// Removes one backup of any cluster.
 pub fn removal_of(snapshots: &[Snapshot], backup: &Snapshot, in_use: &[String]) -> Removal {
     let is_part = |snapshot: &Snapshot| {
-        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short(&snapshot.id))
+        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short_id(&snapshot.id))
     };
     removal(snapshots, &[backup], in_use, is_part)
 }
@@ -246,7 +254,7 @@ mod tests {
             let contents =
                 BackupContents { id, cluster: cluster.into(), volumes: vec![volume], ..Default::default() };
             let mut manifest = Manifest { contents, state, ..Manifest::default() };
-            manifest.take_over(&self.previous, &self.snapshots, &mut BTreeSet::new());
+            manifest.inherit_missing(&self.previous, &self.snapshots, &mut BTreeSet::new());
             self.add(format!("m{number}"), manifest.tags(0));
             self.previous = manifest;
 
@@ -254,19 +262,20 @@ mod tests {
         }
 
         fn apply(&mut self, Removal { manifests, data }: Removal) -> String {
-            self.snapshots.retain(|one| !manifests.contains(&one.id) && !data.contains(&one.id));
-            self.snapshots.iter().map(|one| one.id.as_str()).collect::<Vec<_>>().join(" ")
+            self.snapshots
+                .retain(|snapshot| !manifests.contains(&snapshot.id) && !data.contains(&snapshot.id));
+            self.snapshots.iter().map(|snapshot| snapshot.id.as_str()).collect::<Vec<_>>().join(" ")
         }
 
         fn retain(&mut self, current: &str, keep: usize, in_use: &[String]) -> String {
-            let left = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
+            let remaining = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
             assert_eq!(retention(&self.snapshots, ("a", current), keep, in_use), Removal::default());
-            left
+            remaining
         }
     }
 
     #[test]
-    fn the_last_copy_of_a_volume_outlives_any_number_of_partial_backups() {
+    fn last_volume_copy_outlives_partial_backups() {
         let mut repository = Repository::default();
         assert_eq!(repository.back_up("a", 1, true), BackupResult::Complete);
 
@@ -300,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_spares_other_clusters_unknown_snapshots_and_what_they_or_restores_use() {
+    fn retention_spares_foreign_and_used_snapshots() {
         let mut repository = Repository::default();
         repository.back_up("a", 1, true);
         repository.back_up("b", 2, false);
@@ -311,7 +320,7 @@ mod tests {
         assert_eq!(repository.retain("6", 1, &["v5".into()]), "v1 s2 m2 v3 x4 v5 s6 v6 m6");
 
         assert!(
-            only_newest(&repository.snapshots)
+            newest_of_only_cluster(&repository.snapshots)
                 .unwrap_err()
                 .to_string()
                 .contains("6 (cluster a), 2 (cluster b)")
@@ -321,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_backup_is_kept_although_an_older_one_is_dated_later() {
+    fn current_backup_is_kept_despite_later_dates() {
         let mut repository = Repository::default();
         repository.back_up("a", 9, true);
         repository.back_up("a", 1, true);
@@ -334,14 +343,14 @@ mod tests {
         repository.back_up("a", 1, true);
         repository.back_up("a", 2, false);
 
-        for (id, left) in [("1", "v1 s2 m2"), ("2", "")] {
+        for (id, remaining) in [("1", "v1 s2 m2"), ("2", "")] {
             let removal = removal_of(&repository.snapshots, find(&repository.snapshots, id).unwrap(), &[]);
-            assert_eq!(repository.apply(removal), left);
+            assert_eq!(repository.apply(removal), remaining);
         }
     }
 
     #[test]
-    fn only_missing_blobs_are_taken_over_and_only_from_snapshots_that_exist() {
+    fn missing_blobs_come_from_existing_snapshots() {
         let [a, b, c] = [b"a", b"b", b"c"].map(|bytes| Digest::of(bytes));
         let mut repository = Repository::default();
         repository.add("i1".into(), tags("a", "1", IMAGES));
@@ -349,7 +358,7 @@ mod tests {
 
         let mut manifest = Manifest::default();
         let mut missing = BTreeSet::from([b, c]);
-        manifest.take_over(&repository.previous, &repository.snapshots, &mut missing);
+        manifest.inherit_missing(&repository.previous, &repository.snapshots, &mut missing);
         assert_eq!((manifest.blobs, missing), (BTreeMap::from([("i1".into(), [b].into())]), [c].into()));
     }
 }

@@ -36,12 +36,12 @@ use crate::pods::probing;
 use crate::store::{self, read_object};
 
 /// A node is given up once it has been suspected for this long.
-const SUSPICION: Duration = Duration::from_secs(5);
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
 /// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
 const LINKS: &str = "blobs/backup";
 /// The file that lists the pods whose post-backup hook is still to run, below the data directory.
-const OWED_HOOKS: &str = "restic/hooks.json";
+const PENDING_HOOKS: &str = "restic/hooks.json";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
@@ -84,25 +84,31 @@ pub struct SavedVolumes {
 
 pub type SavedBlobs = Option<(Saved, BTreeSet<Digest>)>;
 
+struct HookFailure {
+    message: String,
+    /// The pod wants its volumes saved anyway.
+    is_tolerated: bool,
+}
+
 /// A job, and the channel for its result. The job is cancelled when the receiver is dropped.
-type Order = (Job, oneshot::Sender<Result<Value, String>>);
+type QueuedJob = (Job, Reply);
 
 /// Hands jobs to [`run`].
-pub struct Queue(mpsc::UnboundedSender<Order>);
+pub struct Queue(mpsc::UnboundedSender<QueuedJob>);
 
-pub struct Orders(mpsc::UnboundedReceiver<Order>);
+pub struct JobReceiver(mpsc::UnboundedReceiver<QueuedJob>);
 
-pub fn queue() -> (Queue, Orders) {
+pub fn queue() -> (Queue, JobReceiver) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    (Queue(sender), Orders(receiver))
+    (Queue(sender), JobReceiver(receiver))
 }
 
 /// Performs each job in a task of its own, which outlives whoever waits for it.
-pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
+pub async fn run(backups: Arc<Backups>, mut jobs: JobReceiver) {
     let recovering = backups.clone();
     clock::spawn(async move { recovering.recover().await });
 
-    while let Some((job, mut reply)) = orders.0.recv().await {
+    while let Some((job, mut reply)) = jobs.0.recv().await {
         let backups = backups.clone();
         clock::spawn(async move {
             let span = job.span();
@@ -130,9 +136,15 @@ async fn unless_cancelled<T>(
 }
 
 /// Returns when the node has been suspected for a while.
-async fn lost(mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>, node: raft_store::NodeId) {
+async fn wait_until_lost(
+    mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>,
+    node: raft_store::NodeId,
+) {
     while suspects.wait_for(|all| all.contains(&node)).await.is_ok() {
-        if tokio::time::timeout(SUSPICION, suspects.wait_for(|all| !all.contains(&node))).await.is_err() {
+        if tokio::time::timeout(SUSPICION_TIMEOUT, suspects.wait_for(|all| !all.contains(&node)))
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -140,7 +152,7 @@ async fn lost(mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>, node:
 
 impl Backups {
     /// Has a node perform a job. Dropping the future cancels it.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, node: &str, job: &Job) -> Result<T, BackupError> {
+    pub(super) async fn run_on<T: DeserializeOwned>(&self, node: &str, job: &Job) -> Result<T, BackupError> {
         let unreachable = || BackupError::Unreachable { node: node.into() };
         let id = self.cluster.roster.by_name(node).ok_or_else(unreachable)?.node_id();
         let response = if id == self.cluster.me() {
@@ -156,7 +168,7 @@ impl Backups {
 
             let response = tokio::select! {
                 response = exchange => response,
-                () = lost(self.cluster.suspects.clone(), id) => None,
+                () = wait_until_lost(self.cluster.suspects.clone(), id) => None,
             };
             if response.is_none() && is_sent && matches!(job, Job::Volumes { .. } | Job::Blobs { .. }) {
                 self.has_abandoned.store(true, Ordering::Relaxed);
@@ -202,12 +214,12 @@ impl Backups {
             Job::FindRepository => json!(self.find_repository().await?),
             Job::Prepare(repository) => json!(self.prepare(repository).await?),
             Job::Volumes { backup, revision, group } => {
-                let _alone = self.saving.lock().await;
-                let restic = self.open(&self.caught_up(revision).await?).await?;
+                let _saving = self.saving.lock().await;
+                let restic = self.open(&self.view_at_least(revision).await?).await?;
                 json!(self.save_group(&restic, &backup, &group, reply).await?)
             }
             Job::Blobs { backup, revision, blobs } => {
-                let _alone = self.saving.lock().await;
+                let _saving = self.saving.lock().await;
                 let saved = unless_cancelled(reply, self.save_blobs(&backup, revision, blobs)).await;
                 on_disk(&self.path(LINKS), files::remove_tree).await?;
                 json!(saved?)
@@ -219,7 +231,7 @@ impl Backups {
         self.cluster.config.data.join(name)
     }
 
-    async fn caught_up(&self, revision: u64) -> Result<View, BackupError> {
+    async fn view_at_least(&self, revision: u64) -> Result<View, BackupError> {
         let view = self.cluster.store.at_least(Revision(revision)).await;
         view.ok_or_else(|| BackupError::Invalid(format!("{} is behind the leader", self.cluster.name())))
     }
@@ -234,7 +246,7 @@ impl Backups {
 
         let path = Path::new(&repository.location);
         if path.is_absolute()
-            && let Some(why) = on_disk(path, |path| Ok(unsuitable(path))).await?
+            && let Some(why) = on_disk(path, |path| Ok(unsuitable_reason(path))).await?
         {
             return Err(BackupError::Invalid(format!(
                 "{} on {}: {why}",
@@ -258,12 +270,13 @@ impl Backups {
 
     /// Cleans up after an agent that was stopped during a backup.
     async fn recover(&self) {
-        let _alone = self.saving.lock().await;
+        let _saving = self.saving.lock().await;
         if let Err(error) = on_disk(&self.path(LINKS), files::remove_tree).await {
             debug!(%error, "cannot remove the links of an interrupted backup");
         }
-        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
-            self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
+
+        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(PENDING_HOOKS)) {
+            self.run_post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
         }
     }
 
@@ -287,7 +300,7 @@ impl Backups {
             return Ok(None);
         }
 
-        let restic = self.open(&self.caught_up(revision).await?).await?;
+        let restic = self.open(&self.view_at_least(revision).await?).await?;
         let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES);
 
         // A new link changes the file's ctime.
@@ -304,23 +317,24 @@ impl Backups {
         let read = |key: &String| read_object(self.cluster.store.view().get(key.as_bytes())?);
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
         let mut saved = SavedVolumes::default();
-        let mut refusal = None::<String>;
+        let mut fatal_failure = None::<String>;
 
         if !pods.is_empty() {
-            let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &owed)).await?;
+            let pending: Value = pods.iter().map(|pod| pod.0.clone()).collect();
+            on_disk(&self.path(PENDING_HOOKS), move |path| images::durable::write_json(path, &pending))
+                .await?;
         }
 
         for pod in &pods {
-            match self.hook(pod, Phase::Pre).await {
+            match self.run_hook(pod, Phase::Pre).await {
                 Ok(()) => {}
-                Err((why, true)) => saved.warnings.push(why),
-                Err((why, false)) => refusal = Some(why),
+                Err(HookFailure { message, is_tolerated: true }) => saved.warnings.push(message),
+                Err(HookFailure { message, is_tolerated: false }) => fatal_failure = Some(message),
             }
         }
 
         for name in &group.volumes {
-            let copy = match &refusal {
+            let copy = match &fatal_failure {
                 Some(why) => Err(why.clone()),
                 None => {
                     let saving = unless_cancelled(reply, self.save_volume(restic, backup, name));
@@ -330,7 +344,7 @@ impl Backups {
             saved.copies.insert(name.clone(), copy);
         }
 
-        saved.warnings.extend(self.post_hooks(&pods).await);
+        saved.warnings.extend(self.run_post_hooks(&pods).await);
         Ok(saved)
     }
 
@@ -340,38 +354,46 @@ impl Backups {
         backup: &str,
         name: &str,
     ) -> Result<VolumeCopy, BackupError> {
-        let here = || {
+        let locate = || {
             let volume = store::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
-            let path =
-                provisioned_path(&volume).filter(|_| volume_node(&volume) == Some(self.cluster.name()))?;
-            (!volume.is_deleting() || volume.finalizers().len() > 1)
-                .then(|| (PathBuf::from(path), selection::label(&volume)))
+            if volume_node(&volume) != Some(self.cluster.name()) {
+                return None;
+            }
+
+            let path = provisioned_path(&volume)?;
+            let is_removable = volume.is_deleting() && volume.finalizers().len() <= 1;
+            (!is_removable).then(|| (PathBuf::from(path), selection::label(&volume)))
         };
 
         let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let (path, claim) = here().ok_or_else(gone)?;
+        let (path, claim) = locate().ok_or_else(gone)?;
         let time = clock::agreed();
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
 
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
         // A directory that was being removed would give a copy that lacks files.
-        here().filter(|(now, _)| *now == path).map(|_| VolumeCopy { snapshot, time, bytes }).ok_or_else(gone)
+        match locate() {
+            Some((current_path, _)) if current_path == path => Ok(VolumeCopy { snapshot, time, bytes }),
+            _ => Err(gone()),
+        }
     }
 
     /// Returns the failures.
-    async fn post_hooks(&self, pods: &[Object]) -> Vec<String> {
+    async fn run_post_hooks(&self, pods: &[Object]) -> Vec<String> {
         let mut failures = Vec::new();
         for pod in pods {
-            failures.extend(self.hook(pod, Phase::Post).await.err().map(|(why, _)| why));
+            if let Err(failure) = self.run_hook(pod, Phase::Post).await {
+                failures.push(failure.message);
+            }
         }
 
-        let _ = files::remove_file(&self.path(OWED_HOOKS));
+        let _ = files::remove_file(&self.path(PENDING_HOOKS));
         failures
     }
 
-    /// Runs a pod's hook if its container is running here. A failure comes with whether the pod tolerates it.
-    async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), (String, bool)> {
+    /// Runs a pod's hook if its container is running here.
+    async fn run_hook(&self, pod: &Object, phase: Phase) -> Result<(), HookFailure> {
         let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
         let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
 
@@ -380,12 +402,13 @@ impl Backups {
                 format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
             let message = format!("{what} failed: {why:.300}");
             Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_later(&self.cluster);
-            (message, may_fail)
+            HookFailure { message, is_tolerated: may_fail }
         };
 
         let Some(hook) = hooks::of(pod, phase).map_err(|why| failed(why, false))? else { return Ok(()) };
-        let running = state.containers.iter().find(|one| {
-            one.name.as_str() == hook.container && matches!(one.status, ContainerStatus::Running(_))
+        let running = state.containers.iter().find(|container| {
+            container.name.as_str() == hook.container
+                && matches!(container.status, ContainerStatus::Running(_))
         });
         let Some(container) = running else { return Ok(()) };
 
@@ -405,7 +428,7 @@ impl Backups {
 }
 
 /// Why a directory can neither be opened as a repository nor become one.
-fn unsuitable(path: &Path) -> Option<&'static str> {
+fn unsuitable_reason(path: &Path) -> Option<&'static str> {
     let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     if path.parent().is_some_and(|parent| !parent.exists()) {
         Some("its parent directory does not exist: mount its disk, or create it")

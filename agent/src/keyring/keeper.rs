@@ -12,9 +12,9 @@ use control::features;
 use raft_store::{Epoch, Millis, NodeId, View};
 use tracing::{info, warn};
 
-use super::holders::{Holders, Inputs, Keys, Step, may_vote};
+use super::holders::{Holders, Inputs, SealKeys, Step, may_vote};
 use super::seal::{self, SealKey, SealPublic};
-use super::{KEY, OpenError, Ring, SealError, Secrets, fresh, public_of_text};
+use super::{KEY, OpenError, Ring, SealError, Secrets, fresh, public_key_from_hex};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::{Member, in_view};
@@ -25,7 +25,7 @@ use crate::timing;
 
 /// The keyring could not be changed.
 #[derive(Debug, thiserror::Error)]
-pub enum KeepError {
+pub enum KeeperError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub enum KeepError {
     #[error("the keyring could not be written: {0}")]
     Write(#[from] TransactError),
     #[error("the store has no keyring, and this node has none to write")]
-    Nothing,
+    NoKeyring,
 }
 
 /// The driver's state during one leadership term.
@@ -50,7 +50,7 @@ struct Cache {
     /// The keyring and the revision that it was read at.
     ring: Option<(u64, Arc<Ring>)>,
     /// The members' sealing keys.
-    keys: Arc<Keys>,
+    published_keys: Arc<SealKeys>,
     /// Whether the members changed.
     members: Option<PrefixChanges>,
 }
@@ -62,7 +62,7 @@ impl Cache {
             self.ring = revision.and_then(|at| Some((at, Arc::new(Ring::in_view(view)?))));
         }
         if self.members.get_or_insert_with(|| PrefixChanges::below([roster::PREFIX])).has_changed(view) {
-            self.keys = Arc::new(keys(view));
+            self.published_keys = Arc::new(published_keys(view));
         }
     }
 }
@@ -77,12 +77,12 @@ impl Keeper {
         promoting: &BTreeSet<NodeId>,
     ) -> bool {
         self.cache.refresh(view);
-        let done = match self.cache.ring.clone() {
+        let result = match self.cache.ring.clone() {
             Some((_, ring)) => self.reseal(keyring, epoch, view, &ring, promoting).await,
-            None => adopt(keyring, epoch).await.map(|()| promoting.is_empty()),
+            None => store_first_keyring(keyring, epoch).await.map(|()| promoting.is_empty()),
         };
-        match done {
-            Ok(ready) => ready,
+        match result {
+            Ok(is_ready) => is_ready,
             Err(error) => {
                 let text = error.to_string();
                 if self.last_error != text {
@@ -91,7 +91,7 @@ impl Keeper {
                 }
 
                 // A keyring that cannot be opened must not prevent adding voters.
-                matches!(error, KeepError::Open(_) | KeepError::Nothing)
+                matches!(error, KeeperError::Open(_) | KeeperError::NoKeyring)
             }
         }
     }
@@ -103,12 +103,12 @@ impl Keeper {
         view: &View,
         ring: &Ring,
         promoting: &BTreeSet<NodeId>,
-    ) -> Result<bool, KeepError> {
+    ) -> Result<bool, KeeperError> {
         let members = view.members();
         let voters = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
 
-        let keys = self.cache.keys.clone();
-        let held = ring.held();
+        let keys = self.cache.published_keys.clone();
+        let held = ring.holders();
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
             if view.version() >= features::ACCESS_CONTROL && ring.token_key().is_none() {
@@ -135,38 +135,36 @@ impl Keeper {
 }
 
 /// The sealing keys that members have published.
-fn keys(view: &View) -> Keys {
+fn published_keys(view: &View) -> SealKeys {
     let members = in_view(view);
-    members.iter().filter_map(|member| Some((member.node_id(), key_of(member)?))).collect()
+    members.iter().filter_map(|member| Some((member.node_id(), seal_key_of(member)?))).collect()
 }
 
 /// A member's sealing key, if it has published a valid one.
-pub fn key_of(member: &Member) -> Option<SealPublic> {
-    public_of_text(&member.seal_key).filter(seal::is_valid)
+pub fn seal_key_of(member: &Member) -> Option<SealPublic> {
+    public_key_from_hex(&member.seal_key).filter(seal::is_valid)
 }
 
 /// Derives the secrets of the mesh's packets from this node's sealing key.
-pub fn agreement(own: seal::SealKey) -> crate::mesh::packets::Agreement {
-    Box::new(move |member| Some(own.shared_with(&key_of(member)?)))
+pub fn agreement(seal_key: seal::SealKey) -> crate::mesh::packets::Agreement {
+    Box::new(move |member| Some(seal_key.shared_with(&seal_key_of(member)?)))
 }
 
 async fn write(
     cluster: &Cluster,
     epoch: Epoch,
-    read: Option<&View>,
+    view: Option<&View>,
     secrets: &Secrets,
-    to: &Keys,
+    holders: &SealKeys,
     recovery: Option<SealPublic>,
-) -> Result<(), KeepError> {
-    let ring = Ring::seal(&cluster.identity.cluster, secrets, to, recovery, fresh)?;
-    put(&cluster.store, epoch, read, &ring).await
+) -> Result<(), KeeperError> {
+    let ring = Ring::seal(&cluster.identity.cluster, secrets, holders, recovery, fresh)?;
+    put(&cluster.store, epoch, view, &ring).await
 }
 
-async fn put(store: &Store, epoch: Epoch, read: Option<&View>, ring: &Ring) -> Result<(), KeepError> {
-    let plan = match read.and_then(|view| view.get(KEY.as_bytes())) {
-        Some(entry) => TransactionBuilder::new().expect_revision(KEY, entry.mod_revision().0),
-        None => TransactionBuilder::new().expect_absent(KEY),
-    };
+async fn put(store: &Store, epoch: Epoch, view: Option<&View>, ring: &Ring) -> Result<(), KeeperError> {
+    let entry = view.and_then(|view| view.get(KEY.as_bytes()));
+    let plan = TransactionBuilder::new().expect_unchanged(KEY, entry);
     let plan = plan.put(KEY, serde_json::to_vec(ring).unwrap_or_default());
     let revision = store.transact(plan.build(), Some(epoch)).await?;
     let _ = store.at_least(revision).await;
@@ -175,7 +173,7 @@ async fn put(store: &Store, epoch: Epoch, read: Option<&View>, ring: &Ring) -> R
 }
 
 /// Stores the first keyring: the one that init saved, or one built from the CA key file of an older release.
-async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
+async fn store_first_keyring(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeeperError> {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
 
@@ -187,10 +185,10 @@ async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
     }
 
     let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY)) else {
-        return Err(KeepError::Nothing);
+        return Err(KeeperError::NoKeyring);
     };
 
-    let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
+    let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, None, &Secrets::new(ca_key, fresh()), &to, None).await?;
     info!("moved the CA key from its file into the keyring");
 
@@ -201,7 +199,7 @@ async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
 const OLD_CA_KEY: &str = "ca.key";
 
 /// Removes the key files whose content is now in the store.
-fn clean_up(directory: &Path) {
+fn remove_obsolete_key_files(directory: &Path) {
     for name in [FIRST_KEYRING, OLD_CA_KEY] {
         let _ = std::fs::remove_file(directory.join(name));
     }
@@ -211,22 +209,22 @@ fn clean_up(directory: &Path) {
 pub async fn publish(keyring: KeyAccess) {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
-    let own = roster::key(cluster.name());
+    let member_key = roster::key(cluster.name());
 
-    let mut changes = cluster.store.subscribe().prefix(KEY).prefix(own.as_str());
-    let mut prefix_changes = PrefixChanges::below([KEY, own.as_str()]);
-    let mut cleaned = false;
-    let mut published = false;
+    let mut changes = cluster.store.subscribe().prefix(KEY).prefix(member_key.as_str());
+    let mut prefix_changes = PrefixChanges::below([KEY, member_key.as_str()]);
+    let mut is_cleaned_up = false;
+    let mut is_published = false;
     loop {
         let view = changes.view();
-        if !cleaned && view.get(KEY.as_bytes()).is_some() {
-            clean_up(&directory);
-            cleaned = true;
+        if !is_cleaned_up && view.get(KEY.as_bytes()).is_some() {
+            remove_obsolete_key_files(&directory);
+            is_cleaned_up = true;
         }
 
-        if prefix_changes.has_changed(&view) || !published {
+        if prefix_changes.has_changed(&view) || !is_published {
             let outcome = publish_key(&keyring, &view).await;
-            published = outcome.is_ok();
+            is_published = outcome.is_ok();
             if let Err(error) = outcome {
                 tracing::debug!(%error, "this node's sealing key is not on the member list yet");
             }
@@ -244,15 +242,15 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
     let cluster = &keyring.cluster;
     let key = roster::key(cluster.name());
     let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
-    let own = pki::hex(&keyring.seal_key.public());
+    let public_key = pki::hex(&keyring.seal_key.public());
     let Some(mut member) = read_json::<Member>(entry) else { return Ok(()) };
 
     let versions = roster::own_versions();
-    if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&own, versions) {
+    if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&public_key, versions) {
         return Ok(());
     }
 
-    member.seal_key = own;
+    member.seal_key = public_key;
     member.versions = versions;
 
     let record = serde_json::to_vec(&member).unwrap_or_default();
@@ -265,15 +263,15 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
 }
 
 /// Seals the keyring to a new recovery key, which invalidates the previous one.
-pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeepError> {
+pub async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: SealPublic) -> Result<(), KeeperError> {
     let view = keyring.cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
     let secrets = keyring.open(&ring)?;
-    write(&keyring.cluster, epoch, Some(&view), &secrets, &ring.held(), Some(public)).await
+    write(&keyring.cluster, epoch, Some(&view), &secrets, &ring.holders(), Some(public)).await
 }
 
 /// Opens the keyring with the recovery key when no remaining voter can, and seals it to this leader.
-pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<(), KeepError> {
+pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<(), KeeperError> {
     let cluster = &keyring.cluster;
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
@@ -282,7 +280,7 @@ pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<
     // The previous holders are no longer voters.
     secrets.rotate(fresh(), &generations_in_use(&view));
 
-    let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
+    let to = SealKeys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, Some(&view), &secrets, &to, ring.recovery()).await?;
     info!("keyring opened with the recovery key");
 
@@ -298,7 +296,7 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
 
     let members = view.members();
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
-    let held: BTreeSet<NodeId> = ring.held().into_keys().collect();
+    let held: BTreeSet<NodeId> = ring.holders().into_keys().collect();
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
     if leader.is_some_and(|leader| !held.contains(&leader)) {
         Some(format!(

@@ -29,7 +29,7 @@ pub enum SignError {
     #[error("the cluster's CA key cannot be opened: {0}; see 'skein cluster status'")]
     Open(#[from] OpenError),
     #[error("the key in the keyring is not the CA key: the keyring was modified")]
-    Foreign,
+    KeyMismatch,
     #[error("{0}")]
     Pki(#[from] pki::PkiError),
     #[error("a node's certificate can be renewed only for its own key, name and address on the member list")]
@@ -47,7 +47,7 @@ pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
         certificate: keyring.cluster.identity.ca_certificate.clone(),
         key: secrets.ca_key.clone(),
     };
-    if authority.matches()? { Ok(authority) } else { Err(SignError::Foreign) }
+    if authority.matches()? { Ok(authority) } else { Err(SignError::KeyMismatch) }
 }
 
 /// Waits briefly for the first keyring to be stored.
@@ -112,8 +112,8 @@ pub fn renew_in(validity: (i64, i64), now: i64) -> Duration {
         return Duration::ZERO;
     }
 
-    let left = (until - from - pki::BACKDATED_S).max(0) / 3;
-    Duration::from_secs(u64::try_from(until - left - now).unwrap_or(0))
+    let margin_s = (until - from - pki::BACKDATED_S).max(0) / 3;
+    Duration::from_secs(u64::try_from(until - margin_s - now).unwrap_or(0))
 }
 
 /// Whether the `new` certificate should replace the `old` one. If the leader's clock is wrong, it may be

@@ -13,7 +13,7 @@ use crate::identity::pki::{self, Token};
 use crate::mesh::join::{self, Greeting, JoinError};
 
 /// How many members are asked for the address that they see.
-const WITNESSES: usize = 3;
+const MAX_WITNESSES: usize = 3;
 
 /// A node's addresses do not fit its network.
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +40,10 @@ pub enum AddressError {
 
 /// The configuration for `init` or `join` with this flag.
 pub fn configure(config: &Config, flag: Option<IpAddr>) -> Result<Config, AddressError> {
-    if let Some(own) = config.advertise_address.filter(|own| flag.is_some_and(|flag| flag != *own)) {
-        return Err(AddressError::Conflict(own));
+    if let Some(configured) =
+        config.advertise_address.filter(|configured| flag.is_some_and(|flag| flag != *configured))
+    {
+        return Err(AddressError::Conflict(configured));
     }
 
     let advertise_address = flag.or(config.advertise_address).map(check_advertised).transpose()?;
@@ -60,7 +62,7 @@ pub fn addresses(config: &Config, local: IpAddr) -> (IpAddr, Option<IpAddr>) {
 }
 
 fn is_local(address: IpAddr) -> bool {
-    address.is_loopback() || super::address::own().contains(&address)
+    address.is_loopback() || super::address::local_addresses().contains(&address)
 }
 
 /// Whether a node that is seen as `seen` may be listed as `advertised`. Without NAT, a machine with several
@@ -85,8 +87,8 @@ pub async fn check_join(
     match greeting.listed_as {
         // Only the path to the listed address is used after the join.
         Some(listed) if listed != dialled && (greeting.is_behind_nat || check(greeting).is_err()) => {
-            let again = join::connect(listed, token, Supported::OURS).await;
-            check(&again.map_err(|error| AddressError::Member(listed, error))?.greeting)
+            let connection = join::connect(listed, token, Supported::OURS).await;
+            check(&connection.map_err(|error| AddressError::Member(listed, error))?.greeting)
         }
         _ => check(greeting),
     }
@@ -95,12 +97,12 @@ pub async fn check_join(
 /// Checks an address for this member. It passes if any of the members asked agrees, or if none responds.
 pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), AddressError> {
     let Ok(authority) = pki::certificate_der(&cluster.identity.ca_certificate) else { return Ok(()) };
-    let token = Token { ca_hash: super::join::sha(&authority), secret: String::new() };
+    let token = Token { ca_hash: super::join::sha256(&authority), secret: String::new() };
     let suspects = cluster.suspects();
     let mut others = cluster.roster.all();
     others.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));
 
-    let verdicts = join_all(others.iter().take(WITNESSES).map(async |member| {
+    let verdicts = join_all(others.iter().take(MAX_WITNESSES).map(async |member| {
         let seen = join::connect(member.address, &token, Supported::OURS).await.ok()?.greeting.seen_as?;
         Some(compare(seen, advertised, is_local))
     }));

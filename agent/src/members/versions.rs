@@ -16,18 +16,18 @@ use crate::timing;
 pub async fn run(store: &Store, epoch: Epoch) {
     let mut views = store.objects();
     let mut prefix_changes = PrefixChanges::below([PREFIX]);
-    let mut due = true;
+    let mut is_due = true;
     loop {
         let view = views.borrow_and_update().clone();
-        due |= prefix_changes.has_changed(&view);
+        is_due |= prefix_changes.has_changed(&view);
 
-        if due {
-            due = !try_raise(store, epoch, &view).await;
+        if is_due {
+            is_due = !try_raise(store, epoch, &view).await;
         }
 
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();
-        let ended = if due {
+        let ended = if is_due {
             matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changed).await, Ok(Err(_)))
         } else {
             changed.await.is_err()
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_may_join_if_it_supports_the_cluster_version_and_otherwise_gets_advice() {
+    fn incompatible_binary_gets_upgrade_advice() {
         let binary = |oldest, newest| Supported { oldest: Version(oldest), newest: Version(newest) };
         assert_eq!(incompatibility(Version(2), binary(1, 2)), None);
         assert!(

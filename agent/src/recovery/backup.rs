@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::keys;
-use api::kinds::Kind;
 use api::skein_v1::ScheduleChange;
+use api::typed::Namespace;
 use raft_store::View;
 use raft_store::rescue::Backup;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity;
 use crate::identity::stores::free_bytes;
-use crate::store::read_json;
+use crate::store;
 
 /// The key of the backup schedule.
 pub const SETTING: &str = "s/backups";
@@ -49,7 +49,7 @@ impl Schedule {
     pub fn changed(self, change: &ScheduleChange) -> Result<Schedule, String> {
         let mut new = self;
         if let Some(text) = change.every.as_deref() {
-            new.every_s = if text == "off" { 0 } else { seconds(text)? };
+            new.every_s = if text == "off" { 0 } else { parse_interval(text)? };
         }
         if let Some(keep) = change.keep {
             new.keep = keep as usize;
@@ -63,24 +63,23 @@ impl Schedule {
 
     /// The stored schedule, or the default.
     pub fn of(view: &View) -> Schedule {
-        let entry = view.get(SETTING.as_bytes());
-        entry.and_then(read_json).unwrap_or_default()
+        store::get_json(view, SETTING).unwrap_or_default()
     }
 }
 
-fn seconds(text: &str) -> Result<u64, String> {
-    let wrong = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
-    let unit = text.chars().last().ok_or_else(wrong)?;
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
+fn parse_interval(text: &str) -> Result<u64, String> {
+    let invalid = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
+    let unit = text.chars().last().ok_or_else(invalid)?;
+    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| invalid())?;
 
     let factor = match unit {
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
 
-    number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(wrong)
+    number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(invalid)
 }
 
 /// Creates a backup of `view` on a blocking thread, because a large state takes a while. The store keeps running.
@@ -99,13 +98,13 @@ pub async fn run(cluster: Arc<Cluster>) {
         let schedule = Schedule::of(&view);
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
-        let is_ours = initialized && view.members().is_voter(cluster.me());
+        let is_responsible = initialized && view.members().is_voter(cluster.me());
 
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.
         let newest = cluster.store.linearizable();
-        let failed =
-            is_ours && !backups.create_if_due(schedule, cluster.identity.cluster_id(), newest, now).await;
+        let failed = is_responsible
+            && !backups.create_if_due(schedule, cluster.identity.cluster_id(), newest, now).await;
         let pause = match (initialized, failed) {
             (false, _) => Duration::from_secs(1),
             (true, false) => CHECK_INTERVAL,
@@ -118,8 +117,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 
 /// Whether the cluster has its initial objects, so that the first backup is not empty.
 fn is_initialized(view: &View) -> bool {
-    let namespaces = Kind::by_name("Namespace").expect("Namespace is a built-in kind");
-    view.get(keys::object(namespaces, "", "default").as_bytes()).is_some()
+    view.get(keys::object(Namespace::KIND, "", "default").as_bytes()).is_some()
 }
 
 /// This node's backups of one cluster. Those of its earlier clusters are in the same directory.
@@ -158,7 +156,7 @@ impl BackupDirectory {
         newest: impl Future<Output = Option<View>>,
         now: i64,
     ) -> bool {
-        if schedule.every_s == 0 || !due(&self.list(), schedule, now) {
+        if schedule.every_s == 0 || !is_due(&self.list(), schedule, now) {
             return true;
         }
 
@@ -231,7 +229,7 @@ fn check_space(directory: &Path, bytes: u64) -> Result<(), String> {
 }
 
 /// Backups dated in the future, from a clock that was once ahead, are ignored so that they do not suppress new ones.
-fn due(created: &[i64], schedule: Schedule, now: i64) -> bool {
+fn is_due(created: &[i64], schedule: Schedule, now: i64) -> bool {
     created.iter().rfind(|at| **at <= now).is_none_or(|last| now - last >= schedule.every_s as i64)
 }
 
@@ -251,9 +249,9 @@ mod tests {
     #[test]
     fn a_backup_is_due_when_the_last_is_old_and_the_oldest_are_pruned() {
         let schedule = Schedule { every_s: 100, keep: 2 };
-        assert!(due(&[], schedule, 1_000));
-        assert!(!due(&[800, 950], schedule, 1_000));
-        assert!(due(&[800, 900], schedule, 1_000));
+        assert!(is_due(&[], schedule, 1_000));
+        assert!(!is_due(&[800, 950], schedule, 1_000));
+        assert!(is_due(&[800, 900], schedule, 1_000));
         assert_eq!(surplus(vec![1, 2, 3, 4], 2, 10), [1, 2]);
         assert_eq!(surplus(vec![1], 2, 10), Vec::<i64>::new());
     }
@@ -301,8 +299,8 @@ mod tests {
     #[test]
     fn backups_dated_in_the_future_are_ignored() {
         let schedule = Schedule { every_s: 100, keep: 2 };
-        assert!(due(&[800, 5_000], schedule, 1_000), "due according to the other backups");
-        assert!(!due(&[950, 5_000], schedule, 1_000), "not due according to the other backups");
+        assert!(is_due(&[800, 5_000], schedule, 1_000), "due according to the other backups");
+        assert!(!is_due(&[950, 5_000], schedule, 1_000), "not due according to the other backups");
         assert_eq!(surplus(vec![700, 800, 950, 5_000], 2, 1_000), [700]);
     }
 

@@ -106,15 +106,15 @@ impl Setting {
         first.flat_map(|port| [port, port.saturating_add(1)]).collect()
     }
 
-    fn then(&self, phase: Phase) -> Setting {
+    fn with_next_phase(&self, phase: Phase) -> Setting {
         Setting { serial: self.serial + 1, phase }
     }
 
     /// The setting that follows once every node has confirmed this one.
     pub fn next(&self) -> Option<Setting> {
         match self.phase {
-            Phase::Prepare { from, to } => Some(self.then(Phase::Switch { from, to })),
-            Phase::Switch { to, .. } => Some(self.then(Phase::Only { to })),
+            Phase::Prepare { from, to } => Some(self.with_next_phase(Phase::Switch { from, to })),
+            Phase::Switch { to, .. } => Some(self.with_next_phase(Phase::Only { to })),
             Phase::Only { .. } => None,
         }
     }
@@ -129,7 +129,7 @@ impl Setting {
         }
 
         let id = self.serial + 1;
-        let begin = |to| Ok(self.then(Phase::Prepare { from: self.target(), to }));
+        let begin = |to| Ok(self.with_next_phase(Phase::Prepare { from: self.target(), to }));
         match (action, self.accepts().as_slice()) {
             (On | Rotate, [Some(_), Some(_)]) | (On, [.., Some(_)]) | (Off, [.., None]) => Ok(*self),
             (On, [None]) => {
@@ -146,9 +146,9 @@ impl Setting {
     fn reversed(&self) -> Result<Setting, Refusal> {
         match self.phase {
             // No node sends on the new transport yet.
-            Phase::Prepare { from, .. } => Ok(self.then(Phase::Only { to: from })),
+            Phase::Prepare { from, .. } => Ok(self.with_next_phase(Phase::Only { to: from })),
             // Every node still accepts both.
-            Phase::Switch { from, to } => Ok(self.then(Phase::Switch { from: to, to: from })),
+            Phase::Switch { from, to } => Ok(self.with_next_phase(Phase::Switch { from: to, to: from })),
             Phase::Only { .. } => Err(Refusal::NothingToCancel),
         }
     }
@@ -205,21 +205,26 @@ mod tests {
     fn play(event: &Event, log: &mut Vec<Setting>, nodes: &mut Vec<Node>) {
         let last = log.len() - 1;
         let count = nodes.len();
-        let now = log[last];
+        let current = log[last];
         match *event {
-            Event::Request(action) => log.extend(now.request(action, None).ok().filter(|new| *new != now)),
-            Event::Lead if nodes.iter().all(|node| node.confirmed == Some(now.serial)) => {
-                log.extend(now.next())
+            Event::Request(action) => {
+                log.extend(current.request(action, None).ok().filter(|new| *new != current))
+            }
+            Event::Lead if nodes.iter().all(|node| node.confirmed == Some(current.serial)) => {
+                log.extend(current.next())
             }
             Event::Apply(node, steps) => {
                 let node = &mut nodes[node % count];
                 node.copy = last.min(node.copy + steps);
                 let is_current = node.copy == last;
-                node.applied =
-                    if is_current { Some(now) } else { Setting::unconfirmed(log[node.copy], node.applied) };
+                node.applied = if is_current {
+                    Some(current)
+                } else {
+                    Setting::unconfirmed(log[node.copy], node.applied)
+                };
             }
             Event::Confirm(node) => {
-                nodes[node % count].confirmed = nodes[node % count].applied.map(|own| own.serial)
+                nodes[node % count].confirmed = nodes[node % count].applied.map(|setting| setting.serial)
             }
             Event::Restart(node, lost) => {
                 let node = &mut nodes[node % count];

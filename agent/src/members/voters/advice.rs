@@ -9,7 +9,7 @@ use super::eligible;
 use crate::identity::roster::in_view;
 
 /// The advice, if any. `alive` holds the members that are neither suspected nor dead.
-pub fn advice(view: &View, alive: &BTreeSet<NodeId>, leader: bool) -> Option<String> {
+pub fn advice(view: &View, alive: &BTreeSet<NodeId>, has_leader: bool) -> Option<String> {
     let listed = in_view(view);
     let name = |id: NodeId| {
         let found = listed.iter().find(|member| member.node_id() == id);
@@ -17,59 +17,61 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, leader: bool) -> Option<Str
     };
     let members = view.members();
 
-    Votes { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
+    VoterSets { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
         eligible(view),
-        leader,
+        has_leader,
         name,
     )
 }
 
-struct Votes<'a> {
+struct VoterSets<'a> {
     voters: &'a [NodeId],
     /// The previous voters during a joint configuration, of which a majority is needed too.
     outgoing: &'a [NodeId],
     alive: &'a BTreeSet<NodeId>,
 }
 
-impl Votes<'_> {
+impl VoterSets<'_> {
     fn sets(&self) -> impl Iterator<Item = &[NodeId]> {
         [self.voters, self.outgoing].into_iter().filter(|set| !set.is_empty())
     }
 
-    fn up(&self, set: &[NodeId]) -> usize {
+    fn alive_count(&self, set: &[NodeId]) -> usize {
         set.iter().filter(|id| self.alive.contains(id)).count()
     }
 
     /// The live voters without which a set would lose its majority.
     fn indispensable(&self) -> BTreeSet<NodeId> {
-        let tight = self.sets().filter(|set| self.up(set).saturating_sub(1) * 2 <= set.len());
+        let tight = self.sets().filter(|set| self.alive_count(set).saturating_sub(1) * 2 <= set.len());
         tight.flatten().copied().filter(|id| self.alive.contains(id)).collect()
     }
 
-    fn advice(&self, eligible: usize, leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
+    fn advice(&self, eligible: usize, has_leader: bool, name: impl Fn(NodeId) -> String) -> Option<String> {
         let names = |ids: BTreeSet<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(" or ");
         let is_changing = !self.outgoing.is_empty();
-        let up = self.up(self.voters);
+        let alive = self.alive_count(self.voters);
 
-        if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
+        if let Some(set) = self.sets().find(|set| self.alive_count(set) * 2 <= set.len()) {
             let during = if is_changing { " during a change of voters" } else { "" };
             return Some(format!(
                 "{} of {} voters are reachable{during}, which is not a quorum: writes fail and fenced pods \
                  pause. Other running pods continue, but a rebooted node starts at most its DaemonSet pods and the \
                  containers that cannot move. Start or reconnect the other voters; if they are permanently lost and \
                  no other node shows a leader, run 'skein cluster recover' for instructions",
-                self.up(set),
+                self.alive_count(set),
                 set.len()
             ));
         }
 
         match self.voters {
-            _ if !leader => Some("no leader at the moment; an election takes about a second".into()),
+            _ if !has_leader => Some("no leader at the moment; an election takes about a second".into()),
             _ if is_changing => Some(match self.indispensable() {
-                none if none.is_empty() => "the voters are changing, which takes a few seconds".into(),
-                some => format!(
+                indispensable if indispensable.is_empty() => {
+                    "the voters are changing, which takes a few seconds".into()
+                }
+                indispensable => format!(
                     "the voters are changing: for a few seconds, the cluster cannot survive the loss of {}",
-                    names(some)
+                    names(indispensable)
                 ),
             }),
             [only] => Some(match 3usize.saturating_sub(eligible) {
@@ -80,8 +82,8 @@ impl Votes<'_> {
                 1 => "one voter: not redundant until a third node joins".into(),
                 missing => format!("one voter: not redundant until {missing} more nodes join"),
             }),
-            voters if up == voters.len() / 2 + 1 && up < voters.len() => Some(format!(
-                "{up} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
+            voters if alive == voters.len() / 2 + 1 && alive < voters.len() => Some(format!(
+                "{alive} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
                 voters.len()
             )),
             _ => None,
@@ -101,7 +103,7 @@ mod tests {
         let voters = ids(voters);
         let outgoing = ids(outgoing);
         let alive = ids(alive).into_iter().collect();
-        let votes = Votes { voters: &voters, outgoing: &outgoing, alive: &alive };
+        let votes = VoterSets { voters: &voters, outgoing: &outgoing, alive: &alive };
         votes.advice(eligible, true, |id| format!("host{}", id.0)).unwrap_or_default()
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_store::autopilot::{Autopilot, Candidate, Next};
 use raft_store::{MemberChange, Millis, NodeId, Status};
 
-use crate::keyring::holders::Keys;
+use crate::keyring::holders::SealKeys;
 
 /// The polling interval while a change is in progress. A learner catches up without any change to the state.
 pub const INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +22,7 @@ pub struct Situation<'a> {
     pub status: &'a Status,
     pub members: &'a [Candidate],
     /// The nodes that the keyring is sealed to.
-    pub held: &'a Keys,
+    pub holders: &'a SealKeys,
     /// The nodes that have announced a full disk. Their Nodes report it too, but only if that could still be written.
     pub full_disks: &'a BTreeSet<NodeId>,
     /// The operator's fixed number of voters.
@@ -66,7 +66,8 @@ impl Planner {
         let responds = |id| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
         let is_available =
             |id| if status.voters.contains(&id) { responds(id) } else { !self.autopilot.rests(id) };
-        let members = preferring_holders(&members, situation.held, status.id, &status.voters, is_available);
+        let members =
+            preferring_holders(&members, situation.holders, status.id, &status.voters, is_available);
 
         let next = self.autopilot.next(now, &members, situation.pinned, status);
         Proposal { next, is_settled: is_settled(status, &members) }
@@ -123,20 +124,20 @@ fn is_settled(status: &Status, members: &[Candidate]) -> bool {
 /// a voter.
 fn preferring_holders(
     members: &[Candidate],
-    held: &Keys,
+    holders: &SealKeys,
     leader: NodeId,
     voters: &[NodeId],
     is_available: impl Fn(NodeId) -> bool,
 ) -> Vec<Candidate> {
     let fit = |member: &Candidate| {
         let id = member.id;
-        let preferred = held.contains_key(&id) && (voters == [leader] || voters.contains(&id));
+        let preferred = holders.contains_key(&id) && (voters == [leader] || voters.contains(&id));
         preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
     };
 
-    let step_aside = !held.contains_key(&leader) && members.iter().any(fit);
+    let step_aside = !holders.contains_key(&leader) && members.iter().any(fit);
     let avoid_as_voter =
-        |member: &Candidate| member.avoid_as_voter || (step_aside && !held.contains_key(&member.id));
+        |member: &Candidate| member.avoid_as_voter || (step_aside && !holders.contains_key(&member.id));
 
     members
         .iter()

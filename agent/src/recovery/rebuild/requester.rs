@@ -48,7 +48,7 @@ enum Next {
 fn next(waited_ms: u64, replies: &[Reply]) -> Next {
     for reply in replies {
         match reply {
-            Reply::Duplicate(places) => return Next::Duplicate(places.clone()),
+            Reply::Duplicate(locations) => return Next::Duplicate(locations.clone()),
             Reply::Refused(why) => return Next::Refused(why.clone()),
             Reply::Welcome(answer) => return Next::Welcome(answer.clone()),
             Reply::NotYet => return Next::Retry,
@@ -66,7 +66,7 @@ fn next(waited_ms: u64, replies: &[Reply]) -> Next {
 }
 
 /// Repeats the request until it is decided, as long as the untrusted store is still in place.
-pub(super) async fn ask(
+pub(super) async fn request_rejoin(
     identity: &Identity,
     key: &str,
     others: &[Member],
@@ -76,21 +76,21 @@ pub(super) async fn ask(
     let request = Request::Replace {
         signing_request: pki::signing_request(key)?,
         life: clock::random_u64(),
-        place: crate::members::duplicate_members::place(others),
+        place: crate::members::duplicate_members::location(others),
         why: why.to_owned(),
     };
 
     let mut keys = [identity.clone(), with_new_key(identity, key)?];
     let mut last_progress = clock::millis();
     loop {
-        let mesh = open(&keys[0], others).await?;
+        let mesh = start_mesh(&keys[0], others).await?;
         loop {
             if !is_same_store() {
                 mesh.shutdown().await;
                 return Err(RebuildError::Mounted);
             }
 
-            let replies = round(&mesh, others, &request).await;
+            let replies = request_from_all(&mesh, others, &request).await;
             if replies.contains(&Reply::NotYet) {
                 last_progress = clock::millis();
             }
@@ -134,7 +134,7 @@ fn conclude(next: Next, identity: &Identity, key: &str) -> Result<Identity, Rebu
             known: serde_json::from_str(&members).map_err(invalid)?,
         }),
         Next::Welcome(JoinAnswer::Refused(why)) | Next::Refused(why) => Err(RebuildError::Refused(why)),
-        Next::Duplicate(places) => Err(RebuildError::Duplicate(places)),
+        Next::Duplicate(locations) => Err(RebuildError::Duplicate(locations)),
         Next::GiveUp => Err(RebuildError::NoLeader(timing::REJOIN_TIMEOUT.as_secs())),
         Next::Welcome(_) | Next::Retry | Next::SwitchKey => {
             Err(RebuildError::InvalidResponse("it belongs to another cluster".into()))
@@ -151,7 +151,7 @@ fn with_new_key(identity: &Identity, key: &str) -> Result<Identity, RebuildError
 }
 
 /// Starts a temporary mesh for the request. The previous mesh may still be releasing the port.
-async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildError> {
+async fn start_mesh(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildError> {
     let credential = Credential::new(identity)?;
     let roster = Roster::default();
     roster.replace(others.iter().chain([&identity.member]).cloned().collect());
@@ -168,11 +168,11 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
         }
     }
 
-    Err(RebuildError::Alone)
+    Err(RebuildError::NoPeers)
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: all tasks are awaited here")]
-async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
+async fn request_from_all(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
     let mut tasks = tokio::task::JoinSet::new();
     for other in others {
         let mesh = mesh.clone();
@@ -185,7 +185,7 @@ async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> 
     while let Some(answer) = tasks.join_next().await {
         replies.push(match answer {
             Ok((_, Ok(Response::Admitted(answer)))) => Reply::Welcome(answer),
-            Ok((_, Ok(Response::Doubled(places)))) => Reply::Duplicate(places),
+            Ok((_, Ok(Response::Doubled(locations)))) => Reply::Duplicate(locations),
             Ok((_, Ok(Response::Refused(why)))) => Reply::Refused(why),
             Ok((_, Ok(Response::NotYet))) => Reply::NotYet,
             Ok((_, Ok(_))) => Reply::NotLeader,

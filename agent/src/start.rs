@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use api::errors::ApiError;
 use api::network::ClusterNetwork;
-use api::skein_v1;
+use api::skein_v1::{self, Endpoint};
 use hyper::{Method, Request};
 use netfabric::{Fabric, FabricConfig};
 use parking_lot::Mutex;
@@ -316,12 +316,14 @@ async fn answer_unjoined(
         return http::status(&ApiError::Unauthorized);
     }
 
-    if request.method() == Method::POST && request.uri().path() == "/skein/v1/backup-search" {
+    let route = request.uri().path().strip_prefix(skein_v1::PATH_PREFIX).map(String::from);
+    let endpoint = route.as_deref().and_then(|route| Endpoint::parse(request.method(), route));
+    if endpoint == Some(Endpoint::SearchBackups) {
         let found = server::skein_api::backups::search(&config, request).await;
         return found.unwrap_or_else(|error| http::status(&error));
     }
 
-    match request_setup(&config, requests, request).await {
+    match request_setup(&config, requests, endpoint, request).await {
         Ok(value) => http::json(200, &value),
         Err(error) => http::status(&error),
     }
@@ -330,11 +332,10 @@ async fn answer_unjoined(
 async fn request_setup(
     config: &Config,
     requests: mpsc::Sender<SetupRequest>,
+    endpoint: Option<Endpoint<'_>>,
     request: Request<hyper::body::Incoming>,
 ) -> Result<Value, ApiError> {
-    let method = request.method().clone();
-    let path = request.uri().path().to_string();
-    if (method.as_str(), path.as_str()) == ("POST", "/skein/v1/restore") {
+    if endpoint == Some(Endpoint::RestoreSnapshot) {
         let name = server::path::Query::parse(request.uri().query()).get("name").map(String::from);
         let upload = Upload(config.data.join("uploads").join(clock::uuid()));
         let recovery_key = given_recovery_key(&request)?;
@@ -344,13 +345,13 @@ async fn request_setup(
 
     let body = http::body(request).await?;
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
-    let command = match (method, path.as_str()) {
-        (Method::GET, "/skein/v1/doctor") => {
+    let command = match endpoint {
+        Some(Endpoint::Doctor) => {
             let status = Ok("waiting for 'skein init' or 'skein join'".into());
             return Ok(json!(crate::doctor::check_unjoined(config, status).await));
         }
-        (Method::GET, "/skein/v1/init") => return Ok(json!({})),
-        (Method::POST, "/skein/v1/init") => {
+        Some(Endpoint::CheckUnjoined) => return Ok(json!({})),
+        Some(Endpoint::Init) => {
             let fields: serde_json::Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
             let skein_v1::InitRequest { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt } =
                 serde_json::from_value(fields.into()).map_err(|error| bad(&error))?;
@@ -360,14 +361,14 @@ async fn request_setup(
 
             SetupCommand::Init { name, advertise: advertise_address, factor, encrypt, network: network.map_err(|error| bad(&error))? }
         }
-        (Method::POST, "/skein/v1/join") => {
+        Some(Endpoint::Join) => {
             let skein_v1::JoinRequest { address: text, token, name, advertise_address } =
                 serde_json::from_slice(&body).unwrap_or_default();
             let token = Token::parse(&token).map_err(|error| bad(&error))?;
             let address = parse_address(&text).ok_or_else(|| bad(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
             SetupCommand::Join { address, token, name, advertise: advertise_address }
         }
-        (Method::POST, "/skein/v1/backup-restore") => {
+        Some(Endpoint::RestoreBackup) => {
             SetupCommand::RestoreFromRepository(serde_json::from_slice(&body).map_err(|error| bad(&error))?)
         }
         _ => return Err(ApiError::Unavailable("this machine is not a member of a cluster: run 'skein init' or 'skein join ADDRESS --token TOKEN'".into())),

@@ -24,6 +24,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
+pub use api::skein_v1::escape;
 use local_reads::LocalReads;
 use remote::Remote;
 
@@ -420,14 +421,4 @@ impl Lines {
             }
         }
     }
-}
-
-/// Percent-encodes a query value or path segment (RFC 3986).
-pub fn escape(text: &str) -> String {
-    text.bytes()
-        .map(|b| match b {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(b).to_string(),
-            _ => format!("%{b:02X}"),
-        })
-        .collect()
 }

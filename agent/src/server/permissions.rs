@@ -3,6 +3,7 @@
 //! They are derived from the parsed route that the handler also receives, so both read a request the same way.
 
 use api::selector::FieldSelector;
+use api::skein_v1::Endpoint;
 use hyper::Method;
 
 use super::aggregation::Remote;
@@ -148,127 +149,165 @@ impl Asked {
         Attributes { subresource: &remote.subresource, ..whole }
     }
 
-    /// A route that is missing here requires every permission.
-    fn of_own_route<'a>(&'a self, rest: &'a str) -> Vec<Attributes<'a>> {
-        let verb = self.verb();
-        let own = |verb, resource| Attributes::resource(verb, OWN, resource);
-        let core =
-            |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
-        let parts: Vec<&str> = rest.split('/').collect();
-
-        vec![match (verb, parts.as_slice()) {
-            ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
-            ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
-            // The result names pods, volumes and images of all namespaces.
-            ("get", ["failover"]) => {
-                let lists = ["nodes", "pods", "persistentvolumes"].map(|kind| core("list", kind, "", ""));
-                return [own(verb, "cluster/status"), own("list", "images")]
-                    .into_iter()
-                    .chain(lists)
-                    .collect();
-            }
-            ("create", ["containers", namespace, name, "connect" | "disconnect"]) => {
-                core("patch", "pods", namespace, name)
-            }
-            ("create", ["volumes", namespace]) => core(verb, CLAIMS, namespace, ""),
-            ("get", ["volumes", namespace, name]) => core(verb, CLAIMS, namespace, name),
-            ("create", ["networks"]) => own(verb, "networks"),
-            ("get", ["networks", "inspect"]) => {
-                return vec![own("list", "networks"), core("list", "pods", "", "")];
-            }
-            // The handlers of these removals and prunes also require `delete` on each object.
-            ("delete", ["volumes", namespace, name]) => {
-                return with_users(&[core("get", CLAIMS, namespace, name)], namespace);
-            }
-            ("get", ["volumes", namespace]) | ("create", ["prune", "volumes", namespace]) => {
-                return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
-            }
-            ("get" | "delete", ["networks"]) | ("create", ["prune", "networks"]) => own("list", "networks"),
-            ("create", ["prune", "containers", namespace]) => core("list", "pods", namespace, ""),
-            ("create", ["prune", "images"]) => {
-                return with_users(&[own("list", "images"), own("delete", "images")], "");
-            }
-            ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
-            // These start pods or send packets.
-            ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {
-                own("create", "cluster/checks")
-            }
-            ("get" | "update", ["api-address"]) => own(verb, "cluster/apiaddress"),
-            ("get" | "update", ["encryption"]) => own(verb, "cluster/encryption"),
-            ("update", ["voters"]) => own(verb, "cluster/voters"),
-            ("update", ["timeout-factor"]) => own(verb, "cluster/timeout-factor"),
-            ("get" | "update", ["rebalancing"]) | ("get" | "create", ["rebalance"]) => {
-                own(verb, "cluster/rebalancing")
-            }
-            ("create", ["recover"] | ["nodes", "confirm-dead"]) => own(verb, "cluster/recovery"),
-            // Not `get`: a role that may read everything must not download the cluster's whole state.
-            ("get", ["backup"]) => own("create", "cluster/backups"),
-            ("get" | "update", ["backups"]) => own(verb, "cluster/backupschedule"),
-            ("get", ["backup-status"] | ["backup-sets"]) => own("list", "backups"),
-            ("create", ["backup-sets"]) => own(verb, "backups"),
-            ("get" | "delete", ["backup-sets", id]) => own(verb, "backups").named("", id),
-            // Whoever chooses the repository gets all data and keys.
-            ("update" | "delete", ["backup-settings"]) => Attributes::everything(),
-            ("create", ["volume-restores"]) => own(verb, "backups/restore"),
-            ("get", ["drills"]) => own("list", "drills"),
-            ("create" | "delete", ["drills"]) => own(verb, "drills"),
-            ("delete", ["drills", name]) => own(verb, "drills").named("", name),
-            ("update", ["drill-settings"]) => own(verb, "cluster/drillsettings"),
-            ("get", ["volume-moves"]) => own("list", "volumemoves"),
-            ("create", ["volume-moves"]) => own(verb, "volumemoves"),
-            ("get" | "delete", ["volume-moves", id]) => own(verb, "volumemoves").named("", id),
-            ("create", ["tokens"]) => own(verb, "cluster/jointokens"),
-            ("create", ["users"]) => own(verb, "users"),
-            ("update", ["users", name]) => own(verb, "users").named("", name),
-            // Whoever holds the credential acts as that user.
-            ("create", ["users", name, "credentials"]) => {
-                let issue = own(verb, "users/credentials").named("", name);
-                return vec![issue, core("impersonate", "users", "", name)];
-            }
-            ("get", ["credentials"]) => own("list", "credentials"),
-            ("delete", ["credentials", id]) => own(verb, "credentials").named("", id),
-            ("update", ["repositories", ..]) => own(verb, "repositories"),
-            ("create" | "delete", ["images"]) | ("get", ["images", "inspect" | "mirrors"]) => {
-                own(verb, "images")
-            }
-            ("get", ["images", "save"]) => own("create", "images/save"),
-            ("create", ["images", "tag"]) => own(verb, "images/tag"),
-            ("create", ["images", "pull"]) => own(verb, "images/pull"),
-            ("create", ["images", "push"]) => own(verb, "images/push"),
-            ("create", ["images", "login"]) => own(verb, "images/login"),
-            ("delete", ["build-cache"]) => own(verb, "images/buildcache"),
-            ("get", ["nodes", _, "last-copies"]) => own("list", "images"),
-            ("create", ["nodes", _, "copy-images"]) => own("update", "images"),
-            ("get", ["nodes", name, "usage"]) => core(verb, "nodes/stats", "", name),
-            ("delete", ["nodes", name]) => core(verb, "nodes", "", name),
-            // The handler also requires `create` on the claims of new volumes.
-            ("create", ["containers", namespace]) => core(verb, "pods", namespace, ""),
-            ("get", ["containers", namespace, name]) => core(verb, "pods", namespace, name),
-            ("create", ["containers", namespace, name, "rename"]) => core("patch", "pods", namespace, name),
-            ("get", ["containers", namespace, name, "usage"]) => core(verb, "pods", namespace, name),
-            ("get", ["containers", namespace, name, "changes"]) | ("create", ["exec", namespace, name]) => {
-                core("create", "pods/exec", namespace, name)
-            }
-            ("create", ["containers", namespace, name, "commit"]) => {
-                return vec![core(verb, "pods/exec", namespace, name), own(verb, "images")];
-            }
-            (
-                "create",
-                ["containers", namespace, name, "start" | "stop" | "restart" | "kill" | "pause" | "unpause"],
-            ) => core("patch", "pods", namespace, name),
-            ("get", ["container-events"]) => core("watch", "pods", "", ""),
-            ("get", ["container-events", namespace]) => core("watch", "pods", namespace, ""),
-            ("get", ["deleted-pods", namespace]) => core(verb, "pods/log", namespace, ""),
-            ("get", ["deleted-pods", namespace, name] | ["deleted-pods", namespace, name, "log"]) => {
-                core(verb, "pods/log", namespace, name)
-            }
-            ("create", ["copy", namespace, name]) => core(verb, "pods/exec", namespace, name),
-            ("create", ["logs", namespace, name]) => core("get", "pods/log", namespace, name),
-            ("create", ["attach", namespace, name]) => core(verb, "pods/attach", namespace, name),
-            ("create", ["port-forward", namespace, name]) => core(verb, "pods/portforward", namespace, name),
-            _ => Attributes::everything(),
-        }]
+    /// A request that matches no endpoint requires every permission.
+    fn of_own_route<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
+        // HEAD is authorized as GET, although no endpoint serves it.
+        let method = if self.method == Method::HEAD { Method::GET } else { self.method.clone() };
+        match Endpoint::parse(&method, route) {
+            Some(endpoint) => of_endpoint(endpoint),
+            None => vec![Attributes::everything()],
+        }
     }
+}
+
+fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
+    let own = |verb, resource| Attributes::resource(verb, OWN, resource);
+    let core =
+        |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
+
+    vec![match endpoint {
+        Endpoint::CheckUnjoined
+        | Endpoint::Init
+        | Endpoint::Join
+        | Endpoint::RestoreSnapshot
+        | Endpoint::RestoreBackup => Attributes::everything(),
+        // The router also restricts these to root on the agent's socket.
+        Endpoint::Kubeconfig
+        | Endpoint::CreateAdminCredential
+        | Endpoint::CreateRecoveryKey
+        | Endpoint::Unlock
+        | Endpoint::Build
+        | Endpoint::PlanBuild
+        | Endpoint::SearchBackups => Attributes::everything(),
+
+        Endpoint::ClusterStatus | Endpoint::History => own("get", "cluster/status"),
+        // The result names pods, volumes and images of all namespaces.
+        Endpoint::Failover => {
+            return vec![
+                own("get", "cluster/status"),
+                own("list", "images"),
+                core("list", "nodes", "", ""),
+                core("list", "pods", "", ""),
+                core("list", "persistentvolumes", "", ""),
+            ];
+        }
+        // These start pods or send packets.
+        Endpoint::Doctor | Endpoint::CheckNetwork | Endpoint::Locate(_) => own("create", "cluster/checks"),
+        Endpoint::Subnets => own("get", "cluster/network"),
+        Endpoint::CreateJoinToken => own("create", "cluster/jointokens"),
+        Endpoint::SetVoters => own("update", "cluster/voters"),
+        Endpoint::SetTimeoutFactor => own("update", "cluster/timeout-factor"),
+        Endpoint::GetApiAddress => own("get", "cluster/apiaddress"),
+        Endpoint::SetApiAddress => own("update", "cluster/apiaddress"),
+        Endpoint::GetEncryption => own("get", "cluster/encryption"),
+        Endpoint::SetEncryption => own("update", "cluster/encryption"),
+        Endpoint::GetRebalancing | Endpoint::PreviewRebalance => own("get", "cluster/rebalancing"),
+        Endpoint::SetRebalancing => own("update", "cluster/rebalancing"),
+        Endpoint::Rebalance => own("create", "cluster/rebalancing"),
+        Endpoint::Recover | Endpoint::ConfirmDead => own("create", "cluster/recovery"),
+
+        Endpoint::NodeUsage(name) => core("get", "nodes/stats", "", name),
+        Endpoint::LastCopies(_) => own("list", "images"),
+        Endpoint::CopyImages(_) => own("update", "images"),
+        Endpoint::RemoveNode(name) => core("delete", "nodes", "", name),
+
+        Endpoint::ListDrills => own("list", "drills"),
+        Endpoint::StartDrill => own("create", "drills"),
+        Endpoint::StopAllDrills => own("delete", "drills"),
+        Endpoint::StopDrill(node) => own("delete", "drills").named("", node),
+        Endpoint::SetDrillSettings => own("update", "cluster/drillsettings"),
+
+        // Not `get`: a role that may read everything must not download the cluster's whole state.
+        Endpoint::DownloadSnapshot => own("create", "cluster/backups"),
+        Endpoint::GetSnapshotSchedule => own("get", "cluster/backupschedule"),
+        Endpoint::SetSnapshotSchedule => own("update", "cluster/backupschedule"),
+        Endpoint::BackupStatus | Endpoint::ListBackups => own("list", "backups"),
+        // Whoever chooses the repository gets all data and keys.
+        Endpoint::ConfigureBackups | Endpoint::DisableBackups => Attributes::everything(),
+        Endpoint::CreateBackup => own("create", "backups"),
+        Endpoint::InspectBackup(id) => own("get", "backups").named("", id),
+        Endpoint::RemoveBackup(id) => own("delete", "backups").named("", id),
+        Endpoint::RestoreVolumes => own("create", "backups/restore"),
+
+        // Whoever holds the credential acts as that user.
+        Endpoint::CreateUserCredential(user) => {
+            return vec![
+                own("create", "users/credentials").named("", user),
+                core("impersonate", "users", "", user),
+            ];
+        }
+        Endpoint::ListCredentials => own("list", "credentials"),
+        Endpoint::RevokeCredential(id) => own("delete", "credentials").named("", id),
+        Endpoint::AddUser => own("create", "users"),
+        Endpoint::SetPassword(user) => own("update", "users").named("", user),
+
+        Endpoint::RegistryInfo => Attributes::url("get", "/skein/v1/registry"),
+        Endpoint::ShareRepository(_) => own("update", "repositories"),
+        Endpoint::LoadImages => own("create", "images"),
+        Endpoint::RemoveImage => own("delete", "images"),
+        Endpoint::InspectImage | Endpoint::Mirrors => own("get", "images"),
+        Endpoint::SaveImages => own("create", "images/save"),
+        Endpoint::Login => own("create", "images/login"),
+        Endpoint::PullImage => own("create", "images/pull"),
+        Endpoint::PushImage => own("create", "images/push"),
+        Endpoint::TagImage => own("create", "images/tag"),
+        Endpoint::PruneBuildCache => own("delete", "images/buildcache"),
+
+        // The handler also requires `create` on the claims of new volumes.
+        Endpoint::CreateContainer(namespace) => core("create", "pods", namespace, ""),
+        Endpoint::InspectContainer(namespace, pod) | Endpoint::ContainerUsage(namespace, pod) => {
+            core("get", "pods", namespace, pod)
+        }
+        Endpoint::CommitContainer(namespace, pod) => {
+            return vec![core("create", "pods/exec", namespace, pod), own("create", "images")];
+        }
+        Endpoint::RenameContainer(namespace, pod)
+        | Endpoint::StartContainer(namespace, pod)
+        | Endpoint::StopContainer(namespace, pod)
+        | Endpoint::RestartContainer(namespace, pod)
+        | Endpoint::KillContainer(namespace, pod)
+        | Endpoint::PauseContainer(namespace, pod)
+        | Endpoint::UnpauseContainer(namespace, pod)
+        | Endpoint::ConnectContainer(namespace, pod)
+        | Endpoint::DisconnectContainer(namespace, pod) => core("patch", "pods", namespace, pod),
+        Endpoint::AllContainerEvents => core("watch", "pods", "", ""),
+        Endpoint::ContainerEvents(namespace) => core("watch", "pods", namespace, ""),
+
+        Endpoint::Exec(namespace, pod)
+        | Endpoint::CopyFiles(namespace, pod)
+        | Endpoint::ContainerChanges(namespace, pod) => core("create", "pods/exec", namespace, pod),
+        Endpoint::Attach(namespace, pod) => core("create", "pods/attach", namespace, pod),
+        Endpoint::PortForward(namespace, pod) => core("create", "pods/portforward", namespace, pod),
+        Endpoint::Logs(namespace, pod)
+        | Endpoint::DeletedPodsNamed(namespace, pod)
+        | Endpoint::DeletedPodLog(namespace, pod) => core("get", "pods/log", namespace, pod),
+        Endpoint::DeletedPods(namespace) => core("get", "pods/log", namespace, ""),
+
+        Endpoint::ListVolumes(namespace) => {
+            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+        }
+        Endpoint::CreateVolume(namespace) => core("create", CLAIMS, namespace, ""),
+        Endpoint::InspectVolume(namespace, claim) => core("get", CLAIMS, namespace, claim),
+        Endpoint::ListVolumeMoves => own("list", "volumemoves"),
+        Endpoint::StartVolumeMove => own("create", "volumemoves"),
+        Endpoint::GetVolumeMove(id) => own("get", "volumemoves").named("", id),
+        Endpoint::CancelVolumeMove(id) => own("delete", "volumemoves").named("", id),
+
+        Endpoint::ListNetworks => own("list", "networks"),
+        Endpoint::CreateNetwork => own("create", "networks"),
+        Endpoint::InspectNetwork => return vec![own("list", "networks"), core("list", "pods", "", "")],
+
+        // The handlers of these removals and prunes also require `delete` on each object.
+        Endpoint::RemoveVolume(namespace, claim) => {
+            return with_users(&[core("get", CLAIMS, namespace, claim)], namespace);
+        }
+        Endpoint::PruneVolumes(namespace) => {
+            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+        }
+        Endpoint::RemoveNetwork | Endpoint::PruneNetworks => own("list", "networks"),
+        Endpoint::PruneContainers(namespace) => core("list", "pods", namespace, ""),
+        Endpoint::PruneImages => return with_users(&[own("list", "images"), own("delete", "images")], ""),
+    }]
 }
 
 #[cfg(test)]
@@ -292,6 +331,9 @@ mod tests {
             ("GET /api/v1/namespaces?fieldSelector=metadata.name%3Da", "list namespaces  a"),
             ("POST /skein/v1/exec/a/b", "create pods/exec a b"),
             ("GET /skein/v1/unknown", "* *  "),
+            ("PATCH /skein/v1/cluster", "* *  "),
+            ("POST /skein/v1/containers/a/b/unknown", "* *  "),
+            ("HEAD /skein/v1/containers/a/b", "get pods a b"),
         ] {
             let (method, uri) = request.split_once(' ').unwrap();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api::errors::ApiError;
+use api::skein_v1::{Endpoint, PATH_PREFIX};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::header::{
@@ -179,7 +180,7 @@ fn refused(path: &str, fault: &Fault) -> Answer {
 }
 
 async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<Incoming>) -> Outcome {
-    if let Some(rest) = request.uri().path().strip_prefix("/skein/v1/").map(String::from) {
+    if let Some(rest) = request.uri().path().strip_prefix(PATH_PREFIX).map(String::from) {
         let (resource, name) = rest.split_once('/').unwrap_or((&rest, ""));
         entry.describe(&Attributes::resource("update", "skein.dev", resource).named("", name));
         return asked.skein_route(&rest, request).await;
@@ -283,12 +284,11 @@ impl RegistryRequest<'_> {
             return Err(Fault::Unauthorized);
         };
 
-        let parts: Vec<&str> = rest.split('/').collect();
-        let done = match (request.method(), parts.as_slice()) {
-            (&Method::PUT, ["repositories", name @ ..]) => {
-                users::share(&self.images.objects, Some(user), &name.join("/"), request).await
+        let done = match Endpoint::parse(request.method(), rest) {
+            Some(Endpoint::ShareRepository(repository)) => {
+                users::share(&self.images.objects, Some(user), repository, request).await
             }
-            (&Method::PUT, ["users", name]) if *name == user.name || passwords::administers(user) => {
+            Some(Endpoint::SetPassword(name)) if name == user.name || passwords::administers(user) => {
                 users::passwd(&self.images.objects, name, request).await
             }
             _ => http::refuse(request, ApiError::NoSuchPath).await,

@@ -1,5 +1,5 @@
-//! Routes and handlers of skein's own API under `/skein/v1`: cluster status, tokens, kubeconfig, images and
-//! exec. The bodies are defined in [`api::skein_v1`].
+//! The router of skein's own API under `/skein/v1`: cluster status, tokens, kubeconfig, images and
+//! exec. The routes and bodies are defined in [`api::skein_v1`].
 
 mod api_address;
 pub(crate) mod backups;
@@ -22,7 +22,7 @@ pub(crate) mod users;
 use std::sync::Arc;
 
 use api::errors::ApiError;
-use api::skein_v1::{EvictionResumed, JoinToken, RegistryInfo};
+use api::skein_v1::{Endpoint, EvictionResumed, JoinToken, RegistryInfo};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request};
@@ -37,206 +37,262 @@ use crate::cluster::Cluster;
 use crate::docker::{Context, Scope};
 use crate::doctor;
 use crate::members::join;
+use crate::monitor::{failover, history};
+use crate::objects::container_requests::Action;
 use crate::server::ApiServer;
 use new_containers::{ContainerApi, Options};
 
-/// Answers one request; `rest` is the path below `/skein/v1/`.
+/// Answers one request; `route` is the path below `/skein/v1/`.
 pub async fn answer(
     server: &ApiServer,
     caller: &Arc<Caller>,
-    rest: &str,
+    route: &str,
     request: Request<Incoming>,
 ) -> Reply {
-    let cluster = &server.cluster;
-    let user = &caller.user;
-    let query = Query::parse(request.uri().query());
+    match Endpoint::parse(request.method(), route) {
+        Some(endpoint) if is_root_only(endpoint) && !caller.user.local => Err(root_only()),
+        Some(endpoint) => dispatch(server, caller, endpoint, request).await,
+        None if is_root_only_route(route) => Err(root_only()),
+        None => Err(ApiError::NoSuchPath),
+    }
+}
 
-    let parts: Vec<&str> = rest.split('/').collect();
-    let context = |namespace| Context { objects: &server.objects, caller, namespace, scope: Scope::Cluster };
-    match (request.method().clone(), parts.as_slice()) {
-        (Method::GET, ["cluster"]) => status::answer(cluster, &server.lifecycle).await,
-        (Method::GET, ["history"]) => {
-            http::reply(200, &crate::monitor::history::entries(&cluster.store.view()))
+/// Whether only root on the agent's socket may use an endpoint, whatever the roles of other users allow.
+fn is_root_only(endpoint: Endpoint<'_>) -> bool {
+    matches!(
+        endpoint,
+        Endpoint::Kubeconfig
+            | Endpoint::CreateAdminCredential
+            | Endpoint::CreateRecoveryKey
+            | Endpoint::Unlock
+            // A build reads a directory of this node.
+            | Endpoint::Build
+            | Endpoint::PlanBuild
+            | Endpoint::SearchBackups
+    )
+}
+
+/// Whether a path has endpoints, and all of them are for root only. Any other method on it gets the same refusal.
+fn is_root_only_route(route: &str) -> bool {
+    let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
+    let endpoints: Vec<_> = methods.iter().filter_map(|method| Endpoint::parse(method, route)).collect();
+    !endpoints.is_empty() && endpoints.into_iter().all(is_root_only)
+}
+
+fn root_only() -> ApiError {
+    ApiError::BadRequest(
+        "this request is allowed only for root on the agent's socket: run 'skein' as root on a node".into(),
+    )
+}
+
+fn already_member(cluster: &Cluster) -> ApiError {
+    ApiError::BadRequest(format!(
+        "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
+         reset', which deletes this node's copy of the cluster state (save it first with 'skein \
+         snapshot save FILE')",
+        cluster.name()
+    ))
+}
+
+async fn dispatch(
+    server: &ApiServer,
+    caller: &Arc<Caller>,
+    endpoint: Endpoint<'_>,
+    request: Request<Incoming>,
+) -> Reply {
+    let ApiServer { cluster, objects, access, .. } = server;
+    let query = Query::parse(request.uri().query());
+    let name_parameter = query.get("name").unwrap_or("");
+    let context = |namespace| Context { objects, caller, namespace, scope: Scope::Cluster };
+
+    match endpoint {
+        Endpoint::CheckUnjoined => Err(ApiError::NoSuchPath),
+        Endpoint::Init | Endpoint::Join | Endpoint::RestoreSnapshot | Endpoint::RestoreBackup => {
+            http::refuse(request, already_member(cluster)).await
         }
-        (Method::GET, ["failover"]) => http::reply(
-            200,
-            &crate::monitor::failover::check(&server.images, &query.all("node").collect()).await?,
-        ),
-        (Method::GET, ["doctor"]) => {
+
+        Endpoint::ClusterStatus => status::answer(cluster, &server.lifecycle).await,
+        Endpoint::History => http::reply(200, &history::entries(&cluster.store.view())),
+        Endpoint::Failover => {
+            http::reply(200, &failover::check(&server.images, &query.all("node").collect()).await?)
+        }
+        Endpoint::Doctor => {
             let has_joined = query.is_true("joined");
             let findings =
                 doctor::check_cluster(cluster, &server.fabric, &server.lifecycle, has_joined).await;
             http::reply(200, &findings)
         }
-        (Method::POST, ["tokens"]) => token(cluster, query.is_true("noVoter")).await,
-        (Method::GET, ["kubeconfig"]) if user.local => credentials::for_root(server, caller).await,
-        (Method::POST, ["credentials"]) if user.local => {
-            credentials::create(server, caller, None, request).await
+        Endpoint::CheckNetwork => network::check(cluster, &server.fabric).await,
+        Endpoint::Subnets => network::subnets(),
+        Endpoint::CreateJoinToken => create_join_token(cluster, query.is_true("noVoter")).await,
+        Endpoint::SetVoters => maintenance::pin_voters(&cluster.store, request).await,
+        Endpoint::SetTimeoutFactor => maintenance::set_timeout_factor(&cluster.store, request).await,
+        Endpoint::GetApiAddress => api_address::get(cluster).await,
+        Endpoint::SetApiAddress => api_address::change(cluster, request).await,
+        Endpoint::GetEncryption => encryption::status(cluster).await,
+        Endpoint::SetEncryption => encryption::change(cluster, request).await,
+        Endpoint::GetRebalancing => rebalancing::status(cluster).await,
+        Endpoint::SetRebalancing => rebalancing::configure(cluster, request).await,
+        Endpoint::PreviewRebalance => rebalancing::preview(cluster).await,
+        Endpoint::Rebalance => rebalancing::request(cluster).await,
+        Endpoint::CreateRecoveryKey => maintenance::recovery_key(&server.keyring).await,
+        Endpoint::Unlock => maintenance::unlock(&server.keyring, request).await,
+        Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
+
+        Endpoint::NodeUsage(name) => machine_usage::answer(cluster, name).await,
+        Endpoint::LastCopies(name) => nodes::last_copies(&server.images, name).await,
+        Endpoint::CopyImages(name) => nodes::copy_images(&server.images, name).await,
+        Endpoint::RemoveNode(name) => {
+            nodes::remove(&server.images, &server.fabric, name, query.is_true("force")).await
         }
-        (Method::POST, ["recovery-key"]) if user.local => maintenance::recovery_key(&server.keyring).await,
-        (Method::POST, ["unlock"]) if user.local => maintenance::unlock(&server.keyring, request).await,
-        // A build reads a directory of this node.
-        (Method::POST, ["build"]) if user.local => {
-            build::start(&server.builder, read(request).await?, ()).await
+        Endpoint::ConfirmDead => {
+            http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
         }
-        (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
-        (Method::POST, ["backup-search"]) if user.local => backups::search(&cluster.config, request).await,
-        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan" | "backup-search"])
-        | (Method::POST, ["credentials"]) => Err(ApiError::BadRequest(
-            "this request is allowed only for root on the agent's socket: run 'skein' as root on a node"
-                .into(),
-        )),
-        (_, ["images", verb @ ..]) => {
-            images::answer(&server.images, &server.passwords, verb, &query, request).await
+        Endpoint::Locate(address) => nodes::locate(cluster, address).await,
+
+        Endpoint::ListDrills => http::reply(200, &server.drills.status().await),
+        Endpoint::StartDrill => drills::start(&server.drills, caller, request).await,
+        Endpoint::StopAllDrills => drills::stop(&server.drills, caller, None).await,
+        Endpoint::StopDrill(node) => drills::stop(&server.drills, caller, Some(node)).await,
+        Endpoint::SetDrillSettings => drills::configure(&server.drills, caller, request).await,
+
+        Endpoint::DownloadSnapshot => maintenance::download(cluster).await,
+        Endpoint::GetSnapshotSchedule => maintenance::schedule(objects).await,
+        Endpoint::SetSnapshotSchedule => maintenance::set_schedule(objects, request).await,
+        Endpoint::BackupStatus => http::reply(200, &server.backups.status().await?),
+        Endpoint::ConfigureBackups => backups::configure(&server.backups, request).await,
+        Endpoint::DisableBackups => http::reply(200, &server.backups.disable().await?),
+        Endpoint::ListBackups => http::reply(200, &server.backups.list().await?),
+        Endpoint::CreateBackup => backups::create(&server.backups).await,
+        Endpoint::InspectBackup(id) => http::reply(200, &server.backups.inspect(id).await?),
+        Endpoint::RemoveBackup(id) => backups::remove(&server.backups, id).await,
+        Endpoint::SearchBackups => backups::search(&cluster.config, request).await,
+        Endpoint::RestoreVolumes => backups::restore_volumes(server, caller, request).await,
+
+        Endpoint::Kubeconfig => credentials::for_root(server, caller).await,
+        Endpoint::CreateAdminCredential => credentials::create(server, caller, None, request).await,
+        Endpoint::CreateUserCredential(user) => {
+            credentials::create(server, caller, Some(user), request).await
         }
-        (Method::GET, ["registry"]) => {
+        Endpoint::ListCredentials => credentials::list(objects, request.uri().query()).await,
+        Endpoint::RevokeCredential(id) => credentials::revoke(objects, id).await,
+        Endpoint::AddUser => users::add(objects, request).await,
+        Endpoint::SetPassword(user) => users::passwd(objects, user, request).await,
+
+        Endpoint::RegistryInfo => {
             let addresses = cluster.network().dns_addresses().map(|address| address.to_string()).into();
             http::reply(200, &RegistryInfo { ca: cluster.identity.ca_certificate.clone(), addresses })
         }
-        (Method::POST, ["containers", namespace, name, verb @ ("connect" | "disconnect")]) => {
-            docker::change_endpoint(context(namespace), name, verb, read(request).await?).await
+        Endpoint::ShareRepository(repository) => users::share(objects, None, repository, request).await,
+        Endpoint::LoadImages => {
+            images::load(&server.images, query.get("name").map(String::from), request).await
         }
-        (Method::GET, ["volumes", namespace]) => docker::list_volumes(context(namespace), &query).await,
-        (Method::POST, ["volumes", namespace]) => {
-            docker::create_volume(context(namespace), read(request).await?).await
+        Endpoint::RemoveImage => images::remove(&server.images, name_parameter, query.is_true("force")).await,
+        Endpoint::InspectImage => images::inspect(&server.images, name_parameter).await,
+        Endpoint::Mirrors => images::mirrors(name_parameter),
+        Endpoint::SaveImages => images::save(&server.images, query.get("names").unwrap_or("")).await,
+        Endpoint::Login => {
+            let keys = images::read_keys(request).await?;
+            images::login(&server.images.objects, &server.passwords, name_parameter, keys).await
         }
-        (Method::GET, ["volumes", namespace, name]) => docker::inspect_volume(context(namespace), name).await,
-        (Method::DELETE, ["volumes", namespace, name]) => {
-            docker::remove_volume(context(namespace), name).await
+        Endpoint::PullImage => {
+            let keys = images::read_keys(request).await?;
+            images::pull(&server.images, name_parameter, query.is_true("progress"), keys).await
         }
-        (Method::GET, ["networks"]) => docker::list_networks(context(""), &query).await,
-        (Method::POST, ["networks"]) => docker::create_network(context(""), read(request).await?).await,
-        (Method::DELETE, ["networks"]) => docker::remove_network(context(""), &query).await,
-        (Method::GET, ["networks", "inspect"]) => docker::inspect_network(context(""), &query).await,
-        (Method::POST, ["prune", "containers", namespace]) => {
-            docker::prune_containers(context(namespace), &query).await
+        Endpoint::PushImage => {
+            images::push(&server.images, name_parameter, images::read_keys(request).await?).await
         }
-        (Method::POST, ["prune", "volumes", namespace]) => {
-            docker::prune_volumes(context(namespace), &query).await
+        Endpoint::TagImage => {
+            images::tag(&server.images, query.get("from").unwrap_or(""), name_parameter).await
         }
-        (Method::POST, ["prune", "networks"]) => docker::prune_networks(context(""), &query).await,
-        (Method::POST, ["prune", "images"]) => {
-            docker::prune_images(context(""), &server.images, &query).await
-        }
-        (Method::GET, ["network", "check"]) => network::check(cluster, &server.fabric).await,
-        (Method::GET, ["network", "subnets"]) => network::subnets(),
-        (Method::POST, ["users"]) => users::add(&server.objects, request).await,
-        (Method::PUT, ["users", name]) => users::passwd(&server.objects, name, request).await,
-        (Method::POST, ["users", name, "credentials"]) => {
-            credentials::create(server, caller, Some(name), request).await
-        }
-        (Method::GET, ["credentials"]) => credentials::list(&server.objects, request.uri().query()).await,
-        (Method::DELETE, ["credentials", id]) => credentials::revoke(&server.objects, id).await,
-        (Method::PUT, ["repositories", name @ ..]) => {
-            users::share(&server.objects, None, &name.join("/"), request).await
-        }
-        (Method::POST, ["containers", namespace]) => {
+        Endpoint::PruneImages => docker::prune_images(context(""), &server.images, &query).await,
+        Endpoint::Build => build::start(&server.builder, read(request).await?, ()).await,
+        Endpoint::PlanBuild => build::plan(&query, request).await,
+        Endpoint::PruneBuildCache => build::prune(&server.builder).await,
+
+        Endpoint::CreateContainer(namespace) => {
             let containers = ContainerApi { server, caller, namespace };
             let written = containers.create(read(request).await?, &Options::of(&query)).await?;
             Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
         }
-        (Method::GET, ["containers", namespace, name]) => {
-            Ok(http::json(200, &ContainerApi { server, caller, namespace }.inspect(name).await?))
+        Endpoint::InspectContainer(namespace, pod) => {
+            Ok(http::json(200, &ContainerApi { server, caller, namespace }.inspect(pod).await?))
         }
-        (Method::POST, ["containers", namespace, name, "rename"]) => {
+        Endpoint::ContainerUsage(namespace, pod) => {
+            containers::usage(access, namespace, pod, query.get("container")).await
+        }
+        Endpoint::ContainerChanges(namespace, pod) => {
+            build::changes(&server.builder, namespace, pod, query.get("container")).await
+        }
+        Endpoint::CommitContainer(namespace, pod) => {
+            build::commit(&server.builder, namespace, pod, read(request).await?).await
+        }
+        Endpoint::RenameContainer(namespace, pod) => {
             let containers = ContainerApi { server, caller, namespace };
-            Ok(http::json(200, &containers.rename(name, query.get("name").unwrap_or("")).await?.object.0))
+            Ok(http::json(200, &containers.rename(pod, name_parameter).await?.object.0))
         }
-        (Method::GET, ["containers", namespace, name, "usage"]) => {
-            containers::usage(&server.access, namespace, name, query.get("container")).await
+        Endpoint::StartContainer(namespace, pod) => {
+            containers::act(access, namespace, pod, Action::Start { attached: query.is_true("attach") }).await
         }
-        (Method::GET, ["container-events"]) => containers::events::answer(&server.events, None, &query),
-        (Method::GET, ["container-events", namespace]) => {
+        Endpoint::StopContainer(namespace, pod) => {
+            containers::act(access, namespace, pod, Action::Stop { seconds: query.number("t")? }).await
+        }
+        Endpoint::RestartContainer(namespace, pod) => {
+            containers::act(access, namespace, pod, Action::Restart { seconds: query.number("t")? }).await
+        }
+        Endpoint::KillContainer(namespace, pod) => {
+            containers::kill(access, namespace, pod, query.get("signal")).await
+        }
+        Endpoint::PauseContainer(namespace, pod) => {
+            containers::act(access, namespace, pod, Action::Pause).await
+        }
+        Endpoint::UnpauseContainer(namespace, pod) => {
+            containers::act(access, namespace, pod, Action::Unpause).await
+        }
+        Endpoint::ConnectContainer(namespace, pod) => {
+            docker::connect(context(namespace), pod, read(request).await?).await
+        }
+        Endpoint::DisconnectContainer(namespace, pod) => {
+            docker::disconnect(context(namespace), pod, read(request).await?).await
+        }
+        Endpoint::PruneContainers(namespace) => docker::prune_containers(context(namespace), &query).await,
+        Endpoint::AllContainerEvents => containers::events::answer(&server.events, None, &query),
+        Endpoint::ContainerEvents(namespace) => {
             containers::events::answer(&server.events, Some(namespace), &query)
         }
-        (Method::GET, ["deleted-pods", namespace]) => {
-            pod_streams::deleted::list(&server.access, namespace, "").await
-        }
-        (Method::GET, ["deleted-pods", namespace, name]) => {
-            pod_streams::deleted::list(&server.access, namespace, name).await
-        }
-        (Method::GET, ["deleted-pods", namespace, name, "log"]) => {
-            pod_streams::deleted::log(&server.access, namespace, name, &query).await
-        }
-        (Method::DELETE, ["build-cache"]) => build::prune(&server.builder).await,
-        (Method::GET, ["containers", namespace, name, "changes"]) => {
-            build::changes(&server.builder, namespace, name, query.get("container")).await
-        }
-        (Method::POST, ["containers", namespace, name, "commit"]) => {
-            build::commit(&server.builder, namespace, name, read(request).await?).await
-        }
-        (Method::POST, ["containers", namespace, name, verb]) => {
-            containers::answer(&server.access, namespace, name, verb, &query).await
-        }
-        (Method::POST, ["exec", namespace, pod]) => {
-            pod_streams::exec(&server.access, namespace, pod, request).await
-        }
-        (Method::POST, ["copy", namespace, pod]) => {
-            pod_streams::copy(&server.access, namespace, pod, request).await
-        }
-        (Method::POST, ["logs", namespace, pod]) => {
-            pod_streams::own_log(&server.access, namespace, pod, request).await
-        }
-        (Method::POST, ["attach", namespace, pod]) => {
-            pod_streams::attach(&server.access, namespace, pod, request).await
-        }
-        (Method::POST, ["port-forward", namespace, pod]) => {
-            pod_streams::own_forward(&server.access, namespace, pod, request).await
-        }
-        (Method::GET, ["nodes", name, "usage"]) => machine_usage::answer(cluster, name).await,
-        (Method::DELETE, ["nodes", name]) => {
-            nodes::remove(&server.images, &server.fabric, name, query.is_true("force")).await
-        }
-        (Method::GET, ["nodes", name, "last-copies"]) => nodes::last_copies(&server.images, name).await,
-        (Method::POST, ["nodes", name, "copy-images"]) => nodes::copy_images(&server.images, name).await,
-        (Method::GET, ["drills"]) => http::reply(200, &server.drills.status().await),
-        (Method::POST, ["drills"]) => drills::start(&server.drills, caller, request).await,
-        (Method::DELETE, ["drills"]) => drills::stop(&server.drills, caller, None).await,
-        (Method::DELETE, ["drills", name]) => drills::stop(&server.drills, caller, Some(name)).await,
-        (Method::PUT, ["drill-settings"]) => drills::configure(&server.drills, caller, request).await,
-        (Method::GET, ["volume-moves"]) => http::reply(200, &server.mover.list().await?),
-        (Method::POST, ["volume-moves"]) => {
-            http::reply(201, &server.mover.start(read(request).await?, None).await?)
-        }
-        (Method::GET, ["volume-moves", id]) => http::reply(200, &server.mover.status(id).await?),
-        (Method::DELETE, ["volume-moves", id]) => http::reply(200, &server.mover.cancel(id).await?),
-        (Method::PUT, ["voters"]) => maintenance::pin_voters(&cluster.store, request).await,
-        (Method::PUT, ["timeout-factor"]) => maintenance::set_timeout_factor(&cluster.store, request).await,
-        (Method::GET, ["api-address"]) => api_address::get(cluster).await,
-        (Method::PUT, ["api-address"]) => api_address::change(cluster, request).await,
-        (Method::GET, ["encryption"]) => encryption::status(cluster).await,
-        (Method::PUT, ["encryption"]) => encryption::change(cluster, request).await,
-        (Method::GET, ["rebalancing"]) => rebalancing::status(cluster).await,
-        (Method::PUT, ["rebalancing"]) => rebalancing::configure(cluster, request).await,
-        (Method::GET, ["rebalance"]) => rebalancing::preview(cluster).await,
-        (Method::POST, ["rebalance"]) => rebalancing::request(cluster).await,
-        (Method::POST, ["recover"]) => maintenance::recover(&server.recovery, request).await,
-        (Method::GET, ["backup"]) => maintenance::download(cluster).await,
-        (Method::GET, ["backups"]) => maintenance::schedule(&server.objects).await,
-        (Method::PUT, ["backups"]) => maintenance::set_schedule(&server.objects, request).await,
-        (Method::GET, ["backup-status"]) => http::reply(200, &server.backups.status().await?),
-        (Method::PUT, ["backup-settings"]) => backups::configure(&server.backups, request).await,
-        (Method::DELETE, ["backup-settings"]) => http::reply(200, &server.backups.disable().await?),
-        (Method::POST, ["backup-sets"]) => backups::create(&server.backups).await,
-        (Method::GET, ["backup-sets"]) => http::reply(200, &server.backups.list().await?),
-        (Method::GET, ["backup-sets", id]) => http::reply(200, &server.backups.inspect(id).await?),
-        (Method::DELETE, ["backup-sets", id]) => backups::remove(&server.backups, id).await,
-        (Method::POST, ["volume-restores"]) => backups::restore_volumes(server, caller, request).await,
-        (Method::POST, ["locate", address]) => nodes::locate(cluster, address).await,
-        (Method::POST, ["nodes", "confirm-dead"]) => {
-            http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
-        }
-        (Method::POST, ["init" | "join" | "restore" | "backup-restore"]) => {
-            let why = format!(
-                "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
-                 reset', which deletes this node's copy of the cluster state (save it first with 'skein \
-                 snapshot save FILE')",
-                cluster.name()
-            );
 
-            http::refuse(request, ApiError::BadRequest(why)).await
+        Endpoint::Exec(namespace, pod) => pod_streams::exec(access, namespace, pod, request).await,
+        Endpoint::Attach(namespace, pod) => pod_streams::attach(access, namespace, pod, request).await,
+        Endpoint::CopyFiles(namespace, pod) => pod_streams::copy(access, namespace, pod, request).await,
+        Endpoint::Logs(namespace, pod) => pod_streams::own_log(access, namespace, pod, request).await,
+        Endpoint::PortForward(namespace, pod) => {
+            pod_streams::own_forward(access, namespace, pod, request).await
         }
-        _ => Err(ApiError::NoSuchPath),
+        Endpoint::DeletedPods(namespace) => pod_streams::deleted::list(access, namespace, "").await,
+        Endpoint::DeletedPodsNamed(namespace, pod) => {
+            pod_streams::deleted::list(access, namespace, pod).await
+        }
+        Endpoint::DeletedPodLog(namespace, pod) => {
+            pod_streams::deleted::log(access, namespace, pod, &query).await
+        }
+
+        Endpoint::ListVolumes(namespace) => docker::list_volumes(context(namespace), &query).await,
+        Endpoint::CreateVolume(namespace) => {
+            docker::create_volume(context(namespace), read(request).await?).await
+        }
+        Endpoint::InspectVolume(namespace, claim) => docker::inspect_volume(context(namespace), claim).await,
+        Endpoint::RemoveVolume(namespace, claim) => docker::remove_volume(context(namespace), claim).await,
+        Endpoint::PruneVolumes(namespace) => docker::prune_volumes(context(namespace), &query).await,
+        Endpoint::ListVolumeMoves => http::reply(200, &server.mover.list().await?),
+        Endpoint::StartVolumeMove => http::reply(201, &server.mover.start(read(request).await?, None).await?),
+        Endpoint::GetVolumeMove(id) => http::reply(200, &server.mover.status(id).await?),
+        Endpoint::CancelVolumeMove(id) => http::reply(200, &server.mover.cancel(id).await?),
+
+        Endpoint::ListNetworks => docker::list_networks(context(""), &query).await,
+        Endpoint::CreateNetwork => docker::create_network(context(""), read(request).await?).await,
+        Endpoint::RemoveNetwork => docker::remove_network(context(""), &query).await,
+        Endpoint::InspectNetwork => docker::inspect_network(context(""), &query).await,
+        Endpoint::PruneNetworks => docker::prune_networks(context(""), &query).await,
     }
 }
 
@@ -246,7 +302,7 @@ async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ApiE
     serde_json::from_slice(&body).map_err(|error| ApiError::BadRequest(error.to_string()))
 }
 
-async fn token(cluster: &Cluster, no_voter: bool) -> Reply {
+async fn create_join_token(cluster: &Cluster, no_voter: bool) -> Reply {
     let token = join::create_token(cluster, no_voter)
         .await
         .map_err(|error| ApiError::Unavailable(error.to_string()))?;
@@ -280,4 +336,20 @@ pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Resu
     }
 
     file.flush().await.map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_only_routes_exclude_shared_paths() {
+        let root_only = ["kubeconfig", "recovery-key", "unlock", "build", "build-plan", "backup-search"];
+        for route in root_only {
+            assert!(is_root_only_route(route), "{route}");
+        }
+        for route in ["credentials", "cluster", "unknown"] {
+            assert!(!is_root_only_route(route), "{route}");
+        }
+    }
 }

@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use agent::copies::ImageHealth;
 use agent::start::parse_address;
 use api::skein_v1::{
-    self, InitRequest, JoinRequest, JoinToken, MemberStatus, RecoveryKey, TimeoutFactor, VoterCount,
+    self, Endpoint, InitRequest, JoinRequest, JoinToken, MemberStatus, RecoveryKey, TimeoutFactor, VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -38,8 +38,6 @@ pub use node::Node;
 pub type ClusterStatus = skein_v1::ClusterStatus<ImageHealth>;
 pub type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
 
-pub const STATUS_PATH: &str = "/skein/v1/cluster";
-const INIT_PATH: &str = "/skein/v1/init";
 const NEXT: &str = "Next steps, on any node:
 
   skein cluster status             show the nodes; with three or more, any one can fail
@@ -89,7 +87,7 @@ impl Init {
         print_created(
             &client
                 .post(
-                    INIT_PATH,
+                    &Endpoint::Init.path(),
                     &InitRequest {
                         name,
                         pod_cidr,
@@ -111,7 +109,7 @@ impl Init {
 
 /// An older agent would ignore these flags. It answers the route like any that needs a cluster.
 async fn require_new_agent(client: &Client, flags: &str) -> Result<(), CommandError> {
-    if client.get(INIT_PATH).await.is_err_and(|error| error.code() == Some(503)) {
+    if client.get(&Endpoint::CheckUnjoined.path()).await.is_err_and(|error| error.code() == Some(503)) {
         Err(CommandError::Environment(format!(
             "the running agent is too old for {flags}: restart it with this binary ('systemctl restart skein')"
         )))
@@ -177,7 +175,8 @@ impl Join {
         }
 
         let request = JoinRequest { address, token: token.trim().into(), name: self.name, advertise_address };
-        let SetupResponse { cluster, name, warnings, .. } = client.post("/skein/v1/join", &request).await?;
+        let SetupResponse { cluster, name, warnings, .. } =
+            client.post(&Endpoint::Join.path(), &request).await?;
         for warning in warnings.iter() {
             output::warn(warning);
         }
@@ -224,7 +223,7 @@ impl Token {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Token::Create { no_voter } = self;
         let JoinToken { address, token } =
-            client.post(&format!("/skein/v1/tokens?noVoter={no_voter}"), &()).await?;
+            client.post(&Endpoint::CreateJoinToken.with_query(&format!("noVoter={no_voter}")), &()).await?;
         print_join(&address, &token);
         Ok(())
     }
@@ -301,15 +300,19 @@ impl Cluster {
             Cluster::Status { output } => status(client, &output).await,
             Cluster::History { output } => history(client, &output).await,
             Cluster::Voters { count } => {
-                client.put::<Value>("/skein/v1/voters", &VoterCount { count: count.as_str().into() }).await?;
+                client
+                    .put::<Value>(&Endpoint::SetVoters.path(), &VoterCount { count: count.as_str().into() })
+                    .await?;
                 println!("Voters: {count}. 'skein cluster status' shows which nodes are voters.");
                 Ok(())
             }
             Cluster::TimeoutFactor { factor } => {
                 let setting: TimeoutFactor = match factor {
-                    Some(factor) => client.put("/skein/v1/timeout-factor", &TimeoutFactor { factor }).await?,
+                    Some(factor) => {
+                        client.put(&Endpoint::SetTimeoutFactor.path(), &TimeoutFactor { factor }).await?
+                    }
                     None => {
-                        let status: ClusterStatus = client.fetch(STATUS_PATH).await?;
+                        let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
                         TimeoutFactor { factor: status.timeout_factor.max(1) }
                     }
                 };
@@ -326,13 +329,14 @@ impl Cluster {
             Cluster::Backups(schedule) => schedule.run(client).await,
             Cluster::Restore(restore) => restore.run(client).await,
             Cluster::RecoveryKey => {
-                let RecoveryKey { recovery_key } = client.post("/skein/v1/recovery-key", &()).await?;
+                let RecoveryKey { recovery_key } =
+                    client.post(&Endpoint::CreateRecoveryKey.path(), &()).await?;
                 print_recovery_key(&recovery_key);
                 Ok(())
             }
             Cluster::Unlock { recovery_key } => {
                 let request = RecoveryKey { recovery_key: recovery::read_recovery_key(&recovery_key)? };
-                client.post::<Value>("/skein/v1/unlock", &request).await?;
+                client.post::<Value>(&Endpoint::Unlock.path(), &request).await?;
                 println!("The keyring is unlocked: nodes can join, and certificates can be renewed.");
                 Ok(())
             }
@@ -343,7 +347,7 @@ impl Cluster {
 }
 
 async fn history(client: &Client, output: &super::Output) -> Result<(), CommandError> {
-    let entries = client.get("/skein/v1/history").await?;
+    let entries = client.get(&Endpoint::History.path()).await?;
     match output.format {
         Some(output::Format::Yaml) => output::raw(&output::yaml(&entries)),
         Some(output::Format::Json) => output::raw(&output::json(&entries)),
@@ -359,7 +363,7 @@ async fn history(client: &Client, output: &super::Output) -> Result<(), CommandE
 }
 
 pub async fn status(client: &Client, output: &super::Output) -> Result<(), CommandError> {
-    let status = client.get(STATUS_PATH).await?;
+    let status = client.get(&Endpoint::ClusterStatus.path()).await?;
     // Printed undecoded, to include the fields of a newer agent.
     if let Some(format) = output.format {
         output::raw(&if format == output::Format::Yaml {
@@ -480,13 +484,14 @@ fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
     headers.extend(nodes.into_iter().flat_map(|_| ["VERSION", "COMMIT"].map(String::from)));
 
     let rows = status.members.iter().map(|member| {
-        let mut state = format!("{}{}", member.state, if member.disk_full { ", disk full" } else { "" });
+        let mut state =
+            format!("{}{}", member.state.as_str(), if member.disk_full { ", disk full" } else { "" });
         if let Some(reason) = &member.unfit {
             state += &format!(", unfit ({reason})");
         }
 
-        let mut row = [&member.name, &state, &member.role, &member.address, &member.pod_cidr]
-            .map(String::clone)
+        let mut row = [member.name.as_str(), &state, member.role.as_str(), &member.address, &member.pod_cidr]
+            .map(String::from)
             .to_vec();
         row.extend(nodes.into_iter().flat_map(|nodes| node::build_of(nodes, &member.name)));
 

@@ -1,5 +1,6 @@
 //! `skein events`: lists Kubernetes events, or with one of Docker's options, follows the events of containers.
 
+use api::skein_v1::Endpoint;
 use api::typed::OwnerReference;
 use clap::Args;
 use jiff::tz::TimeZone;
@@ -108,8 +109,8 @@ impl Docker {
         let all = filters.chain(times.filter_map(|(name, time)| Some((name, time?.to_string()))));
 
         let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
-        let scope = namespace.map(|namespace| format!("/{}", escape(namespace))).unwrap_or_default();
-        let path = format!("/skein/v1/container-events{scope}?{}", query.join("&"));
+        let endpoint = namespace.map_or(Endpoint::AllContainerEvents, Endpoint::ContainerEvents);
+        let path = endpoint.with_query(&query.join("&"));
         let mut events = Lines::new(client.stream(&path, "application/json").await.map_err(needs_new_agent)?);
         while let Some(event) = events.next().await {
             let text = match &template {

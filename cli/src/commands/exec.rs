@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::{read_frame, write_frame};
+use api::skein_v1::Endpoint;
 use clap::Args;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -106,7 +107,7 @@ impl Exec {
         let more = more.chain([("detach", self.detach.then(|| "true".into()))]);
         let more = more.filter_map(|(name, value)| Some(format!("&{name}={}", escape(&value?))));
 
-        self.options.run(client, "exec", &self.pod, &words.chain(more).collect::<String>()).await
+        self.options.run(client, Mode::Exec, &self.pod, &words.chain(more).collect::<String>()).await
     }
 }
 
@@ -121,7 +122,7 @@ impl Attach {
             self.options.tty |= container["tty"] == true && std::io::stdin().is_terminal();
         }
 
-        self.options.run(client, "attach", &self.pod, "").await
+        self.options.run(client, Mode::Attach, &self.pod, "").await
     }
 }
 
@@ -136,7 +137,7 @@ pub async fn attach_to(
     let tty = pod["spec"]["containers"][0]["tty"] == true && std::io::stdin().is_terminal();
     let Streams { stdin, stdout, stderr, .. } = streams;
     let options = StreamOptions { scope, container: None, stdin, tty, stdout, stderr };
-    options.carry(client, "attach", [text("/metadata/name"), text("/spec/containers/0/name")], "").await
+    options.carry(client, Mode::Attach, [text("/metadata/name"), text("/spec/containers/0/name")], "").await
 }
 
 /// Input to a container's TTY requires a local terminal.
@@ -148,11 +149,18 @@ pub fn check_terminal(is_needed: bool) -> Result<(), CommandError> {
     }
 }
 
+/// Whether a session starts a new process or joins the container's first one.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Exec,
+    Attach,
+}
+
 impl StreamOptions {
     async fn run(
         mut self,
         client: &Client,
-        what: &str,
+        mode: Mode,
         pod: &str,
         more: &str,
     ) -> Result<ExitCode, CommandError> {
@@ -161,29 +169,31 @@ impl StreamOptions {
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
 
-        if what == "attach" && self.tty {
+        if mode == Mode::Attach && self.tty {
             self.tty = pods::has_terminal(client, &self.scope.namespace, &pod, &container).await?;
             if !self.tty {
                 eprintln!("Container {container} has no terminal: press Ctrl-C to detach");
             }
         }
 
-        Ok(self.carry(client, what, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
+        Ok(self.carry(client, mode, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
     }
 
     /// Relays I/O until the process exits or the user detaches.
     async fn carry(
         &self,
         client: &Client,
-        what: &str,
+        mode: Mode,
         [pod, container]: [&str; 2],
         more: &str,
     ) -> Result<Option<ExitCode>, CommandError> {
-        let [namespace, pod, container] = [self.scope.namespace.as_str(), pod, container].map(escape);
-        let path = format!(
-            "/skein/v1/{what}/{namespace}/{pod}?container={container}&stdin={}&tty={}{more}",
-            self.stdin, self.tty
-        );
+        let endpoint = match mode {
+            Mode::Exec => Endpoint::Exec(&self.scope.namespace, pod),
+            Mode::Attach => Endpoint::Attach(&self.scope.namespace, pod),
+        };
+        let query = format!("container={}&stdin={}&tty={}{more}", escape(container), self.stdin, self.tty);
+        let path = endpoint.with_query(&query);
+
         let stream = client.upgrade(&path, "skein-exec").await?;
         let (reader, mut writer) = tokio::io::split(stream);
         let (frames, mut to_send) = mpsc::channel(4);
@@ -211,7 +221,7 @@ impl StreamOptions {
             start(follow_size(frames.clone()));
         }
         if self.stdin {
-            start(pass_input(frames, self.tty && what == "attach"));
+            start(pass_input(frames, self.tty && mode == Mode::Attach));
         }
 
         tokio::select! {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::kinds::Kind;
 use api::quantity::Quantity;
-use api::skein_v1::ResourceUsage;
+use api::skein_v1::{Endpoint, ResourceUsage};
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
@@ -152,8 +152,9 @@ impl Top {
         let running = statuses.filter(|status| status["state"]["running"].is_object());
         let running: Vec<&str> = running.filter_map(|status| status["name"].as_str()).collect();
 
-        let path =
-            |container: &&str| format!("/skein/v1/containers/{namespace}/{name}/usage?container={container}");
+        let path = |container: &&str| {
+            Endpoint::ContainerUsage(namespace, name).with_query(&format!("container={container}"))
+        };
         let row = |together: &[&str]| Row {
             names: self.names(namespace, name, &together.concat()),
             paths: together.iter().map(path).collect(),
@@ -175,7 +176,7 @@ fn of_node(node: &Value) -> Row {
         cpu_millis: capacity(node, "cpu").millis().unsigned_abs(),
         memory_bytes: capacity(node, "memory").units().unsigned_abs(),
     };
-    Row { names: vec![name.into()], paths: vec![format!("/skein/v1/nodes/{name}/usage")], whole: Some(whole) }
+    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], whole: Some(whole) }
 }
 
 /// `None` if the node does not respond.

@@ -1,4 +1,4 @@
-//! Request and response bodies of skein's own API under `/skein/v1`, shared by the agent and the command line.
+//! The routes and bodies of skein's own API under `/skein/v1`, shared by the agent and the command line.
 //!
 //! The two may be of different releases. Unknown fields are therefore ignored, a field that is added needs a
 //! default, and a field's name and type never change. Stored objects and documents of other formats stay JSON.
@@ -8,6 +8,7 @@ mod cluster;
 mod diagnostics;
 mod drills;
 mod encryption;
+mod endpoint;
 mod images;
 mod rebalancing;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub use cluster::*;
 pub use diagnostics::*;
 pub use drills::*;
 pub use encryption::*;
+pub use endpoint::*;
 pub use images::*;
 pub use rebalancing::*;
 pub use users::*;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
+use api::skein_v1::Endpoint;
 use serde_json::{Value, json};
 use testbed::Kind as Death;
 
@@ -58,48 +59,11 @@ fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
     paths
 }
 
-/// The paths below /skein/v1, from the patterns of its routers, so that a new route is walked too.
+/// The paths of all endpoints below /skein/v1, so that a new route is walked too.
 fn own_paths(namespace: &str) -> BTreeSet<String> {
-    let routers = [
-        ("/skein/v1", include_str!("../../../agent/src/server/skein_api.rs")),
-        ("/skein/v1/images", include_str!("../../../agent/src/server/skein_api/images.rs")),
-    ];
-    let mut all = BTreeSet::new();
-
-    for (root, source) in routers {
-        let arms = source
-            .lines()
-            .map(str::trim)
-            .filter(|line| line.starts_with("(Method::") || line.starts_with("(_, ["));
-        for pattern in arms.map(|line| line.split(['[', ']']).nth(1).unwrap()) {
-            let paths = pattern.split(", ").filter(|part| !part.is_empty()).fold(
-                vec![root.to_string()],
-                |paths, part| {
-                    let words: Vec<&str> = match part {
-                        "namespace" => vec![namespace],
-                        "verb" => vec!["start", "stop", "restart", "kill", "pause", "unpause"],
-                        _ if part.starts_with("verb @ (") => part.split('"').skip(1).step_by(2).collect(),
-                        _ if part.starts_with('"') => {
-                            part.split(" | ").map(|word| word.trim_matches('"')).collect()
-                        }
-                        _ => vec!["x"],
-                    };
-
-                    paths
-                        .iter()
-                        .flat_map(|path| words.iter().map(move |word| format!("{path}/{word}")))
-                        .collect()
-                },
-            );
-
-            all.extend(paths);
-        }
-    }
-
-    assert!(
-        all.len() > 35 && all.contains("/skein/v1/images/pull"),
-        "the routers' form has changed: {all:?}"
-    );
+    let endpoints = Endpoint::all(|parameter| if parameter == "namespace" { namespace } else { "x" });
+    let all: BTreeSet<String> = endpoints.into_iter().map(Endpoint::path).collect();
+    assert!(all.len() > 35 && all.contains("/skein/v1/images/pull"), "endpoints are missing: {all:?}");
 
     all
 }

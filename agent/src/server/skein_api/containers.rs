@@ -13,31 +13,25 @@ use crate::objects::Target;
 use crate::objects::container_requests::{Action, signal, submit};
 use crate::pods::pods;
 use crate::server::http::{self, Reply};
-use crate::server::path::Query;
 use crate::server::pod_streams::{PodAccess, node_of, place};
 
 const KILL: i32 = nix::sys::signal::Signal::SIGKILL as i32;
 
-pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str, query: &Query) -> Reply {
-    let seconds = query.number("t")?;
-    let action = match verb {
-        "start" => Action::Start { attached: query.is_true("attach") },
-        "stop" => Action::Stop { seconds },
-        "restart" => Action::Restart { seconds },
-        "pause" => Action::Pause,
-        "unpause" => Action::Unpause,
-        "kill" => match query.get("signal").map(signal).transpose()? {
-            None | Some(KILL) => Action::Kill,
-            Some(signal) => {
-                send(access, namespace, name, signal).await?;
-                return Ok(http::json(200, &json!({"signalled": name})));
-            }
-        },
-        _ => return Err(ApiError::NoSuchPath),
-    };
-
+/// Records an action for the container's node, and responds with the pod.
+pub async fn act(access: &PodAccess, namespace: &str, name: &str, action: Action) -> Reply {
     let pod = submit(&access.objects, Target { kind: pods(), namespace, name }, None, action).await?;
     Ok(http::json(200, &pod.0))
+}
+
+/// SIGKILL, the default, is recorded like a stop. Any other signal is sent at once.
+pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: Option<&str>) -> Reply {
+    match signal_name.map(signal).transpose()? {
+        None | Some(KILL) => act(access, namespace, name, Action::Kill).await,
+        Some(signal) => {
+            send(access, namespace, name, signal).await?;
+            Ok(http::json(200, &json!({"signalled": name})))
+        }
+    }
 }
 
 /// Sends a signal to a container's first process, on any node.

@@ -64,19 +64,24 @@ pub async fn prune_networks(cx: Context<'_>, query: &Query) -> Reply {
     http::reply(200, &networks::prune(cx, &filters(query, &OF_PRUNE)?).await?)
 }
 
-/// `verb` is `connect` or `disconnect`. The request has the fields `Network` and, as in Docker, `EndpointConfig`.
-pub async fn change_endpoint(cx: Context<'_>, name: &str, verb: &str, request: Value) -> Reply {
-    let Some(network) = request["Network"].as_str() else {
-        return Err(ApiError::BadRequest("the request names no network".into()));
-    };
-
-    let objects = cx.writer(Pod::KIND);
+/// The request has the fields `Network` and, as in Docker, `EndpointConfig`.
+pub async fn connect(cx: Context<'_>, name: &str, request: Value) -> Reply {
+    let network = network_of(&request)?;
     let pod = Target { kind: Pod::KIND, namespace: cx.namespace, name };
-    let warnings = match verb {
-        "connect" => endpoints::connect(&objects, pod, network, request["EndpointConfig"].clone()).await?,
-        _ => endpoints::disconnect(&objects, pod, network).await.map(|()| Vec::new())?,
-    };
+    let warnings =
+        endpoints::connect(&cx.writer(Pod::KIND), pod, network, request["EndpointConfig"].clone()).await?;
     http::reply(200, &json!({"Warnings": warnings}))
+}
+
+pub async fn disconnect(cx: Context<'_>, name: &str, request: Value) -> Reply {
+    let network = network_of(&request)?;
+    let pod = Target { kind: Pod::KIND, namespace: cx.namespace, name };
+    endpoints::disconnect(&cx.writer(Pod::KIND), pod, network).await?;
+    http::reply(200, &json!({"Warnings": []}))
+}
+
+fn network_of(request: &Value) -> Result<&str, ApiError> {
+    request["Network"].as_str().ok_or_else(|| ApiError::BadRequest("the request names no network".into()))
 }
 
 pub async fn prune_containers(cx: Context<'_>, query: &Query) -> Reply {

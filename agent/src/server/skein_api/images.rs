@@ -15,16 +15,17 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
+use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderValue};
-use hyper::{Method, Request};
 use raft_store::View;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, Sender};
 use tracing::debug;
 
 use crate::clock;
-use crate::docker::images::{details, image_error, remove, tag};
+use crate::docker;
+use crate::docker::images::image_error;
 use crate::images;
 use crate::images::Images;
 use crate::images::progress::Progress;
@@ -32,40 +33,24 @@ use crate::images::pulls::PullRequest;
 use crate::objects::{Freshness, Objects};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::passwords::Passwords;
-use crate::server::path::Query;
 
 /// Interval between a transfer's progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Chunks buffered between the client and the store.
 const BUFFERED_CHUNKS: usize = 16;
 
-/// Answers one request; `verb` is the path below `images`.
-pub async fn answer(
-    images: &Arc<Images>,
-    passwords: &Passwords,
-    verb: &[&str],
-    query: &Query,
-    request: Request<Incoming>,
-) -> Reply {
-    let name = query.get("name").unwrap_or("");
-    match (request.method().clone(), verb) {
-        (Method::POST, []) => load(images, query.get("name").map(String::from), request).await,
-        (Method::DELETE, []) => {
-            http::reply(200, &remove(&images.objects, name, query.is_true("force")).await?)
-        }
-        (Method::GET, ["inspect"]) => {
-            http::reply(200, &details(images, &newest(&images.objects).await?, name).await?)
-        }
-        (Method::GET, ["mirrors"]) => mirrors(name),
-        (Method::GET, ["save"]) => save(images, query.get("names").unwrap_or("")).await,
-        (Method::POST, ["login"]) => login(&images.objects, passwords, name, keys(request).await?).await,
-        (Method::POST, ["pull"]) => pull(images, name, query.is_true("progress"), keys(request).await?).await,
-        (Method::POST, ["push"]) => push(images, name, keys(request).await?).await,
-        (Method::POST, ["tag"]) => {
-            Ok(http::json(201, &tag(&images.objects, query.get("from").unwrap_or(""), name).await?.0))
-        }
-        _ => Err(ApiError::NoSuchPath),
-    }
+pub async fn inspect(images: &Images, name: &str) -> Reply {
+    let view = newest(&images.objects).await?;
+    http::reply(200, &docker::images::details(images, &view, name).await?)
+}
+
+pub async fn remove(images: &Images, name: &str, force: bool) -> Reply {
+    http::reply(200, &docker::images::remove(&images.objects, name, force).await?)
+}
+
+pub async fn tag(images: &Images, source: &str, target: &str) -> Reply {
+    let image = docker::images::tag(&images.objects, source, target).await?;
+    Ok(http::json(201, &image.0))
 }
 
 async fn newest(objects: &Objects) -> Result<View, ApiError> {
@@ -121,7 +106,7 @@ impl std::io::Read for ChunkReader {
 }
 
 /// Reads credentials from a body that is Docker's `config.json` or empty.
-async fn keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
+pub async fn read_keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
     let body = http::body(request).await?;
     if body.is_empty() {
         return Ok(Vec::new());
@@ -130,7 +115,7 @@ async fn keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
 }
 
 /// The mirrors of an image's registry, whose credentials a client must send too.
-fn mirrors(name: &str) -> Reply {
+pub fn mirrors(name: &str) -> Reply {
     let reference = images::named(name).map_err(image_error)?;
     // An invalid configuration is reported by the pull.
     let mirrors = ::images::registry::mirrors(Path::new(PLACES), reference.registry()).unwrap_or_default();

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use api::errors::ApiError;
 use api::keys;
-use api::skein_v1::{ClusterStatus, FeedStatus, KeyringStatus, MemberStatus, StoreSize, member_state};
+use api::skein_v1::{
+    ClusterStatus, FeedStatus, KeyringStatus, MemberRole, MemberState, MemberStatus, StoreSize,
+};
 use api::typed::Node;
 use control::health::{Health, nodes_with_health};
 use raft_store::{NodeId, View};
@@ -39,26 +41,26 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
 
     let state_of = |member: &Member| {
         if dead.contains(&member.name) {
-            member_state::DEAD
+            MemberState::Dead
         } else if away.contains(&member.name) {
-            member_state::AGENT_AWAY
+            MemberState::AgentAway
         } else if suspects.contains(&member.node_id()) {
-            member_state::SUSPECTED
+            MemberState::Suspected
         } else {
-            member_state::ALIVE
+            MemberState::Alive
         }
     };
 
     let members = listed.iter().map(|member| {
         let id = member.node_id();
         let role = if replica.leader == Some(id) {
-            "leader"
+            MemberRole::Leader
         } else if view.members().is_voter(id) {
-            "voter"
+            MemberRole::Voter
         } else if view.members().learners.contains(&id) {
-            "learner"
+            MemberRole::Learner
         } else {
-            "observer"
+            MemberRole::Observer
         };
 
         let entry = view.get(keys::object(Node::KIND, "", &member.name).as_bytes());
@@ -68,8 +70,8 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             id: id.to_string(),
             address: member.address.to_string(),
             pod_cidr: member.pod_cidr(cluster.network()),
-            state: state_of(member).into(),
-            role: role.into(),
+            state: state_of(member),
+            role,
             no_voter: member.no_voter,
             versions: member.versions,
             disk_full: full.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
@@ -80,7 +82,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     });
 
-    let alive = listed.iter().filter(|member| state_of(member) == member_state::ALIVE);
+    let alive = listed.iter().filter(|member| state_of(member) == MemberState::Alive);
     let alive: BTreeSet<_> = alive.map(Member::node_id).collect();
 
     let is_listed = |id| listed.iter().any(|member| member.node_id() == id);

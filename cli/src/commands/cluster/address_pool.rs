@@ -4,6 +4,7 @@
 
 use api::balancer;
 use api::prefix::Ipv4Net;
+use api::skein_v1::Endpoint;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::json;
@@ -62,7 +63,7 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
     client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
     println!("{} created", resources::title(kind, &name));
 
-    let subnets: Vec<String> = client.fetch("/skein/v1/network/subnets").await?;
+    let subnets: Vec<String> = client.fetch(&Endpoint::Subnets.path()).await?;
     let subnets: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
     for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
         output::warn(&format!(

@@ -1,14 +1,12 @@
 //! `skein cluster api-address` and `skein cluster tls-san`: how clients reach the API without naming a node.
 
 use api::api_address::PORT;
-use api::skein_v1::{self, ApiAddressChange};
+use api::skein_v1::{self, ApiAddressChange, Endpoint};
 use clap::{Args, Subcommand};
 
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
-
-const PATH: &str = "/skein/v1/api-address";
 
 #[derive(Debug, Args)]
 pub struct ApiAddress {
@@ -18,14 +16,14 @@ pub struct ApiAddress {
 
 impl ApiAddress {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let old: skein_v1::ApiAddress = client.fetch(PATH).await?;
+        let old: skein_v1::ApiAddress = client.fetch(&Endpoint::GetApiAddress.path()).await?;
         let Some(address) = self.address else {
             println!("API address: {}", describe(&old).unwrap_or("off".into()));
             return Ok(());
         };
 
         let change = ApiAddressChange { address: Some(address), ..ApiAddressChange::default() };
-        let new: skein_v1::ApiAddress = client.put(PATH, &change).await?;
+        let new: skein_v1::ApiAddress = client.put(&Endpoint::SetApiAddress.path(), &change).await?;
         println!("API address: {}", describe(&new).unwrap_or("off".into()));
 
         if let Some(old) = old.address.filter(|old| Some(*old) != new.address) {
@@ -75,10 +73,16 @@ impl TlsSan {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let none = ApiAddressChange::default();
         let status: skein_v1::ApiAddress = match self {
-            TlsSan::Ls => client.fetch(PATH).await?,
-            TlsSan::Add { names } => client.put(PATH, &ApiAddressChange { add_names: names, ..none }).await?,
+            TlsSan::Ls => client.fetch(&Endpoint::GetApiAddress.path()).await?,
+            TlsSan::Add { names } => {
+                client
+                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..none })
+                    .await?
+            }
             TlsSan::Rm { names } => {
-                client.put(PATH, &ApiAddressChange { remove_names: names, ..none }).await?
+                client
+                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { remove_names: names, ..none })
+                    .await?
             }
         };
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use agent::clock;
 use api::skein_v1::{
     BackupChange, BackupContents, BackupResult, BackupRun, BackupStatus, BackupSummary, ClusterRestore,
+    Endpoint,
 };
 use clap::Subcommand;
 use serde::Serialize;
@@ -22,18 +23,14 @@ use crate::commands::{CommandError, Output};
 use crate::output;
 use repository::Repository;
 
-const STATUS: &str = "/skein/v1/backup-status";
-
 /// A warning for a node that is about to leave, if the repository is one of its directories.
 pub async fn repository_warning(client: &Client, name: &str) -> Option<String> {
-    let BackupStatus { repository, node, .. } = client.fetch(STATUS).await.ok()?;
+    let BackupStatus { repository, node, .. } = client.fetch(&Endpoint::BackupStatus.path()).await.ok()?;
     let path = repository.filter(|_| node.as_deref() == Some(name))?;
     Some(format!(
         "the backup repository {path} is on \"{name}\": before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
     ))
 }
-const SETTINGS: &str = "/skein/v1/backup-settings";
-const BACKUPS: &str = "/skein/v1/backup-sets";
 const POLL: Duration = Duration::from_millis(300);
 /// How long the cluster may be unavailable before a command stops waiting.
 const PATIENCE_MS: u64 = 60_000;
@@ -105,11 +102,10 @@ pub enum Backup {
 
 impl Backup {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        let path = |id: &str| format!("{BACKUPS}/{}", client::escape(id));
         match self {
             Backup::Configure { repository, node, every, keep } => {
                 let change = BackupChange { repository: repository.read()?, node, every, keep };
-                let status: BackupStatus = client.put(SETTINGS, &change).await?;
+                let status: BackupStatus = client.put(&Endpoint::ConfigureBackups.path(), &change).await?;
                 for warning in status.warnings.iter() {
                     output::warn(warning);
                 }
@@ -122,22 +118,26 @@ impl Backup {
                 }
             }
             Backup::Disable => {
-                client.delete::<Value>(SETTINGS).await?;
+                client.delete::<Value>(&Endpoint::DisableBackups.path()).await?;
                 println!("Backups are disabled. The repository is unchanged.");
             }
-            Backup::Status { output } => show(&client.fetch(STATUS).await?, &output, print_status),
+            Backup::Status { output } => {
+                show(&client.fetch(&Endpoint::BackupStatus.path()).await?, &output, print_status)
+            }
             Backup::Create { detach } => return create(client, detach).await,
             Backup::Ls { repository, output } => {
                 let all: Vec<BackupSummary> = match repository.read()? {
-                    Some(repository) => client.post("/skein/v1/backup-search", &repository).await?,
-                    None => client.fetch(BACKUPS).await?,
+                    Some(repository) => client.post(&Endpoint::SearchBackups.path(), &repository).await?,
+                    None => client.fetch(&Endpoint::ListBackups.path()).await?,
                 };
                 show(&all, &output, |all| print_list(all));
             }
-            Backup::Inspect { id, output } => show(&client.fetch(&path(&id)).await?, &output, print_contents),
+            Backup::Inspect { id, output } => {
+                show(&client.fetch(&Endpoint::InspectBackup(&id).path()).await?, &output, print_contents)
+            }
             Backup::Rm { ids } => {
                 for id in ids {
-                    client.delete::<Value>(&path(&id)).await?;
+                    client.delete::<Value>(&Endpoint::RemoveBackup(&id).path()).await?;
                     println!("{id}");
                 }
             }
@@ -253,7 +253,7 @@ async fn wait_for(
     let mut answered_at = clock::millis();
     let is_transient = |error: &ClientError| error.code().is_none_or(|code| code >= 500);
     loop {
-        match client.poll(STATUS).await.and_then(client::decode) {
+        match client.poll(&Endpoint::BackupStatus.path()).await.and_then(client::decode) {
             Ok(status) if is_done(&status) => return Ok(status),
             Ok(_) => answered_at = clock::millis(),
             Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
@@ -267,7 +267,7 @@ async fn wait_for(
 }
 
 async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError> {
-    let created: Value = client.post(BACKUPS, &()).await?;
+    let created: Value = client.post(&Endpoint::CreateBackup.path(), &()).await?;
     let id = created["id"].as_str().unwrap_or("");
 
     if detach {
@@ -302,7 +302,7 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
 
 async fn restore(client: &Client, request: &ClusterRestore) -> Result<(), CommandError> {
     eprintln!("Restoring the cluster state and the images. This can take a long time.");
-    let restored: super::SetupResponse = client.post("/skein/v1/backup-restore", request).await?;
+    let restored: super::SetupResponse = client.post(&Endpoint::RestoreBackup.path(), request).await?;
     println!(
         "Backup {} of cluster {} restored, with {} objects.",
         restored.backup,
@@ -315,7 +315,7 @@ async fn restore(client: &Client, request: &ClusterRestore) -> Result<(), Comman
     }
 
     super::print_created(&restored);
-    let BackupStatus { restoring, .. } = client.fetch(STATUS).await?;
+    let BackupStatus { restoring, .. } = client.fetch(&Endpoint::BackupStatus.path()).await?;
     if !restoring.is_empty() {
         println!(
             "Each of these volumes is restored once a node of its name has joined, and its pods wait until then:\n"

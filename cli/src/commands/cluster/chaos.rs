@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use ::agent::drills::local;
 use api::skein_v1::{
-    DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus,
+    DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus, Endpoint,
     MAX_DRILL_SECONDS, StoppedDrills,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 
-use crate::client::{Client, ClientError, escape};
+use crate::client::{Client, ClientError};
 use crate::commands::{CommandError, durations};
 use crate::output;
 
-const DRILLS: &str = "/skein/v1/drills";
 /// How long the local agent has to respond before its node's drill is handled without it.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -127,7 +126,7 @@ impl Start {
 /// Checks a request as [`start`] would, and returns its effects, one sentence each.
 pub async fn preview(client: &Client, request: &DrillRequest) -> Result<Vec<String>, CommandError> {
     let request = DrillRequest { dry_run: true, ..request.clone() };
-    Ok(client.post::<DrillResponse>(DRILLS, &request).await.map_err(explain)?.effects)
+    Ok(client.post::<DrillResponse>(&Endpoint::StartDrill.path(), &request).await.map_err(explain)?.effects)
 }
 
 /// Prints what will happen. Fails unless `yes` is set or the user agrees on a terminal.
@@ -150,7 +149,8 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
 
 /// Starts a drill, and returns when it takes effect.
 pub async fn start(client: &Client, request: &DrillRequest) -> Result<Drill, CommandError> {
-    let DrillResponse { drill, .. } = client.post(DRILLS, request).await.map_err(explain)?;
+    let DrillResponse { drill, .. } =
+        client.post(&Endpoint::StartDrill.path(), request).await.map_err(explain)?;
     tokio::time::sleep(DRILL_DELAY).await;
     Ok(drill)
 }
@@ -161,7 +161,7 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
         output::warn("the agent on this node is not running, so only this node's drill is listed");
         return Ok(DrillStatus { enabled: true, drills: vec![drill] });
     }
-    client.fetch(DRILLS).await.map_err(explain)
+    client.fetch(&Endpoint::ListDrills.path()).await.map_err(explain)
 }
 
 /// This machine's run directory and drill, if the client's agent does not respond.
@@ -215,14 +215,14 @@ fn is_claimed(socket: &Path) -> bool {
 }
 
 async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
-    let path = node.map_or(DRILLS.into(), |node| format!("{DRILLS}/{}", escape(node)));
+    let path = node.map_or(Endpoint::StopAllDrills, Endpoint::StopDrill).path();
     let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain)?;
     if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Incomplete(failures.join("\n"))) }
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {
     let _: DrillSettings =
-        client.put("/skein/v1/drill-settings", &DrillSettings { enabled }).await.map_err(explain)?;
+        client.put(&Endpoint::SetDrillSettings.path(), &DrillSettings { enabled }).await.map_err(explain)?;
     println!("Drills are {}.", if enabled { "enabled" } else { "disabled" });
     Ok(())
 }

@@ -1,15 +1,14 @@
 //! `skein credential`: lists and revokes the certificates that `skein kubeconfig` has issued.
 
-use api::skein_v1::{CredentialInfo, CredentialList, LEGACY_CREDENTIALS};
+use api::skein_v1::{CredentialInfo, CredentialList, Endpoint, LEGACY_CREDENTIALS};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError, escape};
+use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
 use crate::commands::docker::containers;
 use crate::output;
 
-pub const PATH: &str = "/skein/v1/credentials";
 /// The user of an administrator's credential.
 const ADMIN: &str = "skein-admin";
 
@@ -40,7 +39,7 @@ impl Credential {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Credential::Ls { user, output: format } => {
-                let list = list(client, PATH, user.as_deref()).await?;
+                let list = list(client, &Endpoint::ListCredentials.path(), user.as_deref()).await?;
                 match format.as_deref() {
                     Some("json") => output::raw(&output::json(&json!(list))),
                     Some(_) => output::raw(&output::yaml(&json!(list))),
@@ -52,7 +51,9 @@ impl Credential {
             Credential::Revoke { mut ids, user } => {
                 if let Some(user) = user {
                     // A credential may only seem expired, to a clock that is ahead.
-                    let list = list(client, &format!("{PATH}?expired=true"), Some(&user)).await?;
+                    let list =
+                        list(client, &Endpoint::ListCredentials.with_query("expired=true"), Some(&user))
+                            .await?;
                     ids.extend(list.items.into_iter().map(|credential| credential.id));
                     ids.extend(list.accepts_legacy.then(|| LEGACY_CREDENTIALS.into()));
 
@@ -65,7 +66,7 @@ impl Credential {
 
                 let mut failures = Vec::new();
                 for id in ids {
-                    match client.delete::<Value>(&format!("{PATH}/{}", escape(&id))).await {
+                    match client.delete::<Value>(&Endpoint::RevokeCredential(&id).path()).await {
                         Ok(_) => println!("credential {id} revoked"),
                         Err(ClientError::Api { code: 404, object: Some(_), .. }) => {
                             failures.push(CommandError::NotFound(format!(

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use agent::doctor::{self, Finding};
+use api::skein_v1::Endpoint;
 use clap::Args;
 
 use crate::client::{Client, ClientError};
@@ -123,5 +124,5 @@ fn with_line_apart(text: &str) -> String {
 }
 
 async fn of_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
-    client.fetch(&format!("/skein/v1/doctor?joined={is_new}")).await
+    client.fetch(&Endpoint::Doctor.with_query(&format!("joined={is_new}"))).await
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use agent::clock;
 use agent::copies::{CopyFailure, DrainProgress};
+use api::skein_v1::Endpoint;
 use api::typed::{DaemonSet, OwnerReference};
 use clap::Args;
 use hyper::Method;
@@ -191,10 +192,7 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
     let mut shown = 0;
     loop {
         let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > RETRY_MS);
-        let progress: DrainProgress = match client
-            .post(&format!("/skein/v1/nodes/{name}/copy-images"), &())
-            .await
-        {
+        let progress: DrainProgress = match client.post(&Endpoint::CopyImages(name).path(), &()).await {
             Ok(progress) => progress,
             Err(error) if error.code() == Some(404) => {
                 output::warn(

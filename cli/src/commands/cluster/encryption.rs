@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::skein_v1::{EncryptionAction, EncryptionRequest, EncryptionStatus};
+use api::skein_v1::{EncryptionAction, EncryptionRequest, EncryptionStatus, Endpoint};
 use clap::{Args, Subcommand};
 
 use crate::client::{Client, decode};
@@ -10,7 +10,6 @@ use crate::commands::durations::seconds;
 use crate::commands::{CommandError, Output};
 use crate::output;
 
-const PATH: &str = "/skein/v1/encryption";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node's error may be that of an earlier attempt, so it ends the wait only after this many polls.
 const FAILED_POLLS: u32 = 8;
@@ -55,7 +54,8 @@ impl Encryption {
             Encryption::Cancel(waiting) => (EncryptionAction::Cancel, None, waiting),
         };
 
-        let mut status: EncryptionStatus = client.put(PATH, &EncryptionRequest { action, port }).await?;
+        let mut status: EncryptionStatus =
+            client.put(&Endpoint::SetEncryption.path(), &EncryptionRequest { action, port }).await?;
         let target = status.generation;
         println!("Encryption is {}.", summary(&status));
 
@@ -87,7 +87,9 @@ async fn wait(client: &Client, status: &mut EncryptionStatus) {
         tokio::time::sleep(POLL_INTERVAL).await;
 
         // The change survives an election or a restart of this node's agent.
-        let Ok(new) = client.fetch::<EncryptionStatus>(PATH).await else { continue };
+        let Ok(new) = client.fetch::<EncryptionStatus>(&Endpoint::GetEncryption.path()).await else {
+            continue;
+        };
 
         if new.phase != status.phase {
             println!("Encryption is {}.", summary(&new));
@@ -99,7 +101,7 @@ async fn wait(client: &Client, status: &mut EncryptionStatus) {
 }
 
 async fn status(client: &Client, output: &Output) -> Result<(), CommandError> {
-    let status = client.get(PATH).await?;
+    let status = client.get(&Endpoint::GetEncryption.path()).await?;
     match output.format {
         Some(output::Format::Yaml) => output::raw(&output::yaml(&status)),
         Some(output::Format::Json) => output::raw(&output::json(&status)),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use api::skein_v1::{FailoverCheck, NodeForecast, PodForecast, QuorumForecast, WorkloadForecast, risk};
+use api::skein_v1::{
+    Endpoint, FailoverCheck, NodeForecast, PodForecast, QuorumForecast, WorkloadForecast, risk,
+};
 use clap::Args;
 
 use crate::client::{Client, ClientError, decode, escape};
@@ -28,7 +30,7 @@ pub struct CheckFailover {
 impl CheckFailover {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         let query: Vec<String> = self.nodes.iter().map(|node| format!("node={}", escape(node))).collect();
-        let response = match client.get(&format!("/skein/v1/failover?{}", query.join("&"))).await {
+        let response = match client.get(&Endpoint::Failover.with_query(&query.join("&"))).await {
             Err(ClientError::Api { code: 404, .. }) => {
                 let why = "the agent is older than this command: run 'skein upgrade FILE'";
                 return Err(CommandError::Environment(why.into()));

@@ -5,12 +5,12 @@
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::Path;
 
-use api::skein_v1::NewCredential;
+use api::skein_v1::{Endpoint, NewCredential};
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::credentials;
-use crate::client::{Client, escape, kubeconfig};
+use crate::client::{Client, kubeconfig};
 use crate::commands::{CommandError, durations};
 use crate::output;
 
@@ -78,19 +78,19 @@ impl Kubeconfig {
     }
 
     async fn issue(&self, client: &Client) -> Result<Value, CommandError> {
-        let path = match &self.user {
-            Some(user) => format!("/skein/v1/users/{}/credentials", escape(user)),
+        let endpoint = match &self.user {
+            Some(user) => Endpoint::CreateUserCredential(user),
             None if client.is_remote() => {
                 let why = "only root on a node can issue an administrator's kubeconfig: run the command there, or add --user";
                 return Err(CommandError::Usage(why.into()));
             }
             // Older agents have only this route.
-            None if self.ttl.is_none() => return Ok(client.get("/skein/v1/kubeconfig").await?),
-            None => credentials::PATH.into(),
+            None if self.ttl.is_none() => return Ok(client.get(&Endpoint::Kubeconfig.path()).await?),
+            None => Endpoint::CreateAdminCredential,
         };
 
         let wanted = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
-        client.post(&path, &wanted).await.map_err(credentials::explained)
+        client.post(&endpoint.path(), &wanted).await.map_err(credentials::explained)
     }
 }
 

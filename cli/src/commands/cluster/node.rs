@@ -2,7 +2,7 @@
 
 use agent::copies::LastCopies;
 use agent::start::reset::{self, ResetError};
-use api::skein_v1::{EvictionResumed, LocatedNode, NodeData, RemovedNode};
+use api::skein_v1::{Endpoint, EvictionResumed, LocatedNode, NodeData, RemovedNode};
 use api::typed::{Job, OwnerReference, StatefulSet};
 use clap::Subcommand;
 use hyper::Method;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 
 use super::drain::{Options, drain, mark, pods_of};
-use super::{ClusterStatus, STATUS_PATH, members};
+use super::{ClusterStatus, members};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
@@ -81,7 +81,7 @@ impl Node {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Node::Ls { output: wide } => {
-                let status = client.fetch(STATUS_PATH).await?;
+                let status = client.fetch(&Endpoint::ClusterStatus.path()).await?;
                 let nodes = match wide {
                     // From the local replica, like the status, so that it works without quorum.
                     Some(_) => Some(client.get("/api/v1/nodes?resourceVersion=0").await?),
@@ -97,7 +97,7 @@ impl Node {
             }
             Node::ConfirmDead { name: Some(name) } => confirm_dead(client, &name).await?,
             Node::ConfirmDead { name: None } => {
-                let EvictionResumed { was_paused } = client.post("/skein/v1/nodes/confirm-dead", &()).await?;
+                let EvictionResumed { was_paused } = client.post(&Endpoint::ConfirmDead.path(), &()).await?;
                 println!(
                     "{}",
                     if was_paused { "Eviction resumed." } else { "Eviction is not paused; nothing to do." }
@@ -138,17 +138,19 @@ async fn preview_reset(config: &agent::Config) -> Vec<String> {
     let client = Client::local(config.socket());
     match reset::preview(config).await {
         Ok(warnings) => warnings,
-        Err(ResetError::AgentRuns) => match client.fetch::<ClusterStatus>(STATUS_PATH).await {
-            Ok(status) => last_copies(&client, &status.node).await,
-            Err(error) => vec![unchecked(&error)],
-        },
+        Err(ResetError::AgentRuns) => {
+            match client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await {
+                Ok(status) => last_copies(&client, &status.node).await,
+                Err(error) => vec![unchecked(&error)],
+            }
+        }
         Err(error) => vec![unchecked(&error)],
     }
 }
 
 /// Warnings about the images and volumes that only this node has.
 async fn last_copies(client: &Client, name: &str) -> Vec<String> {
-    let path = format!("/skein/v1/nodes/{}/last-copies", escape(name));
+    let path = Endpoint::LastCopies(name).path();
     let data: NodeData<LastCopies> = match client.fetch(&path).await {
         Ok(data) => data,
         // There is no such member.
@@ -182,7 +184,8 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
         output::warn(warning);
     }
 
-    let removed: RemovedNode = client.delete(&format!("/skein/v1/nodes/{name}?force={force}")).await?;
+    let removed: RemovedNode =
+        client.delete(&Endpoint::RemoveNode(name).with_query(&format!("force={force}"))).await?;
     println!(
         "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
     );
@@ -200,7 +203,13 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
         );
     }
 
-    for (note, _) in client.fetch::<ClusterStatus>(STATUS_PATH).await.unwrap_or_default().images.notes() {
+    for (note, _) in client
+        .fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path())
+        .await
+        .unwrap_or_default()
+        .images
+        .notes()
+    {
         println!("Note: {note}");
     }
 
@@ -225,7 +234,7 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
 
     let mut failure = None;
     for address in addresses {
-        match client.post(&format!("/skein/v1/locate/{address}"), &()).await {
+        match client.post(&Endpoint::Locate(address).path(), &()).await {
             Ok(LocatedNode { name }) => println!("Found {name} at {address}."),
             Err(error) => {
                 for earlier in failure.replace(error).iter() {

@@ -3,21 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::skein_v1::{RebalancePlan, RebalancingSetting, RebalancingStatus, member_state};
+use api::skein_v1::{Endpoint, MemberState, RebalancePlan, RebalancingSetting, RebalancingStatus};
 use clap::Args;
 use jiff::SignedDuration;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{ClusterStatus, STATUS_PATH};
+use super::ClusterStatus;
 use crate::client::{Client, ClientError, decode};
 use crate::commands::CommandError;
 use crate::commands::durations::seconds;
 use crate::commands::error::if_allowed;
 use crate::output;
 
-const PLAN: &str = "/skein/v1/rebalance";
-const SETTING: &str = "/skein/v1/rebalancing";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 20;
 
@@ -42,8 +40,11 @@ impl Rebalance {
             new_events(client, &mut seen).await?;
         }
 
-        let plan: RebalancePlan =
-            if self.dry_run { client.fetch(PLAN).await? } else { client.post(PLAN, &json!({})).await? };
+        let plan: RebalancePlan = if self.dry_run {
+            client.fetch(&Endpoint::PreviewRebalance.path()).await?
+        } else {
+            client.post(&Endpoint::Rebalance.path(), &json!({})).await?
+        };
 
         match self.output {
             Some(_) => output::raw(&output::json(&json!(plan))),
@@ -57,7 +58,7 @@ impl Rebalance {
         let mut failures = 0;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let status: RebalancingStatus = fetch_patiently(client, SETTING).await?;
+            let status: RebalancingStatus = fetch_patiently(client, &Endpoint::GetRebalancing.path()).await?;
 
             for (is_failure, text) in new_events(client, &mut seen).await? {
                 failures += usize::from(is_failure);
@@ -74,8 +75,10 @@ impl Rebalance {
         }
 
         // A leader that fails during a move leaves no event.
-        if let Some(status) = if_allowed(fetch_patiently::<ClusterStatus>(client, STATUS_PATH).await)? {
-            let mut failed = status.members.iter().filter(|member| member.state == member_state::DEAD);
+        if let Some(status) =
+            if_allowed(fetch_patiently::<ClusterStatus>(client, &Endpoint::ClusterStatus.path()).await)?
+        {
+            let mut failed = status.members.iter().filter(|member| member.state == MemberState::Dead);
             if let Some(member) = failed.find(|member| plan.moves.iter().any(|one| one.to == member.name)) {
                 return Err(CommandError::Incomplete(format!(
                     "{} failed while pods were moving to it",
@@ -84,7 +87,7 @@ impl Rebalance {
             }
         }
 
-        let remaining: RebalancePlan = fetch_patiently(client, PLAN).await?;
+        let remaining: RebalancePlan = fetch_patiently(client, &Endpoint::PreviewRebalance.path()).await?;
         match remaining.moves.len().max(failures) {
             0 => Ok(()),
             count => Err(CommandError::Incomplete(format!(
@@ -165,11 +168,13 @@ pub struct Rebalancing {
 
 impl Rebalancing {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let RebalancingStatus { mut setting, .. } = client.fetch(SETTING).await?;
+        let RebalancingStatus { mut setting, .. } = client.fetch(&Endpoint::GetRebalancing.path()).await?;
         if self.state.is_some() || self.after.is_some() {
             let enabled = self.state.map_or(setting.enabled, |state| state == "on");
             let after_seconds = self.after.unwrap_or(setting.after_seconds);
-            setting = client.put(SETTING, &RebalancingSetting { enabled, after_seconds }).await?;
+            setting = client
+                .put(&Endpoint::SetRebalancing.path(), &RebalancingSetting { enabled, after_seconds })
+                .await?;
         }
 
         let after = SignedDuration::from_secs(setting.after_seconds.cast_signed());

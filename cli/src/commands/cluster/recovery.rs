@@ -7,7 +7,7 @@ use std::path::Path;
 
 use agent::copies::ImageHealth;
 use agent::recovery::{Schedule, Survivor, Verdict};
-use api::skein_v1::{RecoverRequest, SetupResponse};
+use api::skein_v1::{Endpoint, RecoverRequest, SetupResponse};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -21,7 +21,7 @@ use crate::output;
 pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<(), CommandError> {
     let request = RecoverRequest { lost: lost.clone(), really: yes };
     let Verdict { best, unconfirmed, survivors, silent, .. } =
-        client.post("/skein/v1/recover", &request).await?;
+        client.post(&Endpoint::Recover.path(), &request).await?;
     let best = best.name;
 
     let headers = ["SURVIVOR", "TERM", "INDEX", "CONFIRMED", "TAKEN"].map(String::from);
@@ -134,7 +134,7 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
 }
 
 async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
-    let mut body = client.stream("/skein/v1/backup", "application/octet-stream").await?;
+    let mut body = client.stream(&Endpoint::DownloadSnapshot.path(), "application/octet-stream").await?;
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
 
@@ -198,11 +198,11 @@ pub async fn restore(
     recovery_key: Option<&Path>,
 ) -> Result<SetupResponse<ImageHealth>, CommandError> {
     let bytes = std::fs::read(file).map_err(|cause| CommandError::File { path: file.into(), cause })?;
-    let query = name.map_or_else(String::new, |name| format!("?name={}", client::escape(&name)));
+    let query = name.map_or_else(String::new, |name| format!("name={}", client::escape(&name)));
     let bytes = Bytes::from(bytes);
     let key = recovery_key.map(read_recovery_key).transpose()?;
     let make = || {
-        let mut request = client::build(Method::POST, &format!("/skein/v1/restore{query}"));
+        let mut request = client::build(Method::POST, &Endpoint::RestoreSnapshot.with_query(&query));
         if let Some(key) = &key {
             request = request.header(agent::start::RECOVERY_KEY_HEADER, key);
         }

@@ -3,15 +3,13 @@
 use std::path::PathBuf;
 
 use agent::copies::ImageHealth;
-use api::skein_v1::ScheduleChange;
+use api::skein_v1::{Endpoint, ScheduleChange};
 use clap::{Args, Subcommand};
 
 use super::recovery;
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
-
-const SCHEDULE_PATH: &str = "/skein/v1/backups";
 
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
@@ -58,9 +56,14 @@ pub struct Schedule {
 impl Schedule {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let schedule = if self.every.is_none() && self.keep.is_none() {
-            client.fetch(SCHEDULE_PATH).await?
+            client.fetch(&Endpoint::GetSnapshotSchedule.path()).await?
         } else {
-            client.put(SCHEDULE_PATH, &ScheduleChange { every: self.every, keep: self.keep }).await?
+            client
+                .put(
+                    &Endpoint::SetSnapshotSchedule.path(),
+                    &ScheduleChange { every: self.every, keep: self.keep },
+                )
+                .await?
         };
 
         println!("{}", recovery::schedule(schedule));

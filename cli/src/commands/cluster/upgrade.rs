@@ -13,13 +13,13 @@ use std::time::Duration;
 use agent::clock;
 use agent::members::upgrading;
 use api::fitness::Cause;
-use api::skein_v1::member_state::{ALIVE, DEAD};
+use api::skein_v1::{Endpoint, MemberState};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::ClusterStatus;
 use super::recovery;
-use super::{ClusterStatus, STATUS_PATH};
 use crate::client::{Client, decode, escape};
 use crate::commands::{CommandError, pods};
 
@@ -72,7 +72,9 @@ impl Upgrade {
         for (architecture, (id, archive)) in archives {
             let image = format!("localhost/{POD}:{id:.12}");
             self.mark(client, local).await.map_err(refused)?;
-            let loaded = client.ask(Method::POST, &image_path(&image), "application/x-tar", archive).await;
+            let loaded = client
+                .ask(Method::POST, &image_path(Endpoint::LoadImages, &image), "application/x-tar", archive)
+                .await;
             unmark(client, local).await;
             loaded?;
             images.insert(architecture, image);
@@ -301,8 +303,8 @@ async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), Strin
     .await
 }
 
-fn image_path(image: &str) -> String {
-    format!("/skein/v1/images?name={}", escape(image))
+fn image_path(endpoint: Endpoint<'_>, image: &str) -> String {
+    endpoint.with_query(&format!("name={}", escape(image)))
 }
 
 /// Includes the images of interrupted upgrades.
@@ -315,7 +317,9 @@ async fn remove_images(client: &Client) {
         .filter_map(|image| image["spec"]["reference"].as_str());
 
     for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
-        let _ = client.ask(Method::DELETE, &image_path(name), "application/json", Vec::new()).await;
+        let _ = client
+            .ask(Method::DELETE, &image_path(Endpoint::RemoveImage, name), "application/json", Vec::new())
+            .await;
     }
 }
 
@@ -345,18 +349,22 @@ fn needs_stand_in(status: &ClusterStatus) -> bool {
 /// The cluster's status, if it is healthy enough to restart an agent.
 async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
     client.poll("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
-    let status: ClusterStatus =
-        client.poll(STATUS_PATH).await.and_then(decode).map_err(|error| error.to_string())?;
+    let status: ClusterStatus = client
+        .poll(&Endpoint::ClusterStatus.path())
+        .await
+        .and_then(decode)
+        .map_err(|error| error.to_string())?;
     if let Some(stalled) =
         status.members.iter().find(|member| member.unfit_cause() == Some(Cause::StoreStalled))
     {
         return Err(format!("{} is unfit: {}", stalled.name, Cause::StoreStalled.message()));
     }
 
-    let unhealthy = status.members.iter().find(|member| member.state != ALIVE || member.disk_full);
-    match unhealthy.map(|member| (&member.name, member.state.as_str())) {
-        Some((name, ALIVE)) => Err(format!("the disk of {name} is full: free some space on it")),
-        Some((name, DEAD)) => {
+    let unhealthy =
+        status.members.iter().find(|member| member.state != MemberState::Alive || member.disk_full);
+    match unhealthy.map(|member| (&member.name, &member.state)) {
+        Some((name, MemberState::Alive)) => Err(format!("the disk of {name} is full: free some space on it")),
+        Some((name, MemberState::Dead)) => {
             Err(format!("{name} is dead: start it, or run 'skein node rm {name}' if it is permanently lost"))
         }
         Some((name, _)) => {

@@ -6,7 +6,7 @@ use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use api::reference::{OWN_REGISTRY, Reference};
-use api::skein_v1::{NewPassword, NewUser, RegistryInfo, Sharing};
+use api::skein_v1::{Endpoint, NewPassword, NewUser, RegistryInfo, Sharing};
 use api::typed::RoleBinding;
 use clap::Subcommand;
 use serde_json::Value;
@@ -60,7 +60,7 @@ impl User {
             User::Add { name, password_stdin, no_password, admin } => {
                 let password = if no_password { String::new() } else { password(password_stdin)? };
                 let user = NewUser { name: name.clone(), password, administrator: admin, no_password };
-                client.post::<Value>("/skein/v1/users", &user).await?;
+                client.post::<Value>(&Endpoint::AddUser.path(), &user).await?;
 
                 if no_password {
                     println!("user {name} added: issue a credential with 'skein kubeconfig --user {name}'");
@@ -77,7 +77,7 @@ impl User {
             }
             User::Passwd { name, password_stdin } => {
                 let new = NewPassword { password: password(password_stdin)? };
-                client.put::<Value>(&format!("/skein/v1/users/{}", escape(&name)), &new).await?;
+                client.put::<Value>(&Endpoint::SetPassword(&name).path(), &new).await?;
                 println!("password of user {name} changed");
             }
             User::Ls => list(client, "users").await?,
@@ -195,7 +195,7 @@ impl Repository {
         let repository = repository.strip_prefix(&format!("{OWN_REGISTRY}/")).unwrap_or(&repository);
         let public = (public || private).then_some(public);
         let change = Sharing { public, readers: read, writers: write, without };
-        let spec: Sharing = client.put(&format!("/skein/v1/repositories/{repository}"), &change).await?;
+        let spec: Sharing = client.put(&Endpoint::ShareRepository(&repository).path(), &change).await?;
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };
         println!("{repository}: read by {readers}, written by {}", names(&spec.writers));
@@ -218,7 +218,7 @@ pub enum Registry {
 
 impl Registry {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let RegistryInfo { ca, addresses } = client.fetch("/skein/v1/registry").await?;
+        let RegistryInfo { ca, addresses } = client.fetch(&Endpoint::RegistryInfo.path()).await?;
         if matches!(self, Registry::Ca) {
             output::print(&ca);
             return Ok(());

@@ -13,7 +13,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::skein_v1::{BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, ImageId, PrunedCache};
+use api::skein_v1::{
+    BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, Endpoint, ImageId, PrunedCache,
+};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::Deserialize;
@@ -139,7 +141,7 @@ impl Builder {
             Builder::Build(build) => build.run(client).await?,
             Builder::Prune { force, .. } => {
                 if force || output::is_confirmed("This will remove the build cache.")? {
-                    let PrunedCache { steps } = client.delete("/skein/v1/build-cache").await?;
+                    let PrunedCache { steps } = client.delete(&Endpoint::PruneBuildCache.path()).await?;
                     println!("Cached steps removed: {steps}");
                 }
             }
@@ -172,7 +174,7 @@ impl Build {
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
         request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
 
-        let path = format!("/skein/v1/build-plan?inode={}", context.directory.metadata()?.ino());
+        let path = Endpoint::PlanBuild.with_query(&format!("inode={}", context.directory.metadata()?.ino()));
         let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
         for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
             output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
@@ -343,8 +345,9 @@ async fn follow(
     request: &BuildRequest,
     style: Style,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
-    let make =
-        || client::build(Method::POST, "/skein/v1/build").body(client::full(json!(request).to_string()));
+    let make = || {
+        client::build(Method::POST, &Endpoint::Build.path()).body(client::full(json!(request).to_string()))
+    };
     let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
     let mut progress = Progress::new(style);
     let mut tick = tokio::time::interval(TICK);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use api::Object;
 pub use api::containers::names;
 use api::containers::{REMOVE, is};
+use api::skein_v1::Endpoint;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use hyper::Method;
@@ -123,9 +124,48 @@ fn place(pod: &Value) -> [&str; 2] {
     ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""))
 }
 
-pub async fn request(client: &Client, pod: &Value, verb: &str) -> Result<Value, CommandError> {
-    let [namespace, name] = place(pod).map(escape);
-    let path = format!("/skein/v1/containers/{namespace}/{name}/{verb}");
+/// What to do to a container.
+#[derive(Clone, Copy)]
+pub enum Action<'a> {
+    Start { attach: bool },
+    Stop { seconds: Option<u32> },
+    Restart { seconds: Option<u32> },
+    Kill,
+    Signal(&'a str),
+    Pause,
+    Unpause,
+    Rename(&'a str),
+}
+
+impl Action<'_> {
+    fn path(self, namespace: &str, pod: &str) -> String {
+        let timeout =
+            |seconds: Option<u32>| seconds.map(|seconds| format!("t={seconds}")).unwrap_or_default();
+        match self {
+            Action::Start { attach: false } => Endpoint::StartContainer(namespace, pod).path(),
+            Action::Start { attach: true } => {
+                Endpoint::StartContainer(namespace, pod).with_query("attach=true")
+            }
+            Action::Stop { seconds } => Endpoint::StopContainer(namespace, pod).with_query(&timeout(seconds)),
+            Action::Restart { seconds } => {
+                Endpoint::RestartContainer(namespace, pod).with_query(&timeout(seconds))
+            }
+            Action::Kill => Endpoint::KillContainer(namespace, pod).path(),
+            Action::Signal(signal) => {
+                Endpoint::KillContainer(namespace, pod).with_query(&format!("signal={}", escape(signal)))
+            }
+            Action::Pause => Endpoint::PauseContainer(namespace, pod).path(),
+            Action::Unpause => Endpoint::UnpauseContainer(namespace, pod).path(),
+            Action::Rename(name) => {
+                Endpoint::RenameContainer(namespace, pod).with_query(&format!("name={}", escape(name)))
+            }
+        }
+    }
+}
+
+pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result<Value, CommandError> {
+    let [namespace, name] = place(pod);
+    let path = action.path(namespace, name);
     match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
         // The message begins with the pod, which a user of containers does not know.
         Err(ClientError::Api { code: 409, message, .. }) => {
@@ -136,12 +176,16 @@ pub async fn request(client: &Client, pod: &Value, verb: &str) -> Result<Value, 
 }
 
 /// Requests a stop and waits for it.
-async fn end(client: &Client, pod: &Value, verb: &str) -> Result<(), CommandError> {
-    StatusWatch::of(client, &request(client, pod, verb).await?).await?.stopped().await
+async fn end(client: &Client, pod: &Value, action: Action<'_>) -> Result<(), CommandError> {
+    StatusWatch::of(client, &request(client, pod, action).await?).await?.stopped().await
 }
 
 /// Requests a start and waits for it. A container that cannot start stays stopped, or with `--rm` is removed.
-async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<StatusWatch<'a>, CommandError> {
+async fn begin<'a>(
+    client: &'a Client,
+    pod: &Value,
+    action: Action<'_>,
+) -> Result<StatusWatch<'a>, CommandError> {
     if let Some(node) = pod["spec"]["nodeName"].as_str()
         && let Err(CommandError::NodeNotReady { .. } | CommandError::UnknownNode { .. }) =
             select_node(client, Some(node)).await
@@ -152,12 +196,12 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
         )));
     }
 
-    let mut watch = StatusWatch::of(client, &request(client, pod, verb).await?).await?;
+    let mut watch = StatusWatch::of(client, &request(client, pod, action).await?).await?;
     if let Err(error) = watch.started().await {
         // The start error matters more than a failure to remove or stop.
         if is(&Object(pod.clone()), REMOVE) {
             let _ = delete(client, pod, true).await;
-        } else if request(client, pod, "stop").await.is_ok() {
+        } else if request(client, pod, Action::Stop { seconds: None }).await.is_ok() {
             let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
             let _ = tokio::time::timeout(TIMEOUT, settled).await;
         }
@@ -189,19 +233,17 @@ fn is_up(pod: &Value) -> bool {
 }
 
 impl Stop {
-    fn timed(&self, verb: &str) -> String {
-        self.time.map_or(verb.into(), |seconds| format!("{verb}?t={seconds}"))
-    }
-
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         outcome(
-            each(client, &self.named, AT_ONCE, async |pod| end(client, &pod, &self.timed("stop")).await)
-                .await,
+            each(client, &self.named, AT_ONCE, async |pod| {
+                end(client, &pod, Action::Stop { seconds: self.time }).await
+            })
+            .await,
         )
     }
 
     pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
-        let restart = async |pod| begin(client, &pod, &self.timed("restart")).await.map(drop);
+        let restart = async |pod| begin(client, &pod, Action::Restart { seconds: self.time }).await.map(drop);
         outcome(each(client, &self.named, 1, restart).await)
     }
 }
@@ -209,7 +251,7 @@ impl Stop {
 impl Start {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if !self.attach && !self.interactive {
-            let start = async |pod| begin(client, &pod, "start").await.map(drop);
+            let start = async |pod| begin(client, &pod, Action::Start { attach: false }).await.map(drop);
             return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
         }
 
@@ -218,7 +260,10 @@ impl Start {
         };
 
         let pod = pods::found(client, &self.named.namespace, word).await?;
-        begin(client, &pod, "start?attach=true").await?.attach(exec::Streams::all(self.interactive)).await
+        begin(client, &pod, Action::Start { attach: true })
+            .await?
+            .attach(exec::Streams::all(self.interactive))
+            .await
     }
 }
 
@@ -228,8 +273,8 @@ impl Kill {
             _ if !is_up(&pod) => {
                 Err(CommandError::Conflict(format!("container {} is not running", names::shown(&pod))))
             }
-            "KILL" | "SIGKILL" | "9" => end(client, &pod, "kill").await,
-            signal => request(client, &pod, &format!("kill?signal={}", escape(signal))).await.map(drop),
+            "KILL" | "SIGKILL" | "9" => end(client, &pod, Action::Kill).await,
+            signal => request(client, &pod, Action::Signal(signal)).await.map(drop),
         };
 
         outcome(each(client, &self.named, AT_ONCE, kill).await)
@@ -239,7 +284,7 @@ impl Kill {
 impl Named {
     pub async fn pause(self, client: &Client, paused: bool) -> Result<(), CommandError> {
         let pause = async |pod| {
-            let pod = request(client, &pod, if paused { "pause" } else { "unpause" }).await?;
+            let pod = request(client, &pod, if paused { Action::Pause } else { Action::Unpause }).await?;
             let mut watch = StatusWatch::of(client, &pod).await?;
             tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
                 Err(CommandError::Incomplete(format!(

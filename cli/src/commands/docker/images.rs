@@ -10,7 +10,7 @@ mod transfer;
 
 use api::containers::CONTAINER;
 use api::reference::Reference;
-use api::skein_v1::RemovedImage;
+use api::skein_v1::{Endpoint, RemovedImage};
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
@@ -54,8 +54,11 @@ fn full(name: &str) -> Result<Reference, CommandError> {
 impl Tag {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         full(&self.target)?;
-        let path =
-            format!("/skein/v1/images/tag?from={}&name={}", escape(&self.source), escape(&self.target));
+        let path = Endpoint::TagImage.with_query(&format!(
+            "from={}&name={}",
+            escape(&self.source),
+            escape(&self.target)
+        ));
         let asked = client.ask(Method::POST, &path, "application/json", Vec::new()).await;
         asked.map_err(missing)?;
         Ok(())
@@ -155,7 +158,8 @@ impl Rmi {
     async fn each(&self, client: &Client, print: impl Fn(&str, &RemovedImage)) -> Result<(), CommandError> {
         let mut failed = None;
         for name in &self.names {
-            let path = format!("/skein/v1/images?name={}&force={}", escape(name), self.force);
+            let path =
+                Endpoint::RemoveImage.with_query(&format!("name={}&force={}", escape(name), self.force));
             match client.delete(&path).await {
                 Ok(gone) => print(name, &gone),
                 Err(error) => {

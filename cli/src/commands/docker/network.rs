@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use api::Object;
 use api::network::Network as Range;
-use api::skein_v1::{NetworkCheck, NodeDifferences};
+use api::skein_v1::{Endpoint, NetworkCheck, NodeDifferences};
 use clap::{Args, Subcommand};
 use docker_compat::labels;
 use hyper::Method;
@@ -131,24 +131,17 @@ impl Network {
         match self {
             Network::Create(create) => create.run(client).await?,
             Network::Connect { member, alias, ip } => {
-                rewire(
-                    client,
-                    member,
-                    "connect",
-                    json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}}),
-                )
-                .await?
+                rewire(client, member, Some(json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}})))
+                    .await?
             }
-            Network::Disconnect { member, force: _ } => {
-                rewire(client, member, "disconnect", Value::Null).await?
-            }
+            Network::Disconnect { member, force: _ } => rewire(client, member, None).await?,
             Network::Ls { quiet, filter, format } => {
                 list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
             }
             Network::Inspect { names, format } => {
                 let mut found = Vec::new();
                 for name in &names {
-                    found.push(request(client, Method::GET, "networks/inspect", name).await?);
+                    found.push(request(client, Endpoint::InspectNetwork, name).await?);
                 }
 
                 match format.filter(|format| format != "json") {
@@ -159,7 +152,7 @@ impl Network {
             Network::Rm { names, force } => {
                 let mut code = ExitCode::SUCCESS;
                 for name in &names {
-                    match request(client, Method::DELETE, "networks", name).await {
+                    match request(client, Endpoint::RemoveNetwork, name).await {
                         Ok(removed) => println!("{}", removed["Name"].as_str().unwrap_or(name)),
                         Err(CommandError::NotFound(_)) if force => {}
                         Err(error) => {
@@ -173,7 +166,7 @@ impl Network {
             }
             Network::Prune { force } => {
                 if force || output::is_confirmed("This will remove all unused networks.")? {
-                    let pruned = call(client, Method::POST, "prune/networks", None).await?;
+                    let pruned = call(client, Endpoint::PruneNetworks, "", None).await?;
                     report(pruned, None, |name: &String| println!("{name}"))?;
                 }
             }
@@ -191,7 +184,7 @@ impl Create {
             "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
             "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
         });
-        let made = Object(call(client, Method::POST, "networks", Some(request)).await?);
+        let made = Object(call(client, Endpoint::CreateNetwork, "", Some(request)).await?);
 
         if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
             let machines = range.machines();
@@ -207,8 +200,8 @@ impl Create {
 }
 
 /// Sends a request about the network with this name or ID.
-async fn request(client: &Client, method: Method, route: &str, word: &str) -> Result<Value, CommandError> {
-    match call(client, method, &format!("{route}?name={}", escape(word)), None).await {
+async fn request(client: &Client, endpoint: Endpoint<'_>, word: &str) -> Result<Value, CommandError> {
+    match call(client, endpoint, &format!("name={}", escape(word)), None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => {
             Err(CommandError::NotFound(docker_compat::network::not_found(word)))
         }
@@ -216,10 +209,13 @@ async fn request(client: &Client, method: Method, route: &str, word: &str) -> Re
     }
 }
 
-/// Asks the agent to connect or disconnect a container.
-async fn rewire(client: &Client, member: Member, verb: &str, settings: Value) -> Result<(), CommandError> {
+/// Asks the agent to connect a container with these settings, or without any to disconnect it.
+async fn rewire(client: &Client, member: Member, settings: Option<Value>) -> Result<(), CommandError> {
     let pod = Object(pods::found(client, &member.namespace, &member.container).await?);
-    let path = format!("/skein/v1/containers/{}/{}/{verb}", pod.namespace(), pod.name());
+    let path = match settings {
+        Some(_) => Endpoint::ConnectContainer(pod.namespace(), pod.name()).path(),
+        None => Endpoint::DisconnectContainer(pod.namespace(), pod.name()).path(),
+    };
     let body = json!({"Network": member.network, "EndpointConfig": settings}).to_string();
     let answer = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
     answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
@@ -227,8 +223,7 @@ async fn rewire(client: &Client, member: Member, verb: &str, settings: Value) ->
 }
 
 async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
-    let route = format!("networks?{}", filter_query(filters));
-    let networks: Vec<Value> = call(client, Method::GET, &route, None).await?;
+    let networks: Vec<Value> = call(client, Endpoint::ListNetworks, &filter_query(filters), None).await?;
 
     let rows = networks.into_iter().map(Object).map(|network| {
         let mut row = vec![format!("{:.12}", network.text("/Id"))];
@@ -257,7 +252,7 @@ fn fill(format: &str, all: &[Value]) -> Result<(), CommandError> {
 async fn check(client: &Client) -> Result<ExitCode, CommandError> {
     let mut code = ExitCode::SUCCESS;
     for NodeDifferences { name, differences } in
-        client.fetch::<NetworkCheck>("/skein/v1/network/check").await?.nodes
+        client.fetch::<NetworkCheck>(&Endpoint::CheckNetwork.path()).await?.nodes
     {
         if differences.is_empty() {
             println!("{name}: matches the cluster state");

@@ -2,7 +2,7 @@
 
 use agent::docker::Pruned;
 use api::errors::ApiError;
-use hyper::Method;
+use api::skein_v1::Endpoint;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -10,16 +10,17 @@ use crate::client::{Client, ClientError, decode, escape};
 use crate::commands::CommandError;
 use crate::output;
 
-/// Sends a request to a route below `/skein/v1`, and prints its warnings.
+/// Sends a request to an endpoint, and prints its warnings.
 pub async fn call<T: DeserializeOwned>(
     client: &Client,
-    method: Method,
-    route: &str,
+    endpoint: Endpoint<'_>,
+    query: &str,
     body: Option<Value>,
 ) -> Result<T, CommandError> {
-    let path = format!("/skein/v1/{route}");
+    let path = endpoint.with_query(query);
     let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-    let response = client.ask(method, &path, "application/json", body).await.map_err(needs_new_agent)?;
+    let response =
+        client.ask(endpoint.method(), &path, "application/json", body).await.map_err(needs_new_agent)?;
 
     for warning in &response.warnings {
         output::warn(warning);

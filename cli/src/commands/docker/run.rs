@@ -13,6 +13,7 @@ mod values;
 use std::io::Write;
 use std::process::ExitCode;
 
+use api::skein_v1::Endpoint;
 use clap::{ArgAction, Args};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -118,13 +119,13 @@ impl Flags {
             request["Image"] = json!(reference);
         }
 
-        let mut path = format!("/skein/v1/containers/{}?{start}", escape(&self.namespace));
-        path += &format!(
-            "&pull={}&nodePulls={}&reschedule={}",
+        let query = format!(
+            "{start}&pull={}&nodePulls={}&reschedule={}",
             escape(&self.pull),
             reference.is_none(),
             self.reschedule
         );
+        let mut path = Endpoint::CreateContainer(&self.namespace).with_query(&query);
 
         for (name, value) in [("name", &self.name), ("node", &node), ("platform", &self.platform)] {
             path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));

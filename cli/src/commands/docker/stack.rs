@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::kinds::Kind;
+use api::skein_v1::Endpoint;
 use api::typed::{
     ConfigMap, DaemonSet, Deployment, Job, Network, PersistentVolumeClaim, Pod, Secret, Service,
 };
@@ -250,8 +251,8 @@ impl Deployed<'_> {
 
     async fn delete_network(self, network: &Object) -> Result<(), CommandError> {
         // By its ID, which spares a newer network with the same name.
-        let route = format!("networks?name={}", pods::id(&network.0));
-        match operations::call::<Value>(self.client, Method::DELETE, &route, None).await {
+        let query = format!("name={}", pods::id(&network.0));
+        match operations::call::<Value>(self.client, Endpoint::RemoveNetwork, &query, None).await {
             Ok(_) | Err(CommandError::Client(ClientError::Api { code: 404, .. })) => {
                 println!("{} deleted", resources::title(Network::KIND, network.name()));
                 Ok(())

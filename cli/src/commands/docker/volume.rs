@@ -5,15 +5,15 @@
 pub mod moves;
 
 use agent::docker::PrunedVolumes;
+use api::skein_v1::Endpoint;
 use api::{Object, containers};
 use clap::Subcommand;
-use hyper::Method;
 use serde_json::{Value, json};
 
 use super::containers::{names, outcome, show};
 use super::images;
 use super::operations::{call, filter_query, report};
-use crate::client::{Client, escape};
+use crate::client::Client;
 use crate::commands::CommandError;
 use crate::output;
 
@@ -103,12 +103,12 @@ pub enum Volume {
 /// Sends a request about one volume. The route has the name of its claim, which is what roles refer to.
 async fn request(
     client: &Client,
-    method: Method,
+    endpoint: for<'a> fn(&'a str, &'a str) -> Endpoint<'a>,
     namespace: &str,
     name: &str,
 ) -> Result<Value, CommandError> {
     let claim = names::of_object(name).map_err(CommandError::Usage)?;
-    match call(client, method, &format!("volumes/{}/{claim}", escape(namespace)), None).await {
+    match call(client, endpoint(namespace, &claim), "", None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => Err(CommandError::NotFound(
             format!("no such volume: {name}; list volumes with 'skein volume ls'"),
         )),
@@ -118,13 +118,15 @@ async fn request(
 
 /// Fetches a volume, in Docker's format.
 pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
-    request(client, Method::GET, namespace, name).await
+    request(client, |namespace, claim| Endpoint::InspectVolume(namespace, claim), namespace, name).await
 }
 
 /// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
 pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) -> Result<(), CommandError> {
     for name in containers::anonymous_claims(pod) {
-        match request(client, Method::DELETE, namespace, name).await {
+        match request(client, |namespace, claim| Endpoint::RemoveVolume(namespace, claim), namespace, name)
+            .await
+        {
             Ok(_) | Err(CommandError::NotFound(_)) => {}
             Err(CommandError::Client(error)) if error.code() == Some(409) => {}
             // The exit code of `run --rm` must stay that of the container.
@@ -142,8 +144,8 @@ pub async fn prune(
     all: bool,
     filters: &[String],
 ) -> Result<(), CommandError> {
-    let route = format!("prune/volumes/{}?all={all}&{}", escape(namespace), filter_query(filters));
-    let pruned: PrunedVolumes = call(client, Method::POST, &route, None).await?;
+    let query = format!("all={all}&{}", filter_query(filters));
+    let pruned: PrunedVolumes = call(client, Endpoint::PruneVolumes(namespace), &query, None).await?;
 
     report(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
     if pruned.kept_named > 0 {
@@ -164,13 +166,13 @@ impl Volume {
                 let body =
                     json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
 
-                let route = format!("volumes/{}", escape(&namespace));
-                let created: Value = call(client, Method::POST, &route, Some(body)).await?;
+                let created: Value = call(client, Endpoint::CreateVolume(&namespace), "", Some(body)).await?;
                 println!("{}", created["Name"].as_str().unwrap_or(""));
             }
             Volume::Ls { quiet, filter, format, namespace } => {
-                let route = format!("volumes/{}?{}", escape(&namespace), filter_query(&filter));
-                let mut rows: Vec<Value> = call(client, Method::GET, &route, None).await?;
+                let query = filter_query(&filter);
+                let mut rows: Vec<Value> =
+                    call(client, Endpoint::ListVolumes(&namespace), &query, None).await?;
 
                 for row in &mut rows {
                     if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
@@ -190,7 +192,14 @@ impl Volume {
             Volume::Rm { names, force, namespace } => {
                 let mut failures = Vec::new();
                 for name in names {
-                    match request(client, Method::DELETE, &namespace, &name).await {
+                    match request(
+                        client,
+                        |namespace, claim| Endpoint::RemoveVolume(namespace, claim),
+                        &namespace,
+                        &name,
+                    )
+                    .await
+                    {
                         Err(CommandError::NotFound(_)) if force => {}
                         Err(error) => failures.push(error),
                         Ok(_) => println!("{name}"),

@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 
 use agent::server::pod_streams::splice;
+use api::skein_v1::Endpoint;
 use api::typed::Pod;
 use clap::Args;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::resources;
-use crate::client::{Client, escape, start};
+use crate::client::{Client, start};
 use crate::commands::{CommandError, Scope, pods};
 
 #[derive(Debug, Args)]
@@ -63,8 +64,7 @@ impl PortForward {
             })?;
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
 
-            let path =
-                format!("/skein/v1/port-forward/{}/{}?port={}", escape(namespace), escape(&pod), remote.port);
+            let path = Endpoint::PortForward(namespace, &pod).with_query(&format!("port={}", remote.port));
             start(forward(client.clone(), listener, path));
         }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::duration::age;
-use api::skein_v1::{DeletedPod, DeletedPods};
+use api::skein_v1::{DeletedPod, DeletedPods, Endpoint};
 
 use super::{Logs, Source, print_lines};
 use crate::client::{Client, ClientError, escape};
@@ -28,7 +28,7 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
 
     let found = match &logs.pod {
         Some(word) => find(client, namespace, word).await,
-        None => client.fetch(&path(namespace, None)).await,
+        None => client.fetch(&Endpoint::DeletedPods(namespace).path()).await,
     };
 
     let found: DeletedPods = found.map_err(explain_old_agent)?;
@@ -88,13 +88,13 @@ async fn find(client: &Client, namespace: &str, word: &str) -> Result<DeletedPod
     let word = ["pod/", "pods/", "po/"].iter().find_map(|kind| word.strip_prefix(kind)).unwrap_or(word);
     let Ok(name) = api::containers::names::of_object(word) else { return Ok(DeletedPods::default()) };
 
-    let named: DeletedPods = client.fetch(&path(namespace, Some(&name))).await?;
+    let named: DeletedPods = client.fetch(&Endpoint::DeletedPodsNamed(namespace, &name).path()).await?;
     let prefix = word.replace('-', "");
     if !named.pods.is_empty() || prefix.len() < 2 || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(named);
     }
 
-    let mut all: DeletedPods = client.fetch(&path(namespace, None)).await?;
+    let mut all: DeletedPods = client.fetch(&Endpoint::DeletedPods(namespace).path()).await?;
     all.pods.retain(|pod| id(pod).starts_with(&prefix));
     Ok(all)
 }
@@ -112,12 +112,13 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
         None => pod.containers.as_slice(),
     };
 
-    let place = path(&logs.scope.namespace, Some(&pod.name));
+    let endpoint = Endpoint::DeletedPodLog(&logs.scope.namespace, &pod.name);
     let has_prefix = logs.prefix || containers.len() > 1;
     let mut failures = Vec::new();
     for container in containers {
         let query = logs.query(container, logs.tail);
-        let log = format!("{place}/log?{query}&node={}&uid={}", escape(&pod.node), escape(&pod.uid));
+        let log =
+            endpoint.with_query(&format!("{query}&node={}&uid={}", escape(&pod.node), escape(&pod.uid)));
         let prefix = if has_prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() };
         match client.stream(&log, "*/*").await {
             Ok(body) => {
@@ -161,11 +162,6 @@ fn explain_old_agent(error: ClientError) -> CommandError {
 
 fn id(pod: &DeletedPod) -> String {
     pod.uid.replace('-', "")
-}
-
-fn path(namespace: &str, name: Option<&str>) -> String {
-    let name = name.map(|name| format!("/{}", escape(name))).unwrap_or_default();
-    format!("/skein/v1/deleted-pods/{}{name}", escape(namespace))
 }
 
 fn namespace_flag(namespace: &str) -> String {

@@ -2,13 +2,14 @@
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::read_frame;
+use api::skein_v1::Endpoint;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
 use super::Logs;
-use crate::client::{Client, escape};
+use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::output;
@@ -49,7 +50,7 @@ impl Source {
 
         let needs_frames = logs.split_streams || logs.until.is_some();
         if needs_frames || api::containers::is(pod, api::containers::CONTAINER) {
-            let path = format!("/skein/v1/logs/{}/{}?{query}", escape(namespace), escape(pod.name()));
+            let path = Endpoint::Logs(namespace, pod.name()).with_query(&query);
             match client.upgrade(&client.read_path(&path), "skein-exec").await {
                 Ok(session) => {
                     return Ok(Source::Frames { session, splits: logs.split_streams, is_complete: false });

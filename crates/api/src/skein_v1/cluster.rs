@@ -120,7 +120,7 @@ pub struct HistoryEntry {
     pub detail: String,
 }
 
-/// One node in [`ClusterStatus`]. State and role are strings, so that a newer agent's values can be printed.
+/// One node in [`ClusterStatus`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MemberStatus {
@@ -129,10 +129,8 @@ pub struct MemberStatus {
     pub address: String,
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
-    /// One of the constants in [`member_state`].
-    pub state: String,
-    /// `leader`, `voter`, `learner` or `observer`.
-    pub role: String,
+    pub state: MemberState,
+    pub role: MemberRole,
     pub no_voter: bool,
     /// The oldest and the newest cluster version that it supports.
     pub versions: Option<(u32, u32)>,
@@ -154,12 +152,67 @@ impl MemberStatus {
     }
 }
 
-/// The values of [`MemberStatus::state`].
-pub mod member_state {
-    pub const ALIVE: &str = "alive";
-    pub const SUSPECTED: &str = "suspected";
-    pub const AGENT_AWAY: &str = "agent-away";
-    pub const DEAD: &str = "dead";
+/// Whether a node responds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberState {
+    Alive,
+    Suspected,
+    /// The host is up, but its agent is not running.
+    AgentAway,
+    Dead,
+    /// A value of a newer release, kept so that it can be printed.
+    #[serde(untagged)]
+    Unknown(String),
+}
+
+impl MemberState {
+    pub fn as_str(&self) -> &str {
+        match self {
+            MemberState::Alive => "alive",
+            MemberState::Suspected => "suspected",
+            MemberState::AgentAway => "agent-away",
+            MemberState::Dead => "dead",
+            MemberState::Unknown(name) => name,
+        }
+    }
+}
+
+impl Default for MemberState {
+    fn default() -> MemberState {
+        MemberState::Unknown(String::new())
+    }
+}
+
+/// A node's part in consensus.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberRole {
+    Leader,
+    Voter,
+    Learner,
+    Observer,
+    /// A value of a newer release, kept so that it can be printed.
+    #[serde(untagged)]
+    Unknown(String),
+}
+
+impl MemberRole {
+    pub fn as_str(&self) -> &str {
+        match self {
+            MemberRole::Leader => "leader",
+            MemberRole::Voter => "voter",
+            MemberRole::Learner => "learner",
+            MemberRole::Observer => "observer",
+            MemberRole::Unknown(name) => name,
+        }
+    }
+}
+
+impl Default for MemberRole {
+    fn default() -> MemberRole {
+        MemberRole::Unknown(String::new())
+    }
 }
 
 /// Where a node that does not vote replicates from, and how far it lags.

@@ -83,3 +83,20 @@ fn a_build_request_keeps_its_field_names() {
     request["wish"]["export"] = json!(null);
     assert_eq!(parsed, request);
 }
+
+#[test]
+fn member_states_and_roles_keep_unknown_values() {
+    for (state, role) in [
+        ("alive", "leader"),
+        ("suspected", "voter"),
+        ("agent-away", "learner"),
+        ("dead", "observer"),
+        ("asleep", "witness"),
+    ] {
+        let member: MemberStatus = from_value(json!({"state": state, "role": role})).unwrap();
+        assert_eq!(matches!(member.state, MemberState::Unknown(_)), state == "asleep");
+        assert_eq!(matches!(member.role, MemberRole::Unknown(_)), role == "witness");
+        assert_eq!([member.state.as_str(), member.role.as_str()], [state, role]);
+        assert_eq!(json!([member.state, member.role]), json!([state, role]));
+    }
+}

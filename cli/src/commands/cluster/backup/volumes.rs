@@ -1,15 +1,13 @@
 //! `skein volume restore`.
 
 use api::containers::names;
-use api::skein_v1::{BackupStatus, RestoringVolume, VolumeRestore, VolumeRestoring};
+use api::skein_v1::{BackupStatus, Endpoint, RestoringVolume, VolumeRestore, VolumeRestoring};
 use clap::Args;
 
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::volume::moves;
 use crate::output;
-
-const RESTORES: &str = "/skein/v1/volume-restores";
 
 #[derive(Debug, Args)]
 pub struct Restore {
@@ -49,7 +47,8 @@ impl Restore {
 
         let mut request = VolumeRestore { namespace, claims, from, backup, node, dry_run: true };
         if !yes {
-            let VolumeRestoring { volumes, .. } = client.post(RESTORES, &request).await?;
+            let VolumeRestoring { volumes, .. } =
+                client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
             let replaced: Vec<_> = volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
             let warning = format!("This resets {}. The current data is deleted.", replaced.join(" and "));
             if !replaced.is_empty() && !output::is_confirmed(&warning)? {
@@ -67,7 +66,8 @@ impl Restore {
         }
 
         request.dry_run = false;
-        let VolumeRestoring { volumes, replacement } = client.post(RESTORES, &request).await?;
+        let VolumeRestoring { volumes, replacement } =
+            client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
         for volume in volumes.iter() {
             println!("Restoring {}.", describe(volume));
         }

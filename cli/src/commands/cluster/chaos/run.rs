@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use api::skein_v1::{DrillRequest, member_state};
+use api::skein_v1::{DrillRequest, Endpoint, MemberState};
 use clap::Args;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -32,8 +32,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Client, start};
 use crate::commands::CommandError;
+use crate::commands::cluster::ClusterStatus;
 use crate::commands::cluster::chaos;
-use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
 use crate::output;
 use endpoints::Endpoints;
 use installed::Installed;
@@ -84,7 +84,7 @@ impl Run {
             remove_old_report(&self.directory)?;
         }
 
-        let status: ClusterStatus = client.fetch(STATUS_PATH).await?;
+        let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
         let facts = facts(client, &status)?;
         let site = Site {
             nodes: NodeNames::Listed(facts.nodes.iter().map(|node| node.name.clone()).collect()),
@@ -216,9 +216,9 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
             return Err(CommandError::Conflict(format!("{} has no IPv4 address to probe", member.name)));
         };
 
-        let state = match member.state.as_str() {
-            member_state::ALIVE => NodeState::Running,
-            member_state::AGENT_AWAY => NodeState::AgentStopped,
+        let state = match member.state {
+            MemberState::Alive => NodeState::Running,
+            MemberState::AgentAway => NodeState::AgentStopped,
             _ => NodeState::Down,
         };
 

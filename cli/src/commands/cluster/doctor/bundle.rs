@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use api::skein_v1::Endpoint;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::redact;
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
-use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
+use crate::commands::cluster::ClusterStatus;
 use crate::commands::kubernetes::resources;
 use crate::output;
 
@@ -34,14 +35,6 @@ const LOG_BYTES: u64 = 4 << 20;
 /// The log of an agent without systemd, as `skein agent` suggests it.
 const LOG_FILE: &str = "/var/log/skein.log";
 const DIRECTORY: &str = "skein-bundle";
-
-const ROUTES: [(&str, &str); 5] = [
-    ("cluster/version.json", "/version"),
-    ("cluster/status.json", STATUS_PATH),
-    ("cluster/history.json", "/skein/v1/history"),
-    ("cluster/network-check.json", "/skein/v1/network/check"),
-    ("cluster/failover.json", "/skein/v1/failover"),
-];
 
 /// None prints an environment, a command line or mount options, which can hold passwords.
 const COMMANDS: [(&str, &str); 17] = [
@@ -113,9 +106,16 @@ pub async fn write(
 
 async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<File> {
     let mut sources = vec![source("doctor.txt".into(), CHECKS_TIMEOUT, checks)];
-    for (name, path) in ROUTES {
+    let documents = [
+        ("cluster/version.json", "/version".into()),
+        ("cluster/status.json", Endpoint::ClusterStatus.path()),
+        ("cluster/history.json", Endpoint::History.path()),
+        ("cluster/network-check.json", Endpoint::CheckNetwork.path()),
+        ("cluster/failover.json", Endpoint::Failover.path()),
+    ];
+    for (name, path) in documents {
         let text =
-            async move { Ok(output::json(&client.poll(path).await.map_err(|error| error.to_string())?)) };
+            async move { Ok(output::json(&client.poll(&path).await.map_err(|error| error.to_string())?)) };
         sources.push(source(name.into(), TIMEOUT, text));
     }
 
@@ -171,7 +171,10 @@ async fn objects(client: &Client, plural: &str, fields: &str) -> Content {
 /// The metrics of every node.
 async fn metrics(client: &Client) -> Vec<File> {
     let status = async {
-        let status = client.poll(STATUS_PATH).await.and_then(crate::client::decode::<ClusterStatus>);
+        let status = client
+            .poll(&Endpoint::ClusterStatus.path())
+            .await
+            .and_then(crate::client::decode::<ClusterStatus>);
         status.map_err(|error| error.to_string())
     };
     let status = match until(deadline(TIMEOUT), status).await {

@@ -2,7 +2,7 @@
 //!
 //! The agent on the container's node does the work.
 
-use api::skein_v1::{CommitRequest, FileChanges, ImageId};
+use api::skein_v1::{CommitRequest, Endpoint, FileChanges, ImageId};
 use clap::{ArgAction, Args};
 
 use crate::client::{Client, escape};
@@ -37,11 +37,12 @@ pub struct Commit {
 
 impl Commit {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (path, container) = found(client, &self.namespace, &self.name, self.container.as_deref()).await?;
+        let (pod, container) = found(client, &self.namespace, &self.name, self.container.as_deref()).await?;
+        let path = Endpoint::CommitContainer(&self.namespace, &pod).path();
         let Commit { tag, change: changes, message, author, pause, .. } = self;
         let request =
             CommitRequest { container, tag, author, message: message.unwrap_or_default(), changes, pause };
-        let ImageId { id } = client.post(&format!("{path}/commit"), &request).await?;
+        let ImageId { id } = client.post(&path, &request).await?;
         println!("{id}");
 
         Ok(())
@@ -49,9 +50,10 @@ impl Commit {
 }
 
 pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
-    let (path, container) = found(client, namespace, name, None).await?;
-    let FileChanges { changes } =
-        client.fetch(&format!("{path}/changes?container={}", escape(&container))).await?;
+    let (pod, container) = found(client, namespace, name, None).await?;
+    let path =
+        Endpoint::ContainerChanges(namespace, &pod).with_query(&format!("container={}", escape(&container)));
+    let FileChanges { changes } = client.fetch(&path).await?;
     for line in changes {
         println!("{}", line.replace(char::is_control, "?"));
     }
@@ -59,7 +61,7 @@ pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), Co
     Ok(())
 }
 
-/// Resolves the pod's path and the selected container.
+/// Resolves the pod's name and the selected container.
 async fn found(
     client: &Client,
     namespace: &str,
@@ -67,11 +69,6 @@ async fn found(
     asked: Option<&str>,
 ) -> Result<(String, String), CommandError> {
     let pod = pods::found(client, namespace, name).await?;
-    let path = format!(
-        "/skein/v1/containers/{}/{}",
-        escape(namespace),
-        pod["metadata"]["name"].as_str().unwrap_or("")
-    );
-
-    Ok((path, pods::containers(&pod, asked, false).concat()))
+    let pod_name = pod["metadata"]["name"].as_str().unwrap_or("").to_string();
+    Ok((pod_name, pods::containers(&pod, asked, false).concat()))
 }

@@ -1,10 +1,11 @@
 //! `skein inspect`: shows a container in Docker's format, or an image or volume if no container has that name.
 
+use api::skein_v1::Endpoint;
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::{TIMEOUT, needs_new_agent, outcome, place};
-use crate::client::{Client, escape};
+use crate::client::Client;
 use crate::commands::docker::template::Template;
 use crate::commands::docker::{images, volume};
 use crate::commands::{CommandError, pods};
@@ -83,6 +84,6 @@ pub async fn image_of(client: &Client, key: &str) -> Value {
 }
 
 async fn container(client: &Client, pod: &Value) -> Result<Value, CommandError> {
-    let [namespace, name] = place(pod).map(escape);
-    client.get(&format!("/skein/v1/containers/{namespace}/{name}")).await.map_err(needs_new_agent)
+    let [namespace, name] = place(pod);
+    client.get(&Endpoint::InspectContainer(namespace, name).path()).await.map_err(needs_new_agent)
 }

@@ -2,11 +2,11 @@
 //!
 //! Pods that belong to a workload are never removed.
 
+use api::skein_v1::Endpoint;
 use clap::{Args, Subcommand};
 use docker_compat::filters::{Filters, OF_PRUNE};
-use hyper::Method;
 
-use crate::client::{Client, escape};
+use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::operations::{call, filter_query, report};
 use crate::commands::docker::{images, volume};
@@ -52,8 +52,8 @@ impl Prune {
             return Ok(());
         }
 
-        let route = format!("prune/containers/{}?{}", escape(&self.namespace), filter_query(&self.filter));
-        let pruned = call(client, Method::POST, &route, None).await?;
+        let query = filter_query(&self.filter);
+        let pruned = call(client, Endpoint::PruneContainers(&self.namespace), &query, None).await?;
         report(pruned, Some("Deleted Containers:"), |id: &String| println!("{id}"))
     }
 }

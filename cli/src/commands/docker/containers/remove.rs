@@ -8,7 +8,7 @@ use clap::Args;
 use docker_compat::lookup;
 use serde_json::Value;
 
-use super::{AT_ONCE, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
+use super::{AT_ONCE, Action, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
 use crate::client::Client;
 use crate::commands::docker::run::{is_lost, select_node};
 use crate::commands::kubernetes::resources;
@@ -86,7 +86,7 @@ impl Rm {
 
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
-            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
+            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, Action::Kill)).await;
             if killed.is_err() || is_lost(pod) {
                 output::warn(&format!(
                     "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"

@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::request;
-use crate::client::{Client, escape};
+use super::{Action, request};
+use crate::client::Client;
 use crate::commands::{CommandError, pods};
 
 #[derive(Debug, Args)]
@@ -20,6 +20,6 @@ pub struct Rename {
 impl Rename {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let pod = pods::found(client, &self.namespace, &self.container).await?;
-        request(client, &pod, &format!("rename?name={}", escape(&self.name))).await.map(drop)
+        request(client, &pod, Action::Rename(&self.name)).await.map(drop)
     }
 }

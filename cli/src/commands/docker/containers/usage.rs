@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use api::skein_v1::Endpoint;
 use api::tables::bytes;
 use clap::Args;
 use runtime::{Process, Usage};
@@ -42,9 +43,8 @@ pub struct Stats {
 
 async fn usage(client: &Client, pod: &Value, container: &str) -> Result<Usage, CommandError> {
     let text = |name: &str| pod["metadata"][name].as_str().unwrap_or("");
-    let namespace = escape(text("namespace"));
-    let name = escape(text("name"));
-    let path = format!("/skein/v1/containers/{namespace}/{name}/usage?container={}", escape(container));
+    let query = format!("container={}", escape(container));
+    let path = Endpoint::ContainerUsage(text("namespace"), text("name")).with_query(&query);
     Ok(client.fetch(&path).await?)
 }
 

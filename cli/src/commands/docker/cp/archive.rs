@@ -8,6 +8,7 @@ use std::path::Path;
 
 use agent::mesh::wire::{ExecFrame, FileStat};
 use agent::server::pod_streams::{read_frame, write_frame};
+use api::skein_v1::Endpoint;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use nix::fcntl::OFlag;
@@ -84,12 +85,10 @@ async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, Comma
 
 impl Remote<'_> {
     async fn session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
-        let namespace = escape(self.namespace);
-        let pod = escape(&self.pod);
         let path = escape(if path.is_empty() { "/" } else { path });
         let container = escape(self.container.as_deref().unwrap_or_default());
-        let route =
-            format!("/skein/v1/copy/{namespace}/{pod}?container={container}&path={path}&action={action}");
+        let query = format!("container={container}&path={path}&action={action}");
+        let route = Endpoint::CopyFiles(self.namespace, &self.pod).with_query(&query);
 
         self.client.upgrade(&route, "skein-exec").await
     }

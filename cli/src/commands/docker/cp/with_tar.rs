@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::{read_frame, write_frame};
+use api::skein_v1::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Remote, beside, ended, tokio_end};
@@ -96,9 +97,8 @@ impl Remote<'_> {
         input: Option<Pipe>,
         output: Option<Pipe>,
     ) -> Result<(i32, String), CommandError> {
-        let namespace = escape(self.namespace);
-        let pod = escape(&self.pod);
-        let mut path = format!("/skein/v1/exec/{namespace}/{pod}?stdin={}", input.is_some());
+        let mut path =
+            Endpoint::Exec(self.namespace, &self.pod).with_query(&format!("stdin={}", input.is_some()));
         for word in args.iter() {
             path.push_str(&format!("&command={}", escape(word)));
         }

@@ -1,7 +1,7 @@
 //! `skein image inspect` and `skein history`: show an image's configuration and history in Docker's format.
 
 use api::duration::age;
-use api::skein_v1::ImageDetails;
+use api::skein_v1::{Endpoint, ImageDetails};
 use api::tables::bytes;
 use clap::Args;
 use serde_json::{Value, json};
@@ -45,7 +45,10 @@ pub struct History {
 }
 
 async fn fetch(client: &Client, image: &str) -> Result<ImageDetails, CommandError> {
-    client.fetch(&format!("/skein/v1/images/inspect?name={}", escape(image))).await.map_err(missing)
+    client
+        .fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(image))))
+        .await
+        .map_err(missing)
 }
 
 /// Fetches an image, in Docker's format.

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use api::reference::Reference;
-use api::skein_v1::LoadedImages;
+use api::skein_v1::{Endpoint, LoadedImages};
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::BodyExt;
@@ -99,8 +99,8 @@ impl Load {
             }
         });
 
-        let query = self.name.map(|name| format!("?name={}", escape(&name))).unwrap_or_default();
-        let request = build(Method::POST, &format!("/skein/v1/images{query}")).body(body.boxed());
+        let query = self.name.map(|name| format!("name={}", escape(&name))).unwrap_or_default();
+        let request = build(Method::POST, &Endpoint::LoadImages.with_query(&query)).body(body.boxed());
         let response = client.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await;
 
         if width.is_some() {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use api::reference::Reference;
+use api::skein_v1::Endpoint;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -134,7 +135,7 @@ impl Logout {
 
 async fn check(client: &Client, registry: &str, login: &Credentials) -> Result<(), CommandError> {
     let body = json!({"auths": {registry: {"username": login.user, "password": login.password}}});
-    let path = format!("/skein/v1/images/login?name={}", escape(registry));
+    let path = Endpoint::Login.with_query(&format!("name={}", escape(registry)));
     client.ask(Method::POST, &path, "application/json", body.to_string().into_bytes()).await?;
     Ok(())
 }

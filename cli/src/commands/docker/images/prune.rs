@@ -1,9 +1,9 @@
 //! `skein image prune`: removes unused images.
 
 use agent::docker::PrunedImages;
+use api::skein_v1::Endpoint;
 use api::tables::bytes;
 use clap::Args;
-use hyper::Method;
 
 use super::familiar_name;
 use crate::client::Client;
@@ -29,8 +29,8 @@ impl Prune {
             return Ok(());
         }
 
-        let route = format!("prune/images?all={}", self.all);
-        let pruned: PrunedImages = call(client, Method::POST, &route, None).await?;
+        let query = format!("all={}", self.all);
+        let pruned: PrunedImages = call(client, Endpoint::PruneImages, &query, None).await?;
 
         report(pruned.images, None, |image| {
             println!("Untagged: {}", familiar_name(&image.removed));

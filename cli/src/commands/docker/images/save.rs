@@ -4,6 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use api::skein_v1::Endpoint;
 use clap::Args;
 use http_body_util::BodyExt;
 
@@ -23,7 +24,7 @@ pub struct Save {
 
 impl Save {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let path = format!("/skein/v1/images/save?names={}", escape(&self.images.join(",")));
+        let path = Endpoint::SaveImages.with_query(&format!("names={}", escape(&self.images.join(","))));
         let Some(file) = self.output.filter(|file| file != Path::new("-")) else {
             if io::stdout().is_terminal() {
                 let how = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";

@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 
 use api::reference::Reference;
 use api::skein_v1::{
-    ImageDetails, LayerProgress, LayerStage, Mirrors, PulledImage, PushedImage, TransferEvent,
+    Endpoint, ImageDetails, LayerProgress, LayerStage, Mirrors, PulledImage, PushedImage, TransferEvent,
 };
 use api::tables::bytes;
 use clap::Args;
@@ -48,7 +48,7 @@ pub struct Push {
 impl Pull {
     /// Pulls silently, for commands that use standard output for something else.
     pub async fn silently(client: &Client, name: &str) -> Result<(), CommandError> {
-        let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
+        let path = Endpoint::PullImage.with_query(&format!("progress=true&name={}", escape(name)));
         let result =
             follow(client, &path, logins(client, &full(name)?).await?, &mut Layers::new(PULL, true)).await?;
         warn_about_platform(client, &result["image"]);
@@ -70,7 +70,7 @@ impl Pull {
                 );
             }
 
-            let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
+            let path = Endpoint::PullImage.with_query(&format!("progress=true&name={}", escape(name)));
             let mut layers = Layers::new(PULL, self.quiet);
             let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
             warn_about_platform(client, &result["image"]);
@@ -126,7 +126,7 @@ impl Push {
             true => tags(client, &self.name).await?,
             // For an ID, the name is needed to select the credentials.
             false if self.name.bytes().all(|b| b.is_ascii_hexdigit()) => {
-                let path = format!("/skein/v1/images/inspect?name={}", escape(&self.name));
+                let path = Endpoint::InspectImage.with_query(&format!("name={}", escape(&self.name)));
                 let found: ImageDetails = client.fetch(&path).await.map_err(missing)?;
                 match found.names.len() {
                     1 => vec![text(&found.image, "/spec/reference").into()],
@@ -149,7 +149,7 @@ impl Push {
             println!("The push refers to repository [{}/{}]", reference.registry(), reference.path());
         }
 
-        let path = format!("/skein/v1/images/push?name={}", escape(name));
+        let path = Endpoint::PushImage.with_query(&format!("name={}", escape(name)));
         let mut layers = Layers::new(PUSH, self.quiet);
         let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
 
@@ -192,7 +192,7 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
 
 /// The credentials for the image's registry and for its mirrors.
 async fn logins(client: &Client, image: &Reference) -> Result<Vec<u8>, CommandError> {
-    let path = format!("/skein/v1/images/mirrors?name={}", escape(&image.to_string()));
+    let path = Endpoint::Mirrors.with_query(&format!("name={}", escape(&image.to_string())));
     let Mirrors { mirrors } = match client.fetch(&path).await {
         // An older agent lacks this route.
         Err(ClientError::Api { code: 404, .. }) => Mirrors::default(),

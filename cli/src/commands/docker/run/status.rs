@@ -214,7 +214,7 @@ fn forward_signals(client: &Client, pod: &Value) {
         start(async move {
             while signals.recv().await.is_some() {
                 // The container may have exited already.
-                let _ = containers::request(&client, &pod, &format!("kill?signal={word}")).await;
+                let _ = containers::request(&client, &pod, containers::Action::Signal(word)).await;
             }
         });
     }

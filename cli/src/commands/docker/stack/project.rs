@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use api::skein_v1::ImageDetails;
+use api::skein_v1::{Endpoint, ImageDetails};
 use clap::{Args, Parser};
 use docker_compat::stack::{Build, Service, Source};
 use serde_json::Value;
@@ -108,7 +108,7 @@ pub async fn inspect_images(
 ) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
     let mut all = BTreeMap::new();
     for Service { image: name, .. } in services {
-        match client.fetch(&format!("/skein/v1/images/inspect?name={}", escape(name))).await {
+        match client.fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(name)))).await {
             Ok(ImageDetails { image, mut config, .. }) => {
                 all.insert(
                     name.clone(),

@@ -8,7 +8,7 @@ use agent::clock;
 use agent::volume_directory::{provisioned_path, volume_node};
 use api::Object;
 use api::containers::names;
-use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
+use api::skein_v1::{Endpoint, MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{PersistentVolume, Pod, VolumePhase};
 use clap::Args;
 
@@ -17,7 +17,6 @@ use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::output;
 
-const MOVES: &str = "/skein/v1/volume-moves";
 const POLL: Duration = Duration::from_millis(100);
 /// The interval between progress lines that are not written to a terminal.
 const LOG_INTERVAL_MS: u64 = 5_000;
@@ -51,7 +50,7 @@ impl Move {
         if self.cancel {
             let running =
                 running.ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
-            let ended: VolumeMove = client.delete(&format!("{MOVES}/{}", running.id)).await?;
+            let ended: VolumeMove = client.delete(&Endpoint::CancelVolumeMove(&running.id).path()).await?;
             if ended.phase == MovePhase::Moved {
                 return Err(CommandError::Conflict(format!(
                     "volume {name} has just been moved to {}",
@@ -71,7 +70,12 @@ impl Move {
                 let namespace = self.namespace;
                 let claims = vec![claim];
                 let node = self.node;
-                client.post(MOVES, &MoveRequest { namespace, claims, node, ..Default::default() }).await?
+                client
+                    .post(
+                        &Endpoint::StartVolumeMove.path(),
+                        &MoveRequest { namespace, claims, node, ..Default::default() },
+                    )
+                    .await?
             }
         };
 
@@ -82,12 +86,13 @@ impl Move {
 
 /// The move that a claim is part of.
 async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option<VolumeMove>, CommandError> {
-    let all: Vec<VolumeMove> = client.fetch(MOVES).await.map_err(|error| match error.code() {
-        Some(404) => {
-            CommandError::Conflict("the agent is too old to move volumes: upgrade the cluster".into())
-        }
-        _ => error.into(),
-    })?;
+    let all: Vec<VolumeMove> =
+        client.fetch(&Endpoint::ListVolumeMoves.path()).await.map_err(|error| match error.code() {
+            Some(404) => {
+                CommandError::Conflict("the agent is too old to move volumes: upgrade the cluster".into())
+            }
+            _ => error.into(),
+        })?;
 
     Ok(all.into_iter().find(|record| {
         let has_claim = record.volumes.iter().any(|moved| moved.claim == claim);
@@ -139,7 +144,7 @@ fn describe(status: &MoveStatus) -> String {
 
 /// Shows a move's progress on standard error until it has ended.
 pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandError> {
-    let path = format!("{MOVES}/{}", record.id);
+    let path = Endpoint::GetVolumeMove(&record.id).path();
     let is_terminal = std::io::stderr().is_terminal();
     let mut shown = String::new();
     let mut shown_at = 0;
@@ -225,7 +230,7 @@ pub async fn plan_all(
         let request = MoveRequest { namespace, claims, node: None, respects_budgets: true, dry_run: true };
 
         if running(client, claim.namespace(), claim.name()).await?.is_none() {
-            match client.post::<VolumeMove>(MOVES, &request).await {
+            match client.post::<VolumeMove>(&Endpoint::StartVolumeMove.path(), &request).await {
                 Err(error) if skips_refused && error.code() == Some(400) => continue,
                 Err(error) if error.code() == Some(400) => {
                     let namespace = claim.namespace();
@@ -249,7 +254,7 @@ pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<
     while let Some(request) = pending.pop() {
         let record = match running(client, &request.namespace, &request.claims[0]).await? {
             Some(running) => running,
-            None => client.post(MOVES, &request).await?,
+            None => client.post(&Endpoint::StartVolumeMove.path(), &request).await?,
         };
         announce(&record);
         follow(client, &record).await?;

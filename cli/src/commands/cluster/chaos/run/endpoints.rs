@@ -7,13 +7,13 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use api::skein_v1::Endpoint;
 use futures_util::future::join_all;
 use scenario::session::text;
 use serde_json::json;
 
 use crate::client::Client;
 use crate::client::kubeconfig::Context;
-use crate::commands::cluster::STATUS_PATH;
 
 const REACH_LIMIT: Duration = Duration::from_secs(3);
 
@@ -50,7 +50,10 @@ impl Endpoints {
 
         let reach = async |server: &String| {
             let client = Client::remote(Ok(Context { servers: vec![server.clone()], ..context.clone() }));
-            let status = tokio::time::timeout(REACH_LIMIT, client.poll(STATUS_PATH)).await.ok()?.ok()?;
+            let status = tokio::time::timeout(REACH_LIMIT, client.poll(&Endpoint::ClusterStatus.path()))
+                .await
+                .ok()?
+                .ok()?;
             Some((text(&status, "/node").to_owned(), client))
         };
 

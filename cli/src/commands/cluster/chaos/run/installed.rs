@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::read_frame;
-use api::skein_v1::{DrillKind, DrillRequest, member_state};
+use api::skein_v1::{DrillKind, DrillRequest, Endpoint, MemberState};
 use hyper::Method;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -32,8 +32,8 @@ use super::objects::Objects;
 use super::plan::{self, Change, Facts, Plan, PlannedDrill};
 use crate::client::{Client, build, decode, escape, full};
 use crate::commands::CommandError;
+use crate::commands::cluster::ClusterStatus;
 use crate::commands::cluster::chaos;
-use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
 use crate::output;
 
 const QUERY_LIMIT: Duration = Duration::from_secs(3);
@@ -108,7 +108,7 @@ impl Installed {
     }
 
     fn status(&self) -> Result<ClusterStatus, Failure> {
-        self.wait(QUERY_LIMIT, async { decode(self.api().poll(STATUS_PATH).await?) })
+        self.wait(QUERY_LIMIT, async { decode(self.api().poll(&Endpoint::ClusterStatus.path()).await?) })
     }
 
     fn is_ready(&self, client: &Client) -> bool {
@@ -130,7 +130,7 @@ impl Installed {
             Target::Random => None,
         };
 
-        let alive = self.status()?.members.into_iter().filter(|member| member.state == member_state::ALIVE);
+        let alive = self.status()?.members.into_iter().filter(|member| member.state == MemberState::Alive);
         let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
         nodes.retain(|node| {
             !self.has_drill(node) && ![&excluded, &self.facts.own].contains(&&Some(node.clone()))
@@ -249,7 +249,7 @@ impl Installed {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
             away.retain(|node| {
-                let is_alive = members.iter().any(|m| m.name == *node && m.state == member_state::ALIVE);
+                let is_alive = members.iter().any(|m| m.name == *node && m.state == MemberState::Alive);
                 !(is_alive
                     && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
             });
@@ -386,8 +386,8 @@ impl Cluster for Installed {
         let seconds = limit.as_secs_f64().ceil().to_string();
         let words = [&["busybox", "timeout", "-s", "KILL", &seconds, "busybox"], argv].concat();
         let words: String = words.iter().map(|word| format!("&command={}", escape(word))).collect();
-        let namespace = escape(self.namespace());
-        let path = format!("/skein/v1/exec/{namespace}/{pod}?container=prober&stdin=false&tty=false{words}");
+        let query = format!("container=prober&stdin=false&tty=false{words}");
+        let path = Endpoint::Exec(self.namespace(), &pod).with_query(&query);
 
         // Through the node itself, the attempt does not depend on another node that a drill may hit.
         let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());

@@ -36,10 +36,11 @@ mod write_options;
 
 use std::sync::Arc;
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
+use api::skein_v1::Endpoint;
 use api::{openapi, tables};
 use hyper::body::Incoming;
-use hyper::{Method, Request};
+use hyper::{Method, Request, StatusCode};
 
 pub use crate::access::User;
 use crate::access::tokens::Tokens;
@@ -110,6 +111,9 @@ pub(crate) async fn answer(
         Asked::new(request.method(), &path, wanted.as_ref().ok(), &Query::parse(request.uri().query()));
     let [verb, resource] = asked.labels(wanted.as_ref().ok());
 
+    let is_unknown_endpoint =
+        matches!(&wanted, Ok(Route::Own(route)) if Endpoint::parse(request.method(), route).is_none());
+
     let reply = match admit(&server, user, &asked, wanted, &mut request, &mut entry).await {
         Ok((caller, wanted)) => {
             let reply = route(&server, &caller, wanted, request).await;
@@ -123,13 +127,20 @@ pub(crate) async fn answer(
         Err(error) => http::refuse(request, error).await,
     };
 
-    let answer = match reply {
+    let mut answer = match reply {
         Ok(answer) => answer,
         Err(ApiError::NoSuchPath) if !path.ends_with('z') && !path::is_in_builtin_group(&path) => {
-            http::plain(404, "404 page not found\n")
+            let mut answer = http::plain(404, "404 page not found\n");
+            http::set_reason(&mut answer, Reason::UnknownRoute);
+            answer
         }
         Err(error) => http::status(&error),
     };
+
+    // An unknown endpoint requires every permission, so most users get 403 for it instead of 404.
+    if is_unknown_endpoint && answer.status() == StatusCode::FORBIDDEN {
+        http::set_reason(&mut answer, Reason::UnknownRoute);
+    }
 
     entry.code = Some(answer.status().as_u16());
     METRICS

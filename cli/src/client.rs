@@ -4,6 +4,7 @@
 
 pub mod kubeconfig;
 mod local_reads;
+mod reasons;
 mod remote;
 
 use std::io::ErrorKind;
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::errors::Reason;
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -46,7 +48,7 @@ pub enum ClientError {
     Broken(String),
     /// An error response. `object` is the name of the object that its `Status` is about.
     #[error("{message}")]
-    Api { code: u16, message: String, object: Option<String> },
+    Api { code: u16, message: String, reason: Option<Reason>, object: Option<String> },
     /// The agent is starting and did not process the request.
     #[error("{0}")]
     Starting(String),
@@ -84,6 +86,14 @@ impl ClientError {
     pub fn code(&self) -> Option<u16> {
         match self {
             ClientError::Api { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// The reason of an API error, if it has one.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            ClientError::Api { reason, .. } => *reason,
             _ => None,
         }
     }
@@ -181,13 +191,15 @@ impl Client {
     }
 
     /// Adds the remedy to an authentication or authorization error.
-    fn with_remedy(&self, code: u16, message: String) -> String {
+    fn with_remedy(&self, code: u16, reason: Option<Reason>, message: String) -> String {
         match (&self.transport, code) {
             (Transport::Remote(remote), 401) => format!(
                 "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
                 remote.context.title
             ),
-            (Transport::Remote(_), 403) if message.contains("\" cannot ") => {
+            (Transport::Remote(_), 403)
+                if matches!(reason, Some(Reason::MissingPermission | Reason::UnknownRoute)) =>
+            {
                 format!(
                     "{message}\n  list your permissions with 'skein auth can-i --list', and ask an administrator for more"
                 )
@@ -209,7 +221,8 @@ impl Client {
             return Ok(response);
         }
 
-        let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.map_err(broken)?.to_bytes();
         let status: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
         let message = status["message"]
             .as_str()
@@ -220,8 +233,10 @@ impl Client {
             return Err(ClientError::Starting(message));
         }
 
-        let message = self.with_remedy(code, message);
-        Err(ClientError::Api { code, message, object: status["details"]["name"].as_str().map(String::from) })
+        let reason = reasons::of_response(&head, &message);
+        let message = self.with_remedy(code, reason, message);
+        let object = status["details"]["name"].as_str().map(String::from);
+        Err(ClientError::Api { code, message, reason, object })
     }
 
     /// Sends a request, and retries while the agent is starting.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api::Object;
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::kinds::Kind;
 use api::typed::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 
@@ -77,7 +77,14 @@ fn without_lifecycle(object: &Object) -> Object {
 
 impl Grant {
     pub fn check(&self, user: &User, kind: &Kind, name: &str) -> Result<(), ApiError> {
-        let denied = |why| Err(ApiError::Denied { resource: kind.resource(), name: name.into(), why });
+        let denied = |why| {
+            Err(ApiError::DeniedFor {
+                reason: Reason::MissingPermission,
+                resource: kind.resource(),
+                name: name.into(),
+                why,
+            })
+        };
         let held: Vec<&Rule> = self.held.iter().flat_map(|rules| rules.iter()).collect();
 
         let size = self.granted.iter().map(Rule::size).fold(0, usize::saturating_add);

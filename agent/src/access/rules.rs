@@ -1,6 +1,6 @@
 //! What a request asks for, and whether the rules of a role allow it.
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::kinds::Kind;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +70,8 @@ impl<'a> Attributes<'a> {
 
         let resource =
             if group.is_empty() { self.resource.into() } else { format!("{}.{group}", self.resource) };
-        ApiError::Denied {
+        ApiError::DeniedFor {
+            reason: Reason::MissingPermission,
             resource,
             name: self.name.into(),
             why: format!("User {:?} cannot {verb} {what}", user.name),

@@ -96,7 +96,10 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
         // As in Docker, removing a network that is in use is forbidden rather than a conflict.
         let is_refused = matches!(
             result,
-            Err(ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::Webhook { .. })
+            Err(ApiError::Forbidden(_)
+                | ApiError::Denied { .. }
+                | ApiError::DeniedFor { .. }
+                | ApiError::Webhook { .. })
         );
 
         if !is_refused && !pruned.record(result) {

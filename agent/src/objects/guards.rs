@@ -15,7 +15,7 @@ mod sandbox;
 
 use std::sync::Arc;
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::kinds::Kind;
 use api::typed::{PodTemplateSpec, Service};
 use api::{Object, keys};
@@ -41,6 +41,10 @@ pub(super) struct Write<'a> {
 impl<'a> Write<'a> {
     fn denied(self, why: String) -> ApiError {
         ApiError::Denied { resource: self.kind.resource(), name: self.new.name().into(), why }
+    }
+
+    fn denied_for(self, reason: Reason, why: String) -> ApiError {
+        ApiError::DeniedFor { reason, resource: self.kind.resource(), name: self.new.name().into(), why }
     }
 
     /// The pod or pod template, before and after.

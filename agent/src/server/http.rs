@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api::errors::ApiError;
+use api::errors::{ApiError, REASON_HEADER, Reason};
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -136,7 +136,16 @@ pub fn status(error: &ApiError) -> Answer {
     if let ApiError::Unavailable(_) | ApiError::Starting = error {
         answer.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
     }
+    if let Some(reason) = error.reason() {
+        set_reason(&mut answer, reason);
+    }
+
     answer
+}
+
+/// Tells the client why its request failed, so that it need not read the message.
+pub fn set_reason(response: &mut Answer, reason: Reason) {
+    response.headers_mut().insert(REASON_HEADER, HeaderValue::from_static(reason.name()));
 }
 
 /// A response with a complete body.

@@ -1,5 +1,6 @@
 //! The unauthenticated health endpoints, for load balancers and monitors.
 
+use api::errors::Reason;
 use hyper::header::DATE;
 
 use super::http::{self, Answer};
@@ -15,6 +16,10 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle, path: &str, query:
         None => http::plain(200, "ok"),
         Some(problem) => http::plain(503, &format!("not ready: {problem}\n")),
     };
+
+    if !answer.status().is_success() && lifecycle.is_removed() {
+        http::set_reason(&mut answer, Reason::NodeRemoved);
+    }
 
     // Doctor compares clocks by this header, and hyper's own stands still after the clock was set back.
     let now = crate::clock::wall().strftime("%a, %d %b %Y %T GMT").to_string();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use api::errors::Reason;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt, Limited};
@@ -22,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Context;
-use super::{Body, ClientError, build, full, start};
+use super::{Body, ClientError, build, full, reasons, start};
 
 /// How long one node is tried alone before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -45,14 +46,32 @@ struct Link {
     sender: SendRequest<Body>,
 }
 
+/// A node's response to a health check.
+enum Health {
+    Healthy,
+    /// The node is a member, but for example has no quorum.
+    NotReady,
+    /// The node is no longer a member. The text is its explanation.
+    Removed(String),
+}
+
 impl Link {
-    /// Requests a health endpoint. The inner error is the node's explanation.
-    async fn health(&mut self, path: &str) -> Result<Result<(), String>, String> {
+    /// Requests a health endpoint.
+    async fn health(&mut self, path: &str) -> Result<Health, String> {
         let request = build(Method::GET, path).body(full("")).map_err(text)?;
         let (head, body) = self.sender.send_request(request).await.map_err(text)?.into_parts();
         let body = Limited::new(body, 1 << 16).collect().await.map_err(text)?.to_bytes();
         self.sender.ready().await.map_err(text)?;
-        Ok(head.status.is_success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&body).trim().into()))
+
+        if head.status.is_success() {
+            return Ok(Health::Healthy);
+        }
+
+        let message = String::from_utf8_lossy(&body).trim().to_string();
+        match reasons::of_response(&head, &message) {
+            Some(Reason::NodeRemoved) => Ok(Health::Removed(message)),
+            _ => Ok(Health::NotReady),
+        }
     }
 }
 
@@ -141,11 +160,11 @@ impl Remote {
             }));
 
             match timeout(HEAD_START, probes.next()).await {
-                Ok(Some((_, Ok((link, Ok(())))))) => break Some(link),
+                Ok(Some((_, Ok((link, Health::Healthy))))) => break Some(link),
                 Ok(Some((_, Ok((link, Err(why)))))) if !why.contains("removed") => {
                     fallback = fallback.or(Some(link))
                 }
-                Ok(Some((server, Ok((_, Err(why))) | Err(why)))) => {
+                Ok(Some((server, Ok((_, Health::Removed(why))) | Err(why)))) => {
                     failures.push(format!("\n  {}: {why}", servers[server]))
                 }
                 Ok(None) => break fallback,
@@ -165,7 +184,7 @@ impl Remote {
         Ok(link)
     }
 
-    async fn probe(&self, server: usize) -> Result<(Link, Result<(), String>), String> {
+    async fn probe(&self, server: usize) -> Result<(Link, Health), String> {
         // An idle connection may have been closed, or dropped by a NAT gateway.
         if server == self.current.load(Relaxed)
             && let Some(mut link) = self.take_idle(server)

@@ -110,18 +110,26 @@ impl Logs {
         match (self.existing(client).await, &self.pod) {
             // For Docker, -n is the number of lines.
             (
-                Err(CommandError::Client(ClientError::Api { code: code @ (403 | 404), message, object })),
+                Err(CommandError::Client(ClientError::Api {
+                    code: code @ (403 | 404),
+                    message,
+                    reason,
+                    object,
+                })),
                 _,
             ) if line_count(&self.scope.namespace).is_ok() => {
                 let given = &self.scope.namespace;
                 let message = format!(
                     "{message}\n  -n selects the namespace \"{given}\": for the last lines, use '--tail {given}'"
                 );
-                Err(ClientError::Api { code, message, object }.into())
+                Err(ClientError::Api { code, message, reason, object }.into())
             }
-            (Err(CommandError::Client(ClientError::Api { code: 404, message, object })), Some(word)) => {
+            (
+                Err(CommandError::Client(ClientError::Api { code: 404, message, reason, object })),
+                Some(word),
+            ) => {
                 let message = deleted::with_hint(client, &self.scope.namespace, word, message).await;
-                Err(ClientError::Api { code: 404, message, object }.into())
+                Err(ClientError::Api { code: 404, message, reason, object }.into())
             }
             (result, _) => result,
         }

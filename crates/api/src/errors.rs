@@ -5,6 +5,49 @@ use serde_json::{Value, json};
 /// The cause by which clients distinguish a starting node from one that is not a member or has no leader.
 pub const STARTING: &str = "AgentStarting";
 
+/// The response header that carries a [`Reason`]. In a header, it leaves the `Status` as Kubernetes sends it.
+pub const REASON_HEADER: &str = "skein-reason";
+
+/// Why a request failed, where its status code is not specific enough for a client to act on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason {
+    /// The user's roles do not allow the request.
+    MissingPermission,
+    /// The namespace's Pod Security level does not allow the request.
+    PodSecurity,
+    /// A server-side apply would change fields that other managers own.
+    FieldManagerConflict,
+    /// This release has no such route.
+    UnknownRoute,
+    /// The node has been removed from the cluster.
+    NodeRemoved,
+}
+
+impl Reason {
+    const ALL: [Reason; 5] = [
+        Reason::MissingPermission,
+        Reason::PodSecurity,
+        Reason::FieldManagerConflict,
+        Reason::UnknownRoute,
+        Reason::NodeRemoved,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::MissingPermission => "MissingPermission",
+            Reason::PodSecurity => "PodSecurity",
+            Reason::FieldManagerConflict => "FieldManagerConflict",
+            Reason::UnknownRoute => "UnknownRoute",
+            Reason::NodeRemoved => "NodeRemoved",
+        }
+    }
+
+    /// `None` for a reason that a newer release has added.
+    pub fn from_name(name: &str) -> Option<Reason> {
+        Reason::ALL.into_iter().find(|reason| reason.name() == name)
+    }
+}
+
 /// One validation error and the field that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
@@ -73,6 +116,9 @@ pub enum ApiError {
     /// Authorization or admission rejected the request. `name` is empty for a collection, and `resource` for a URL.
     #[error("{}forbidden: {why}", subject(resource, name))]
     Denied { resource: String, name: String, why: String },
+    /// The same `Status` as [`ApiError::Denied`], with a reason that clients act on.
+    #[error("{}forbidden: {why}", subject(resource, name))]
+    DeniedFor { reason: Reason, resource: String, name: String, why: String },
     #[error("the server does not allow this method on the requested resource")]
     MethodNotAllowed,
     #[error("the body of the request was in an unknown format - accepted media types include: {accepted}")]
@@ -137,7 +183,9 @@ impl ApiError {
             ApiError::Invalid { .. } => (422, "Invalid"),
             ApiError::BadRequest(_) => (400, "BadRequest"),
             ApiError::Unauthorized => (401, "Unauthorized"),
-            ApiError::Forbidden(_) | ApiError::Denied { .. } => (403, "Forbidden"),
+            ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::DeniedFor { .. } => {
+                (403, "Forbidden")
+            }
             ApiError::MethodNotAllowed => (405, "MethodNotAllowed"),
             ApiError::UnsupportedMediaType { .. } => (415, "UnsupportedMediaType"),
             ApiError::NotAcceptable => (406, "NotAcceptable"),
@@ -149,6 +197,16 @@ impl ApiError {
             ApiError::OutcomeUnknown(_) => (504, "Timeout"),
             ApiError::Internal(_) => (500, "InternalError"),
             ApiError::Webhook { code, .. } => (*code, ""),
+        }
+    }
+
+    /// The value of the response's [`REASON_HEADER`].
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            ApiError::DeniedFor { reason, .. } => Some(*reason),
+            ApiError::FieldConflict { .. } => Some(Reason::FieldManagerConflict),
+            ApiError::NoSuchPath => Some(Reason::UnknownRoute),
+            _ => None,
         }
     }
 
@@ -190,7 +248,8 @@ impl ApiError {
             ApiError::NotFound { resource, name }
             | ApiError::AlreadyExists { resource, name }
             | ApiError::Conflict { resource, name, .. }
-            | ApiError::Denied { resource, name, .. } => {
+            | ApiError::Denied { resource, name, .. }
+            | ApiError::DeniedFor { resource, name, .. } => {
                 let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
                 let fields = [("name", name.as_str()), ("kind", plural), ("group", group)];
                 Some(fields.into_iter().filter(|(_, value)| !value.is_empty()).collect())
@@ -257,6 +316,17 @@ mod tests {
         assert_eq!(status["message"], "deployments.apps \"web\" not found");
         assert_eq!(status["details"], json!({"name": "web", "kind": "deployments", "group": "apps"}));
         assert_eq!(status["code"], 404);
+    }
+
+    #[test]
+    fn a_reason_does_not_change_the_status() {
+        let plain = ApiError::Denied { resource: "pods".into(), name: "web".into(), why: "no".into() };
+        for reason in Reason::ALL {
+            let error =
+                ApiError::DeniedFor { reason, resource: "pods".into(), name: "web".into(), why: "no".into() };
+            assert_eq!(error.to_status(), plain.to_status());
+            assert_eq!(error.reason(), Reason::from_name(reason.name()));
+        }
     }
 
     #[test]

@@ -10,22 +10,30 @@ use crate::schema::on_large_stack;
 const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];
 /// For all conditions of one webhook.
 const MAX_COST: u64 = 5_000_000;
+const AUTHORIZER_UNSUPPORTED: &str =
+    "'authorizer' is not supported: test request.userInfo, or send a SubjectAccessReview from the webhook";
 
 /// Checks expressions, each given with the path of its field.
 pub fn check(expressions: &[(String, String)]) -> Vec<Cause> {
     let check = |(field, source): &(String, String)| {
-        let program = syntax::parse_with(source, &VARIABLES);
-        let why = match program.and_then(|program| checker::check_untyped(&program, VARIABLES.len())).err()? {
-            why if why.contains("'authorizer'") => {
-                "'authorizer' is not supported: test request.userInfo, or send a SubjectAccessReview from the webhook".into()
+        let why = match syntax::parse_with(source, &VARIABLES) {
+            Ok(program) => {
+                format!("compilation failed: {}", checker::check_untyped(&program, VARIABLES.len()).err()?)
             }
-            why => format!("compilation failed: {why}"),
+            Err(why) if is_caused_by_authorizer(source, &why) => AUTHORIZER_UNSUPPORTED.into(),
+            Err(why) => format!("compilation failed: {why}"),
         };
 
         Some(Cause::invalid(field, &source.as_str().into(), &why))
     };
 
     on_large_stack(|| expressions.iter().filter_map(check).collect())
+}
+
+/// Whether a parse error would go away if `authorizer` were declared, as it is in Kubernetes.
+fn is_caused_by_authorizer(source: &str, error: &str) -> bool {
+    let variables = [&VARIABLES[..], &["authorizer"]].concat();
+    syntax::parse_with(source, &variables).err().as_deref() != Some(error)
 }
 
 /// Whether all expressions are true for the `request` of an AdmissionReview. One that is false outweighs errors.

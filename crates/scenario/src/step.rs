@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::Subcommand;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -60,10 +61,11 @@ impl Action {
                 "invalid step '{text}': use isolate TARGET, drain TARGET, undrain NODE, rollout KIND/NAME, apply FILE or skein ARGUMENTS"
             )),
             _ => Fault::parse(text, nodes).map(Action::Fault).map_err(|error| {
-                let others = if error.starts_with("unknown fault") {
-                    ", or isolate, drain, undrain, rollout, apply, skein or check-freshness"
-                } else {
+                let is_fault = text.split_whitespace().next().is_some_and(Fault::has_subcommand);
+                let others = if is_fault {
                     ""
+                } else {
+                    ", or isolate, drain, undrain, rollout, apply, skein or check-freshness"
                 };
                 format!("invalid step '{text}': {error}{others}")
             }),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::pod_security::{all_containers, annotated_pin, pins};
 use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::{Image, Pod, PodTemplateSpec, Repository, Secret, ServiceAccount};
@@ -75,7 +75,7 @@ impl Objects {
         }
 
         let Some((Wanted::Name(image) | Wanted::Pin(image), _)) = needs.first() else { return Ok(()) };
-        Err(write.denied(format!(
+        Err(write.denied_for(Reason::MissingPermission, format!(
             "User {:?} cannot run image {image:?}: ask an administrator to share it ('skein repository share'), or \
              add an imagePullSecret for {OWN_REGISTRY} that can read it",
             caller.user.name

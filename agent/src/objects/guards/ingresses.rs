@@ -3,7 +3,7 @@
 //! The proxy runs on the node's network, so an ExternalName backend could reach any pod and the node's own ports.
 
 use api::Object;
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::typed::{Endpoints, Ingress, IngressClass, Service};
 use control::ingress_hosts::{self, Conflict, Hosts, LOCK, backends, external_name, hosts};
 
@@ -103,7 +103,7 @@ fn check_backend(caller: &Caller, write: Write<'_>, service: &Object) -> Result<
         return Ok(());
     }
 
-    Err(write.denied(format!(
+    Err(write.denied_for(Reason::MissingPermission, format!(
         "User {:?} cannot direct an Ingress to {name:?} through Service {:?}: an external name outside the \
          namespace needs the permission to create endpoints",
         caller.user.name,

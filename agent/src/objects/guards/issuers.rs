@@ -1,7 +1,7 @@
 //! Reserves cluster-wide CA issuers for users who may `use` them. Unlike an ACME server, they sign any name.
 
 use api::certificates::issuer_kind;
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::typed::{Certificate, ClusterIssuer, Ingress};
 use api::{Object, keys};
 use serde_json::Value;
@@ -47,9 +47,12 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    Err(write.denied(format!(
-        "User {:?} cannot use ClusterIssuer {name:?}, which {state}: that needs the verb \"use\" on \
+    Err(write.denied_for(
+        Reason::MissingPermission,
+        format!(
+            "User {:?} cannot use ClusterIssuer {name:?}, which {state}: that needs the verb \"use\" on \
          clusterissuers.cert-manager.io, granted by a ClusterRoleBinding",
-        caller.user.name
-    )))
+            caller.user.name
+        ),
+    ))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::Object;
 use api::containers::sandbox::{Report, Sandbox};
 use api::containers::{CONTAINER, HOSTNAME, NAME};
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::network::{self, DEFAULT, FOUND_IN, NETWORK};
 use api::typed::{Namespace, Network, ObjectMeta, Pod, PodTemplateSpec, Service};
 
@@ -24,11 +24,14 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         if may_use(caller, Network::KIND, network) {
             Ok(())
         } else {
-            Err(write.denied(format!(
-                "User {:?} cannot use network {network:?}{purpose}: that needs the verb \"use\" on \
+            Err(write.denied_for(
+                Reason::MissingPermission,
+                format!(
+                    "User {:?} cannot use network {network:?}{purpose}: that needs the verb \"use\" on \
              networks.skein.dev, granted by a ClusterRoleBinding",
-                caller.user.name
-            )))
+                    caller.user.name
+                ),
+            ))
         }
     };
 

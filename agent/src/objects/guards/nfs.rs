@@ -3,7 +3,7 @@
 //! A node mounts an export from its own address, and the server then trusts any user ID. Whoever may name an export
 //! can therefore read every export of the cluster, as if they could create PersistentVolumes.
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::pod_security::Level;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, StatefulSet};
 use api::{Object, nfs};
@@ -34,7 +34,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    Err(write.denied(format!(
+    Err(write.denied_for(Reason::MissingPermission, format!(
         "User {:?} cannot name an NFS export without permission to create persistentvolumes: ask an administrator for a PersistentVolume, and claim it",
         caller.user.name
     )))

@@ -1,6 +1,6 @@
 //! Applies [`api::pod_security`] to writes of pods, workloads and namespaces.
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::pod_security::{self, Level, PREFIX, Policy};
 use api::typed::{ControllerRevision, Namespace, Pod, PodPhase, PodTemplateSpec};
 use api::{Object, containers, keys};
@@ -42,7 +42,7 @@ pub fn check_start(view: &View, pod: &Object) -> Result<(), ApiError> {
 }
 
 fn denied(pod: &str, why: String) -> ApiError {
-    ApiError::Denied { resource: Pod::KIND.resource(), name: pod.into(), why }
+    ApiError::DeniedFor { reason: Reason::PodSecurity, resource: Pod::KIND.resource(), name: pod.into(), why }
 }
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
@@ -78,7 +78,7 @@ fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Res
     if is_pod {
         annotate("enforce-policy", policy.enforce.to_string());
         if let Some(found) = violation(policy.enforce) {
-            return Err(write.denied(format!("violates {found}")));
+            return Err(write.denied_for(Reason::PodSecurity, format!("violates {found}")));
         }
     }
 

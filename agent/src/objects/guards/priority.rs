@@ -1,6 +1,6 @@
 //! Reserves the system priority classes for users who may `use` them, and warns about priorities that have no effect.
 
-use api::errors::ApiError;
+use api::errors::{ApiError, Reason};
 use api::priority::{MAX_USER_VALUE, SYSTEM_PREFIX};
 use api::typed::{Pod, PodTemplateSpec, PriorityClass};
 use control::features;
@@ -25,11 +25,14 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    Err(write.denied(format!(
-        "User {:?} cannot use priority class {name:?}: that needs the verb \"use\" on \
+    Err(write.denied_for(
+        Reason::MissingPermission,
+        format!(
+            "User {:?} cannot use priority class {name:?}: that needs the verb \"use\" on \
          priorityclasses.scheduling.k8s.io, granted by a ClusterRoleBinding",
-        caller.user.name
-    )))
+            caller.user.name
+        ),
+    ))
 }
 
 pub(super) fn warn(caller: &Caller, write: Write<'_>) {

@@ -122,7 +122,7 @@ async fn terminal(
                 }
                 Some(ExecFrame::Exit(code)) => return Ok(code),
                 Some(ExecFrame::Failed(reason)) => {
-                    return Err(ClientError::Api { code: 500, message: reason, object: None });
+                    return Err(ClientError::Api { code: 500, message: reason, reason: None, object: None });
                 }
                 Some(
                     ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_),

@@ -9,6 +9,7 @@ mod with_tar;
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::Path;
 
+use api::errors::Reason;
 use clap::Args;
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
@@ -66,8 +67,8 @@ impl Cp {
         match remote.stat(remote.path).await {
             Err(CommandError::Client(ClientError::Api { code: 404, object: None, .. })) => {}
             // An earlier release does not know the route, for which it then requires every permission.
-            Err(CommandError::Client(ClientError::Api { code: 403, message, .. }))
-                if !message.contains("PodSecurity") && !self.needs_agent(local) => {}
+            Err(CommandError::Client(ClientError::Api { code: 403, reason, .. }))
+                if reason != Some(Reason::PodSecurity) && !self.needs_agent(local) => {}
             stat if is_download => return remote.download(stat?, &self).await,
             stat => return remote.upload(stat?, &self).await,
         }

@@ -1,7 +1,7 @@
 //! Requests for the agent's volume, network and prune operations, which agents of earlier releases lack.
 
 use agent::docker::Pruned;
-use api::errors::ApiError;
+use api::errors::Reason;
 use api::skein_v1::Endpoint;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -51,39 +51,7 @@ pub fn report<T>(pruned: Pruned<T>, heading: Option<&str>, print: impl Fn(&T)) -
     }
 }
 
-/// Recognizes the responses of released agents to a route that they lack. These have no machine-readable reason.
+/// Explains the response of an agent that lacks the route.
 pub fn needs_new_agent(error: ClientError) -> CommandError {
-    let is_unknown_route = match &error {
-        ClientError::Api { code: 404, message, .. } => {
-            message == "404 page not found" || *message == ApiError::NoSuchPath.to_string()
-        }
-        // An unknown route requires every permission.
-        ClientError::Api { code: 403, message, .. } => message.contains(r#"cannot * resource "*""#),
-        _ => false,
-    };
-
-    if is_unknown_route { CommandError::OlderAgent } else { error.into() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_agent_is_told_apart_from_a_missing_object_or_permission() {
-        for (code, message, is_older) in [
-            (404, "404 page not found", true),
-            (404, "the server could not find the requested resource", true),
-            (
-                403,
-                r#"*.* is forbidden: User "ann" cannot * resource "*" in API group "*" at the cluster scope"#,
-                true,
-            ),
-            (404, r#"persistentvolumeclaims "data" not found"#, false),
-            (403, r#"pods is forbidden: User "ann" cannot list resource "pods""#, false),
-        ] {
-            let error = needs_new_agent(ClientError::Api { code, message: message.into(), object: None });
-            assert_eq!(matches!(error, CommandError::OlderAgent), is_older, "{message}");
-        }
-    }
+    if error.reason() == Some(Reason::UnknownRoute) { CommandError::OlderAgent } else { error.into() }
 }

@@ -224,6 +224,7 @@ async fn follow(
             return Err(ClientError::Api {
                 code: code.unwrap_or(500),
                 message: message.into(),
+                reason: None,
                 object: None,
             }
             .into());

@@ -1,5 +1,6 @@
 //! The options of server-side apply, and the migration of an object from client-side apply.
 
+use api::errors::Reason;
 use api::kinds::Kind;
 use api::managed::{self, client_side};
 use clap::Args;
@@ -82,9 +83,7 @@ impl Ownership {
 }
 
 fn with_remedy(mut error: ClientError) -> ClientError {
-    if let ClientError::Api { code: 409, message, .. } = &mut error
-        && message.starts_with("Apply failed")
-    {
+    if let ClientError::Api { reason: Some(Reason::FieldManagerConflict), message, .. } = &mut error {
         message
             .push_str("\n  remove these fields from the manifest, or take them over with --force-conflicts");
     }

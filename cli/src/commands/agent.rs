@@ -107,7 +107,7 @@ enum Offload {
 impl Agent {
     pub fn run(self) -> Result<ExitCode, CommandError> {
         let filter = tracing_subscriber::EnvFilter::try_new(filter(&self.log))
-            .map_err(|error| CommandError::Usage(format!("--log {}: {error}", self.log)))?;
+            .map_err(|error| CommandError::Failed(format!("--log {}: {error}", self.log)))?;
         tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
@@ -168,7 +168,7 @@ impl Agent {
             tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
         if self.stand_in {
             let ended = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
-            ended.map_err(|error| CommandError::Environment(error.to_string()))?;
+            ended.map_err(|error| CommandError::Failed(error.to_string()))?;
         } else {
             runtime.block_on(::agent::run(config))?;
         }

@@ -110,7 +110,7 @@ impl Init {
 /// An older agent would ignore these flags. It answers the route like any that needs a cluster.
 async fn require_new_agent(client: &Client, flags: &str) -> Result<(), CommandError> {
     if client.get(&Endpoint::CheckUnjoined.path()).await.is_err_and(|error| error.code() == Some(503)) {
-        Err(CommandError::Environment(format!(
+        Err(CommandError::Failed(format!(
             "the running agent is too old for {flags}: restart it with this binary ('systemctl restart skein')"
         )))
     } else {
@@ -203,7 +203,7 @@ pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
 
     let is_name = place.contains(char::is_alphabetic);
     parse_address(place).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
-        CommandError::Usage(format!(
+        CommandError::Failed(format!(
             "\"{text}\" is not an IP address or a resolvable hostname: use IP or IP:PORT"
         ))
     })

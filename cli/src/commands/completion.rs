@@ -56,7 +56,7 @@ impl Completion {
     pub fn run(self) -> Result<(), CommandError> {
         let shells = Shells::builtins();
         let mut script = Vec::new();
-        let unknown = || CommandError::Usage(format!("completion is not supported for {}", self.shell));
+        let unknown = || CommandError::Failed(format!("completion is not supported for {}", self.shell));
         let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
         shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
         output::write(&script);

@@ -35,7 +35,7 @@ pub struct Console {
 impl Console {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         if let Some(cause) = assets::MISSING {
-            return Err(CommandError::Environment(format!(
+            return Err(CommandError::Failed(format!(
                 "this binary was built without the web console: {cause}\n  install Node.js 18 or newer and npm, \
                  then build skein again with SKEIN_CONSOLE=required in the environment"
             )));
@@ -49,9 +49,7 @@ impl Console {
 
         let port = self.port.unwrap_or(0);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
-            CommandError::Environment(format!(
-                "cannot listen on 127.0.0.1:{port}: {error}; choose another --port"
-            ))
+            CommandError::Failed(format!("cannot listen on 127.0.0.1:{port}: {error}; choose another --port"))
         })?;
 
         let server = Arc::new(Server::new(client.clone(), listener.local_addr()?, self.namespace));

@@ -12,29 +12,14 @@ const NODE_HINT: &str = "list the nodes with 'skein node ls', or use '--node any
 /// A command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// The command line is invalid, incomplete or ambiguous.
+    /// A failure that no caller handles: the command prints the message and exits.
     #[error("{0}")]
-    Usage(String),
-    /// The content of a file, a patch or a prompt's answer is invalid.
-    #[error("{0}")]
-    Input(String),
-    /// This machine lacks a permission, variable or program, or a local operation failed.
-    #[error("{0}")]
-    Environment(String),
+    Failed(String),
     /// What the command names or selects does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The current state of an object or of the cluster does not allow the operation.
-    #[error("{0}")]
-    Conflict(String),
-    /// A node or a container reported a failure after the request was accepted.
-    #[error("{0}")]
-    Remote(String),
     #[error("{0}")]
     Timeout(String),
-    /// The command stopped part of the way, or failed for some of its objects.
-    #[error("{0}")]
-    Incomplete(String),
     #[error("the agent is older than this command: upgrade its node, or use that node's own 'skein'")]
     OlderAgent,
     #[error("{name} is not ready: {NODE_HINT}")]

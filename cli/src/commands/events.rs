@@ -130,7 +130,7 @@ impl Docker {
         if self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
             Ok(())
         } else {
-            Err(CommandError::Incomplete(
+            Err(CommandError::Failed(
                 "the event stream was interrupted: the agent stopped, or the output was read too slowly"
                     .into(),
             ))

@@ -143,7 +143,7 @@ pub async fn attach_to(
 /// Input to a container's TTY requires a local terminal.
 pub fn check_terminal(is_needed: bool) -> Result<(), CommandError> {
     if is_needed && !std::io::stdin().is_terminal() {
-        Err(CommandError::Usage("standard input is not a terminal: omit --tty (-t)".into()))
+        Err(CommandError::Failed("standard input is not a terminal: omit --tty (-t)".into()))
     } else {
         Ok(())
     }
@@ -248,7 +248,7 @@ async fn show_output(
             // Standard output may still be read after standard error is closed.
             ExecFrame::Stderr(bytes) => drop(write(&mut err, &bytes).await),
             ExecFrame::Exit(code) => return Ok(ExitCode::from(u8::try_from(code).unwrap_or(255))),
-            ExecFrame::Failed(why) => return Err(CommandError::Remote(why)),
+            ExecFrame::Failed(why) => return Err(CommandError::Failed(why)),
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {}
         }
     }

@@ -179,7 +179,7 @@ impl Logs {
             tokio::time::sleep(PAUSE).await;
         }
 
-        Err(CommandError::Incomplete(format!(
+        Err(CommandError::Failed(format!(
             "the log stream was interrupted while {container} is still running: the agent on its node stopped or is unreachable"
         )))
     }
@@ -249,7 +249,7 @@ impl Logs {
                         output::warn(&format!("{label}: {error}"));
                         if matches!(&error, CommandError::Client(error) if error.code().is_none_or(|code| code >= 500))
                         {
-                            outcome = Err(CommandError::Incomplete("not all logs could be read".into()));
+                            outcome = Err(CommandError::Failed("not all logs could be read".into()));
                         }
                         failure = Some(error);
                     }
@@ -270,7 +270,7 @@ impl Logs {
 type Piece = Result<Chunk, String>;
 
 fn interrupted(what: &str) -> CommandError {
-    CommandError::Incomplete(format!(
+    CommandError::Failed(format!(
         "{what} was interrupted: the agent on the container's node stopped or is unreachable"
     ))
 }

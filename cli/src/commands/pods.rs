@@ -122,7 +122,7 @@ pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value
 
     let list = client.get(&kind.path(Some(namespace))).await?;
     let pods = list["items"].as_array().map_or(&[][..], Vec::as_slice);
-    find(pods.iter(), word).map_err(CommandError::Usage)?.cloned().ok_or_else(|| {
+    find(pods.iter(), word).map_err(CommandError::Failed)?.cloned().ok_or_else(|| {
         let message = format!("pods {word:?} not found: 'skein ps -a' lists containers");
         ClientError::Api { code: 404, message, reason: None, object: None }.into()
     })

@@ -75,7 +75,7 @@ impl Target {
             None => kubeconfig::default_paths().into_iter().filter(|path| path.exists()).collect(),
         };
 
-        Ok(match self.choose(is_root, is_root_on_node, !paths.is_empty()).map_err(CommandError::Usage)? {
+        Ok(match self.choose(is_root, is_root_on_node, !paths.is_empty()).map_err(CommandError::Failed)? {
             Choice::Socket => Client::local(self.socket.clone()),
             Choice::Kubeconfig => Client::remote(kubeconfig::load(&paths, self.context.as_deref())),
         })

@@ -76,7 +76,7 @@ impl Top {
             (_, [name]) => {
                 containers::Top { container: name.clone(), namespace: self.scope.namespace }.run(client).await
             }
-            _ => Err(CommandError::Usage(
+            _ => Err(CommandError::Failed(
                 "use 'skein top nodes', 'skein top pods' or 'skein top CONTAINER'".into(),
             )),
         }

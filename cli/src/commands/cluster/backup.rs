@@ -143,7 +143,7 @@ impl Backup {
             }
             Backup::Restore { id, repository, name } => {
                 let missing = || {
-                    CommandError::Usage("name the repository with --repository. For a file of 'skein snapshot save', use 'skein snapshot restore'".into())
+                    CommandError::Failed("name the repository with --repository. For a file of 'skein snapshot save', use 'skein snapshot restore'".into())
                 };
                 let request =
                     ClusterRestore { repository: repository.read()?.ok_or_else(missing)?, backup: id, name };
@@ -258,7 +258,7 @@ async fn wait_for(
             Ok(_) => answered_at = clock::millis(),
             Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
             Err(error) => {
-                return Err(CommandError::Incomplete(format!("{error}. See 'skein backup status'")));
+                return Err(CommandError::Failed(format!("{error}. See 'skein backup status'")));
             }
         }
 
@@ -279,7 +279,7 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
     let has_ended =
         |status: &BackupStatus| ![&status.queued, &status.running].contains(&&Some(id.to_string()));
     let Some(run) = wait_for(client, has_ended).await?.last.filter(|run| run.id == id) else {
-        return Err(CommandError::Incomplete(format!(
+        return Err(CommandError::Failed(format!(
             "the result of backup {id} is unknown: see 'skein backup ls'"
         )));
     };
@@ -289,7 +289,7 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
     }
 
     if run.result == BackupResult::Failed {
-        return Err(CommandError::Remote(format!(
+        return Err(CommandError::Failed(format!(
             "backup {id} failed: {}",
             output::one_line(&run.problems.concat())
         )));

@@ -139,11 +139,11 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
     if yes {
         Ok(())
     } else if !std::io::stdin().is_terminal() {
-        Err(CommandError::Usage("cannot ask for confirmation without a terminal: add --yes".into()))
+        Err(CommandError::Failed("cannot ask for confirmation without a terminal: add --yes".into()))
     } else if output::is_confirmed("This disrupts the cluster's workloads.")? {
         Ok(())
     } else {
-        Err(CommandError::Input("cancelled: no drill was started".into()))
+        Err(CommandError::Failed("cancelled: no drill was started".into()))
     }
 }
 
@@ -178,7 +178,7 @@ async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
 /// An older agent does not have the routes.
 fn explain(error: ClientError) -> CommandError {
     match error.code() {
-        Some(404) => CommandError::Conflict(
+        Some(404) => CommandError::Failed(
             "drills need cluster version 5: upgrade every node with 'skein upgrade'".into(),
         ),
         _ => error.into(),
@@ -194,7 +194,7 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
 
     let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_claimed);
     local::end(run)
-        .map_err(|error| CommandError::Environment(format!("cannot end this node's drill: {error}")))?;
+        .map_err(|error| CommandError::Failed(format!("cannot end this node's drill: {error}")))?;
 
     let has_agent = is_waiting && client.wait_for_agent().await.is_ok();
     let mut stopped = vec![drill];
@@ -217,7 +217,7 @@ fn is_claimed(socket: &Path) -> bool {
 async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let path = node.map_or(Endpoint::StopAllDrills, Endpoint::StopDrill).path();
     let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain)?;
-    if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Incomplete(failures.join("\n"))) }
+    if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Failed(failures.join("\n"))) }
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {

@@ -86,7 +86,7 @@ impl Credential {
 /// Explains the response of an agent that lacks these routes.
 pub fn explained(error: ClientError) -> CommandError {
     match error {
-        ClientError::Api { code: 404, object: None, .. } => CommandError::Conflict(
+        ClientError::Api { code: 404, object: None, .. } => CommandError::Failed(
             "the agent is too old for revocable credentials: upgrade the cluster with 'skein upgrade FILE'"
                 .into(),
         ),

@@ -30,11 +30,11 @@ impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if client.is_remote() && self.address.is_some() {
             let why = "an address is checked from this machine: omit --kubeconfig and --context";
-            return Err(CommandError::Usage(why.into()));
+            return Err(CommandError::Failed(why.into()));
         }
 
         if !client.is_remote() && !nix::unistd::geteuid().is_root() {
-            return Err(CommandError::Environment(
+            return Err(CommandError::Failed(
                 "these checks require root: run the command with 'sudo', or check a cluster with --kubeconfig".into(),
             ));
         }

@@ -260,7 +260,7 @@ fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
         return Ok(());
     }
 
-    Err(CommandError::Incomplete(format!(
+    Err(CommandError::Failed(format!(
         "no node could take these images of \"{name}\":{}\nThe node stays cordoned, and removing it now may lose them. Start or uncordon another node or free disk space on one, then drain again; or add --skip-images",
         list(&at_risk)
     )))
@@ -293,7 +293,7 @@ async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(
             ""
         };
 
-    Err(CommandError::Conflict(format!(
+    Err(CommandError::Failed(format!(
         "these pods have no controller to recreate them: {}; delete them, or add --force{hint}",
         names.join(", ")
     )))

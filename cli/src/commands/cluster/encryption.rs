@@ -65,7 +65,7 @@ impl Encryption {
 
         let _ = tokio::time::timeout(Duration::from_secs(timeout), wait(client, &mut status)).await;
         if status.generation != target {
-            return Err(CommandError::Environment("another command has reversed the change".into()));
+            return Err(CommandError::Failed("another command has reversed the change".into()));
         }
 
         let Some(phase) = status.phase else { return Ok(()) };
@@ -73,7 +73,7 @@ impl Encryption {
             status.waits_for.iter().map(|wait| format!("\n  {}: {}", wait.node, wait.reason)).collect();
         let cancel = if phase < 3 { "; to reverse it, run 'skein cluster encryption cancel'" } else { "" };
 
-        Err(CommandError::Environment(format!(
+        Err(CommandError::Failed(format!(
             "not all nodes have confirmed phase {phase} of 3:{waits}\nThe change continues once they do{cancel}"
         )))
     }

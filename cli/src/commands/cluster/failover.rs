@@ -33,7 +33,7 @@ impl CheckFailover {
         let response = match client.get(&Endpoint::Failover.with_query(&query.join("&"))).await {
             Err(ClientError::Api { code: 404, .. }) => {
                 let why = "the agent is older than this command: run 'skein upgrade FILE'";
-                return Err(CommandError::Environment(why.into()));
+                return Err(CommandError::Failed(why.into()));
             }
             response => response?,
         };

@@ -57,12 +57,12 @@ impl Kubeconfig {
         }
 
         let path = kubeconfig::default_paths().into_iter().next().ok_or_else(|| {
-            CommandError::Environment(
+            CommandError::Failed(
                 "HOME is not set: specify the file in KUBECONFIG, for example KUBECONFIG=./kubeconfig".into(),
             )
         })?;
 
-        let refused = |why: String| CommandError::Input(format!("{}: {why}", path.display()));
+        let refused = |why: String| CommandError::Failed(format!("{}: {why}", path.display()));
         let old = match std::fs::read_to_string(&path) {
             Ok(text) => read(&text).map_err(refused)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Value::Null,
@@ -82,7 +82,7 @@ impl Kubeconfig {
             Some(user) => Endpoint::CreateUserCredential(user),
             None if client.is_remote() => {
                 let why = "only root on a node can issue an administrator's kubeconfig: run the command there, or add --user";
-                return Err(CommandError::Usage(why.into()));
+                return Err(CommandError::Failed(why.into()));
             }
             // Older agents have only this route.
             None if self.ttl.is_none() => return Ok(client.get(&Endpoint::Kubeconfig.path()).await?),

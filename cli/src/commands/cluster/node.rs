@@ -110,12 +110,12 @@ impl Node {
                     for warning in preview_reset(&config).await.iter() {
                         output::warn(warning);
                     }
-                    return Err(CommandError::Usage("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
+                    return Err(CommandError::Failed("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
                 }
 
                 reset::reset(&config, output::warn)
                     .await
-                    .map_err(|error| CommandError::Environment(error.to_string()))?;
+                    .map_err(|error| CommandError::Failed(error.to_string()))?;
                 println!("Node reset complete.");
             }
         }
@@ -229,7 +229,7 @@ fn runs_at_most_once(pod: &Value) -> bool {
 async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandError> {
     let is_valid = |text: &&String| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
     if let Some(invalid) = addresses.iter().find(|text| !is_valid(text)) {
-        return Err(CommandError::Usage(format!("invalid address {invalid:?}: use IP or IP:PORT")));
+        return Err(CommandError::Failed(format!("invalid address {invalid:?}: use IP or IP:PORT")));
     }
 
     let mut failure = None;
@@ -252,7 +252,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
     for _ in 0..ATTEMPTS {
         let node = client.get(&path).await?;
         let Some(taints) = out_of_service_taints(&node) else {
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "node \"{name}\" still responds, so its pods may be running: power it off and wait until 'skein node ls' shows it as dead, or move its pods with 'skein node drain {name}'"
             )));
         };
@@ -268,7 +268,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
         return Ok(());
     }
 
-    Err(CommandError::Conflict(format!("node \"{name}\" was modified concurrently: try again")))
+    Err(CommandError::Failed(format!("node \"{name}\" was modified concurrently: try again")))
 }
 
 /// The node's taints including the out-of-service taint, or `None` if its agent or its kernel still responds.

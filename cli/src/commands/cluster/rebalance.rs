@@ -80,7 +80,7 @@ impl Rebalance {
         {
             let mut failed = status.members.iter().filter(|member| member.state == MemberState::Dead);
             if let Some(member) = failed.find(|member| plan.moves.iter().any(|one| one.to == member.name)) {
-                return Err(CommandError::Incomplete(format!(
+                return Err(CommandError::Failed(format!(
                     "{} failed while pods were moving to it",
                     member.name
                 )));
@@ -90,7 +90,7 @@ impl Rebalance {
         let remaining: RebalancePlan = fetch_patiently(client, &Endpoint::PreviewRebalance.path()).await?;
         match remaining.moves.len().max(failures) {
             0 => Ok(()),
-            count => Err(CommandError::Incomplete(format!(
+            count => Err(CommandError::Failed(format!(
                 "{count} of the moves were not made: see 'skein events -A' and 'skein rebalance --dry-run'"
             ))),
         }

@@ -112,7 +112,7 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
             let _ = std::fs::remove_file(&aside);
             return Err(match error {
                 CommandError::Io(error) => {
-                    CommandError::Environment(format!("cannot write {}: {error}", file.display()))
+                    CommandError::Failed(format!("cannot write {}: {error}", file.display()))
                 }
                 error => error,
             });
@@ -175,7 +175,7 @@ pub fn read_recovery_key(path: &Path) -> Result<String, CommandError> {
     let text = read_secret(path)?;
 
     let Some(key) = find_key(&text) else {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::Failed(format!(
             "invalid recovery key: {} has no line skein-recovery1.<64 hex digits>, as 'skein init' or \
              'skein cluster recovery-key' printed it",
             path.display()

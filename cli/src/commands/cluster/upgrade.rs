@@ -48,7 +48,7 @@ pub struct Upgrade {
 impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let binaries = self.files.iter().map(|file| image::binary(file)).collect::<Result<Vec<_>, _>>()?;
-        let refused = |why| CommandError::Conflict(format!("nothing was upgraded: {why}"));
+        let refused = |why| CommandError::Failed(format!("nothing was upgraded: {why}"));
         make_way(client).await.map_err(refused)?;
 
         let status = within(10, async || healthy_status(client).await).await.map_err(refused)?;
@@ -88,7 +88,7 @@ impl Upgrade {
             rolled = self.roll(client, &status, pod) => rolled,
             Ok(()) = tokio::signal::ctrl_c() => {
                 let why = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
-                return Err(CommandError::Incomplete(why.into()));
+                return Err(CommandError::Failed(why.into()));
             }
         };
 
@@ -158,7 +158,7 @@ impl Upgrade {
         for (done, name) in names.iter().enumerate() {
             let back = if done > 0 { ", or run it with the old file to roll back" } else { "" };
             let stopped = |why| {
-                CommandError::Incomplete(format!(
+                CommandError::Failed(format!(
                     "{name}: {why}\nStopped after {done} of {} nodes. Run the same command again to resume{back}",
                     names.len()
                 ))
@@ -275,7 +275,7 @@ async fn architectures(
     for name in status.members.iter().map(|member| &member.name) {
         let node = client.get(&format!("/api/v1/nodes/{}", escape(name))).await?;
         let unknown =
-            || CommandError::Conflict(format!("nothing was upgraded: {name} is still joining; try again"));
+            || CommandError::Failed(format!("nothing was upgraded: {name} is still joining; try again"));
         all.insert(
             name.clone(),
             node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(unknown)?.into(),

@@ -105,7 +105,7 @@ fn password(from_stdin: bool) -> Result<String, CommandError> {
     }
 
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::Usage(
+        return Err(CommandError::Failed(
             "cannot prompt for a password without a terminal: use --password-stdin".into(),
         ));
     }
@@ -115,7 +115,7 @@ fn password(from_stdin: bool) -> Result<String, CommandError> {
     eprint!("Confirm password: ");
 
     if terminal::read_hidden()? != password {
-        return Err(CommandError::Input("the passwords do not match: try again".into()));
+        return Err(CommandError::Failed("the passwords do not match: try again".into()));
     }
 
     Ok(password)

@@ -157,7 +157,7 @@ impl Build {
         self.tag.extend(name);
 
         if push && self.tag.is_empty() {
-            return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
+            return Err(CommandError::Failed("pushing needs a name for the image: add --tag".into()));
         }
 
         self.warn_about_ignored_flags();
@@ -238,7 +238,7 @@ impl Build {
         let mut contexts = Vec::new();
         for text in &self.build_context {
             let wrong = || {
-                CommandError::Usage(format!(
+                CommandError::Failed(format!(
                     "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
                 ))
             };
@@ -281,7 +281,7 @@ impl Build {
             (Some(file), _)
                 if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() =>
             {
-                return Err(CommandError::Usage(
+                return Err(CommandError::Failed(
                     "standard input cannot be both the context and the Dockerfile".into(),
                 ));
             }
@@ -378,7 +378,7 @@ async fn follow(
 }
 
 fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
-    let wrong = |why: &str| CommandError::Usage(format!("--secret {text}: {why}"));
+    let wrong = |why: &str| CommandError::Failed(format!("--secret {text}: {why}"));
     let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
     let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
 
@@ -409,7 +409,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
 
     match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
         0..=FILE_MAX => Ok(bytes),
-        _ => Err(CommandError::Input(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
+        _ => Err(CommandError::Failed(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
     }
 }
 
@@ -417,7 +417,7 @@ fn text(path: &Path) -> Result<String, CommandError> {
     let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.ok_or_else(|| {
-        CommandError::Input(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
+        CommandError::Failed(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
     })
 }
 
@@ -439,7 +439,7 @@ impl Dockerfile {
     /// An error with the file and line in the format that editors recognize, and that line's text.
     fn error_at(&self, line: usize, why: &str) -> CommandError {
         let name = self.name.strip_prefix(".").unwrap_or(&self.name).display();
-        CommandError::Input(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
+        CommandError::Failed(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
             Some((number, text)) => format!("{name}:{number}: {why}\n{number:>5} | {text}"),
             None => format!("{name}: {why}"),
         })

@@ -52,7 +52,7 @@ impl Compose {
     /// Replaces this process, so it returns only an error.
     pub fn run(self, client: &Client) -> Result<(), CommandError> {
         let socket = client.socket().map(|own| Path::new(own).with_file_name("docker.sock")).ok_or_else(|| {
-            CommandError::Usage("a Compose project runs on the node that has its files: run 'skein compose' there, as root".into())
+            CommandError::Failed("a Compose project runs on the node that has its files: run 'skein compose' there, as root".into())
         })?;
         let mut command = program()?;
         command

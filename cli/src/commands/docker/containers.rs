@@ -169,7 +169,7 @@ pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result
     match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
         // The message begins with the pod, which a user of containers does not know.
         Err(ClientError::Api { code: 409, message, .. }) => {
-            Err(CommandError::Conflict(message.split_once("\": ").map_or(&*message, |(_, why)| why).into()))
+            Err(CommandError::Failed(message.split_once("\": ").map_or(&*message, |(_, why)| why).into()))
         }
         answer => Ok(answer.map_err(needs_new_agent)?.value),
     }
@@ -191,7 +191,7 @@ async fn begin<'a>(
             select_node(client, Some(node)).await
     {
         let name = names::shown(pod);
-        return Err(CommandError::Conflict(format!(
+        return Err(CommandError::Failed(format!(
             "container {name} is on node {node}, which is not ready: wait for the node, or remove the container with 'skein rm -f {name}'"
         )));
     }
@@ -256,7 +256,7 @@ impl Start {
         }
 
         let [word] = self.named.containers.as_slice() else {
-            return Err(CommandError::Usage("-a and -i can only be used with a single container".into()));
+            return Err(CommandError::Failed("-a and -i can only be used with a single container".into()));
         };
 
         let pod = pods::found(client, &self.named.namespace, word).await?;
@@ -271,7 +271,7 @@ impl Kill {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let kill = async |pod| match self.signal.to_uppercase().as_str() {
             _ if !is_up(&pod) => {
-                Err(CommandError::Conflict(format!("container {} is not running", names::shown(&pod))))
+                Err(CommandError::Failed(format!("container {} is not running", names::shown(&pod))))
             }
             "KILL" | "SIGKILL" | "9" => end(client, &pod, Action::Kill).await,
             signal => request(client, &pod, Action::Signal(signal)).await.map(drop),
@@ -287,7 +287,7 @@ impl Named {
             let pod = request(client, &pod, if paused { Action::Pause } else { Action::Unpause }).await?;
             let mut watch = StatusWatch::of(client, &pod).await?;
             tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
-                Err(CommandError::Incomplete(format!(
+                Err(CommandError::Failed(format!(
                     "the node has not carried out the request for {} yet, and keeps trying: check its log with 'journalctl -u skein'",
                     names::shown(&pod)
                 )))
@@ -306,7 +306,7 @@ impl Named {
                 match watch.next().await? {
                     Status::Ended(code) => break code,
                     Status::Created => break 0,
-                    Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                    Status::Blocked(why) => return Err(CommandError::Failed(why)),
                     Status::Removed => {
                         return Err(CommandError::NotFound(format!("container {word} was removed")));
                     }

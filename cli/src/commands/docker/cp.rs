@@ -58,7 +58,7 @@ impl Cp {
                 (Some(from), None) => (from.settled().await?, &self.to, true),
                 (None, Some(to)) => (to.settled().await?, &self.from, false),
                 _ => {
-                    return Err(CommandError::Usage(
+                    return Err(CommandError::Failed(
                         "one argument must be a local path, and the other POD:PATH".into(),
                     ));
                 }
@@ -74,7 +74,7 @@ impl Cp {
         }
 
         if self.needs_agent(local) {
-            Err(CommandError::Usage(
+            Err(CommandError::Failed(
                 "-a, -L and - need a container from 'skein run' or 'skein create', in a cluster whose nodes are all upgraded: run tar with 'skein exec -i' instead".into(),
             ))
         } else if is_download {

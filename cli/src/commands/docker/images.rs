@@ -48,7 +48,7 @@ pub struct Rmi {
 }
 
 fn full(name: &str) -> Result<Reference, CommandError> {
-    Reference::parse(name).map_err(|why| CommandError::Usage(format!("invalid image name {name:?}: {why}")))
+    Reference::parse(name).map_err(|why| CommandError::Failed(format!("invalid image name {name:?}: {why}")))
 }
 
 impl Tag {

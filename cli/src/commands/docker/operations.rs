@@ -46,7 +46,7 @@ pub fn report<T>(pruned: Pruned<T>, heading: Option<&str>, print: impl Fn(&T)) -
     }
 
     match pruned.failure {
-        Some(failure) => Err(CommandError::Incomplete(failure.message)),
+        Some(failure) => Err(CommandError::Failed(failure.message)),
         None => Ok(()),
     }
 }

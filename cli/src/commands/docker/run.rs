@@ -107,7 +107,7 @@ impl Flags {
 
     /// Returns the new pod. `start` holds the query parameters that say how it starts.
     async fn create(&self, client: &Client, is_detached: bool, start: &str) -> Result<Value, CommandError> {
-        let mut request = self.request(client, is_detached).map_err(CommandError::Usage)?;
+        let mut request = self.request(client, is_detached).map_err(CommandError::Failed)?;
         for warning in self.unsupported.warnings.iter() {
             output::warn(warning);
         }
@@ -131,7 +131,7 @@ impl Flags {
             path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));
         }
 
-        let unwritable = |error| CommandError::Usage(format!("--cidfile must name a new file: {error}"));
+        let unwritable = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
         let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
         let created =
             client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;

@@ -22,13 +22,13 @@ impl Template {
     pub fn parse(text: &str) -> Result<Template, CommandError> {
         syntax::parse(text)
             .map(Template)
-            .map_err(|why| CommandError::Usage(format!("--format {text:?}: {why}")))
+            .map_err(|why| CommandError::Failed(format!("--format {text:?}: {why}")))
     }
 
     /// Fields that are not there are refused with those that are.
     pub fn fill(&self, value: &Value) -> Result<String, CommandError> {
         filled(&self.0, &[("", value), ("$", value)].into())
-            .map_err(|why| CommandError::Usage(format!("--format: {why}")))
+            .map_err(|why| CommandError::Failed(format!("--format: {why}")))
     }
 
     /// The names of the fields in their places: the first line of a table.

@@ -107,7 +107,7 @@ async fn request(
     namespace: &str,
     name: &str,
 ) -> Result<Value, CommandError> {
-    let claim = names::of_object(name).map_err(CommandError::Usage)?;
+    let claim = names::of_object(name).map_err(CommandError::Failed)?;
     match call(client, endpoint(namespace, &claim), "", None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => Err(CommandError::NotFound(
             format!("no such volume: {name}; list volumes with 'skein volume ls'"),
@@ -160,7 +160,7 @@ impl Volume {
             Volume::Create { name, label, opt, namespace, .. } => {
                 if let Some(name) = &name {
                     // The agent would take an empty name for none.
-                    names::of_object(name).map_err(CommandError::Usage)?;
+                    names::of_object(name).map_err(CommandError::Failed)?;
                 }
                 let labels = docker_compat::labels::parse(&label);
                 let body =

@@ -125,7 +125,7 @@ fn record(kind: &Kind, plain: &Value) -> Value {
 impl Apply {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         if !self.files.are_named() && self.more.is_empty() {
-            return Err(CommandError::Usage(
+            return Err(CommandError::Failed(
                 "no manifests specified: use 'skein apply -f FILE', or '-f -' for standard input".into(),
             ));
         }
@@ -181,8 +181,8 @@ impl Apply {
 
         match (all, rolled_out) {
             (true, true) => Ok(()),
-            (true, false) => Err(CommandError::Incomplete("some rollouts did not succeed".into())),
-            (false, _) => Err(CommandError::Incomplete("some resources could not be applied".into())),
+            (true, false) => Err(CommandError::Failed("some rollouts did not succeed".into())),
+            (false, _) => Err(CommandError::Failed("some resources could not be applied".into())),
         }
     }
 }

@@ -44,7 +44,7 @@ impl MetadataEdit {
     async fn run(self, client: &Client, field: &str, done: &str) -> Result<(), CommandError> {
         let (typed, pairs) = pairs(&self.words);
         if pairs.is_empty() {
-            return Err(CommandError::Usage(
+            return Err(CommandError::Failed(
                 "no changes specified: use NAME=VALUE to set, or NAME- to remove".into(),
             ));
         }
@@ -58,7 +58,7 @@ impl MetadataEdit {
             if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
                 let title = resources::title(kind, name);
                 let old = own[key].as_str().unwrap_or("");
-                return Err(CommandError::Conflict(format!(
+                return Err(CommandError::Failed(format!(
                     "{title} already has {key}={old}: use --overwrite to change it"
                 )));
             }
@@ -110,7 +110,7 @@ async fn send_to(
     let mut path = resources::path(kind, text("namespace"), text("name"));
     if let Some(subresource) = subresource {
         if !kind.subresources.contains(&subresource) {
-            return Err(CommandError::Usage(format!("{} have no subresource '{subresource}'", kind.plural)));
+            return Err(CommandError::Failed(format!("{} have no subresource '{subresource}'", kind.plural)));
         }
         path = format!("{path}/{subresource}");
     }
@@ -184,7 +184,7 @@ impl Patch {
             (None, None) => String::new(),
         };
 
-        let wrong = |why: String| CommandError::Input(format!("invalid patch: {why}"));
+        let wrong = |why: String| CommandError::Failed(format!("invalid patch: {why}"));
         let document = api::document::yaml::read(&text).into_iter().next();
         let (_, document) =
             document.ok_or_else(|| wrong("it is empty".into()))?.map_err(|error| wrong(error.to_string()))?;
@@ -195,7 +195,7 @@ impl Patch {
                         "{} have no strategic merge patch: use --type merge or json",
                         kind.resource()
                     );
-                    return Err(CommandError::Usage(why));
+                    return Err(CommandError::Failed(why));
                 }
                 None if discovery::may_be_custom(kind) => "merge-patch",
                 None | Some(Form::Strategic) => "strategic-merge-patch",
@@ -251,7 +251,7 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
     let status =
         Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file.path()).status()?;
     if !status.success() {
-        return Err(CommandError::Environment(format!(
+        return Err(CommandError::Failed(format!(
             "the editor '{editor}' failed, and nothing was changed; set EDITOR to use another editor"
         )));
     }
@@ -266,7 +266,7 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
     if let Err(error) = saved {
         let (_, path) = file.keep().map_err(|error| error.error)?;
         let path = path.display();
-        return Err(CommandError::Incomplete(format!(
+        return Err(CommandError::Failed(format!(
             "{error}\n  your changes are saved in {path}: retry with 'skein apply -f {path}'"
         )));
     }
@@ -286,7 +286,7 @@ async fn replace(
     let scope = Scope { namespace: metadata("namespace").into() };
     let edited = files::only(text, &scope, Some(kind))?;
     if edited.kind != kind || edited.name != metadata("name") || edited.namespace != metadata("namespace") {
-        return Err(CommandError::Input("kind, name and namespace cannot be changed".into()));
+        return Err(CommandError::Failed("kind, name and namespace cannot be changed".into()));
     }
 
     let path =

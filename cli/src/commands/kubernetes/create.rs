@@ -363,7 +363,7 @@ async fn post(
 
 async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(), CommandError> {
     if !files.are_named() {
-        return Err(CommandError::Usage(
+        return Err(CommandError::Failed(
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));
     }
@@ -392,5 +392,5 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
         all = false;
     }
 
-    if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be created".into())) }
+    if all { Ok(()) } else { Err(CommandError::Failed("some resources could not be created".into())) }
 }

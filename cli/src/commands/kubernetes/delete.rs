@@ -66,7 +66,7 @@ impl Delete {
         let mut targets = Vec::new();
 
         if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
-            return Err(CommandError::Usage(format!(
+            return Err(CommandError::Failed(format!(
                 "{flag} cannot be combined with -f: specify a kind instead"
             )));
         }
@@ -99,7 +99,7 @@ impl Delete {
         }
 
         if targets.is_empty() && !self.all && all {
-            return Err(CommandError::Usage(
+            return Err(CommandError::Failed(
                 "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
             ));
         }
@@ -129,7 +129,7 @@ impl Delete {
             }
         }
 
-        if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be deleted".into())) }
+        if all { Ok(()) } else { Err(CommandError::Failed("some resources could not be deleted".into())) }
     }
 
     fn selector_flag(&self) -> Option<&'static str> {
@@ -140,7 +140,7 @@ impl Delete {
     fn more_files(&mut self) -> Result<Vec<PathBuf>, CommandError> {
         let is_file = |word: &String| files::is_manifest(Path::new(word)) && Path::new(word).is_file();
         if let Some(file) = self.words.iter().find(|word| is_file(word) && !self.files.are_named()) {
-            return Err(CommandError::Usage(format!("{file} is a file: use 'skein delete -f {file}'")));
+            return Err(CommandError::Failed(format!("{file} is a file: use 'skein delete -f {file}'")));
         }
         Ok(self.words.extract_if(.., |word| is_file(word)).map(PathBuf::from).collect())
     }
@@ -153,13 +153,13 @@ impl Delete {
                 Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
                 Some(_) if self.field_selector.is_some() => {
                     let text = "--field-selector cannot be combined with a name: specify only the kind";
-                    return Err(CommandError::Usage(text.into()));
+                    return Err(CommandError::Failed(text.into()));
                 }
                 Some(name) => targets.push(Target { kind, namespace: self.scope.namespace.clone(), name }),
                 None if self.all => targets.extend(self.everything(client, kind).await?),
                 None => {
                     let text = format!("specify the {} to delete, or use --all", kind.plural);
-                    return Err(CommandError::Usage(text));
+                    return Err(CommandError::Failed(text));
                 }
             }
         }

@@ -46,7 +46,7 @@ impl Diff {
             let usage = "use 'skein diff CONTAINER' to list a container's changed files, or 'skein diff -f FILE' to compare manifests with the cluster";
             let name = name
                 .filter(|name| !is_file(name) && self.ownership == Ownership::default())
-                .ok_or(CommandError::Usage(usage.into()))?;
+                .ok_or(CommandError::Failed(usage.into()))?;
             crate::commands::docker::containers::diff(client, &self.scope.namespace, name).await?;
 
             return Ok(0);

@@ -90,7 +90,7 @@ fn no_field<'a>(at: &str, name: &str, known: impl Iterator<Item = &'a str>) -> C
         Some(near) => format!("did you mean {near}?"),
         None => format!("'skein explain {at}' lists its fields"),
     };
-    CommandError::Usage(format!("{at} has no field \"{name}\": {advice}"))
+    CommandError::Failed(format!("{at} has no field \"{name}\": {advice}"))
 }
 
 /// Whether the path is valid, and means the same in every cluster.

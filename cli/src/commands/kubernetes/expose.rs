@@ -39,10 +39,10 @@ impl Expose {
         let has_pods = |kind: &api::Kind| matches!(kind.kind, "Deployment" | "StatefulSet" | "Pod");
         for (kind, name) in lookup::resolve(client, namespace, &self.words, has_pods).await? {
             let name =
-                name.ok_or_else(|| CommandError::Usage("specify the resource to expose: KIND/NAME".into()))?;
+                name.ok_or_else(|| CommandError::Failed("specify the resource to expose: KIND/NAME".into()))?;
             let object = client.get(&resources::path(kind, namespace, &name)).await?;
             let refused =
-                |why: &str| CommandError::Conflict(format!("{}: {why}", resources::title(kind, &name)));
+                |why: &str| CommandError::Failed(format!("{}: {why}", resources::title(kind, &name)));
             let selector = selector(&object)
                 .ok_or_else(|| refused("it has no labels to use as the Service's selector"))?;
 

@@ -68,7 +68,7 @@ impl Files {
             let directory = directory.display();
             let text =
                 format!("Kustomize is not built in: use kubectl kustomize {directory} | skein {verb} -f -");
-            return Err(CommandError::Usage(text));
+            return Err(CommandError::Failed(text));
         }
 
         let mut found = Vec::new();
@@ -83,7 +83,7 @@ impl Files {
         });
 
         if found.is_empty() {
-            Err(CommandError::Input("the files contain no objects".into()))
+            Err(CommandError::Failed("the files contain no objects".into()))
         } else {
             Ok(found)
         }
@@ -105,7 +105,7 @@ impl Files {
 
         if text.starts_with("https://") || text.starts_with("http://") {
             let text = format!("URLs are not supported: use curl -fsSL {text} | skein {verb} -f -");
-            return Err(CommandError::Usage(text));
+            return Err(CommandError::Failed(text));
         }
 
         if !path.is_dir() {
@@ -126,7 +126,7 @@ impl Files {
         }
 
         if inside.is_empty() {
-            return Err(CommandError::Input(format!("{text} contains no .yaml, .yml or .json files")));
+            return Err(CommandError::Failed(format!("{text} contains no .yaml, .yml or .json files")));
         }
 
         inside.sort();
@@ -154,9 +154,9 @@ pub fn only(text: &str, scope: &Scope, custom: Option<&'static Kind>) -> Result<
     let mut found = api::manifest::parse(text.as_bytes()).into_iter();
     match (found.next(), found.next()) {
         (Some(Ok(manifest)), None) => object("the manifest", manifest, scope, custom)
-            .map_err(|refused| CommandError::Input(refused.to_string())),
-        (Some(Err(error)), _) => Err(CommandError::Input(error.to_string())),
-        _ => Err(CommandError::Input("the manifest must contain exactly one object".into())),
+            .map_err(|refused| CommandError::Failed(refused.to_string())),
+        (Some(Err(error)), _) => Err(CommandError::Failed(error.to_string())),
+        _ => Err(CommandError::Failed("the manifest must contain exactly one object".into())),
     }
 }
 

@@ -63,7 +63,7 @@ impl Get {
         if self.watch {
             return match wanted.as_slice() {
                 [(kind, names)] if names.len() < 2 => self.follow(client, kind, names.first()).await,
-                _ => Err(CommandError::Usage("-w can only watch a single kind or a single object".into())),
+                _ => Err(CommandError::Failed("-w can only watch a single kind or a single object".into())),
             };
         }
 
@@ -264,7 +264,9 @@ impl Get {
             Some(Shape::Plain(Format::Wide)) => (true, None),
             Some(Shape::Plain(format)) => (false, Some(format)),
             Some(_) => {
-                return Err(CommandError::Usage("-w supports only table, json, yaml and name output".into()));
+                return Err(CommandError::Failed(
+                    "-w supports only table, json, yaml and name output".into(),
+                ));
             }
         };
 
@@ -312,7 +314,7 @@ impl Get {
             let mut object = event["object"].clone();
             if event["type"] == "ERROR" {
                 let why = object["message"].as_str().unwrap_or("the watch was closed");
-                return Err(CommandError::Remote(why.into()));
+                return Err(CommandError::Failed(why.into()));
             }
 
             let places = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];

@@ -74,7 +74,7 @@ pub async fn kinds_with_name(
 
 pub fn ambiguous(name: &str, kinds: &[&Kind]) -> CommandError {
     let choices: Vec<String> = kinds.iter().map(|kind| format!("{}/{name}", kind.singular)).collect();
-    CommandError::Usage(format!("{name} is ambiguous: specify {}", choices.join(" or ")))
+    CommandError::Failed(format!("{name} is ambiguous: specify {}", choices.join(" or ")))
 }
 
 /// Selects objects of a kind when no name is given.
@@ -110,7 +110,7 @@ impl Selection {
                         "specify the {} by name, or select them with --all or -l LABEL=VALUE",
                         kind.plural
                     );
-                    return Err(CommandError::Usage(why));
+                    return Err(CommandError::Failed(why));
                 }
             };
 

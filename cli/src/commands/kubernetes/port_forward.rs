@@ -36,7 +36,7 @@ impl PortForward {
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
         if phase != "Running" {
             let text = format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}'");
-            return Err(CommandError::Conflict(text));
+            return Err(CommandError::Failed(text));
         }
 
         let service = match self.pod.split_once('/') {
@@ -56,11 +56,11 @@ impl PortForward {
                 text if text == spec => remote.asked,
                 text => text
                     .parse()
-                    .map_err(|_| CommandError::Usage(format!("{spec}: {text} is not a valid port")))?,
+                    .map_err(|_| CommandError::Failed(format!("{spec}: {text} is not a valid port")))?,
             };
 
             let listener = TcpListener::bind((self.address, local)).await.map_err(|error| {
-                CommandError::Environment(format!("cannot listen on {}:{local}: {error}", self.address))
+                CommandError::Failed(format!("cannot listen on {}:{local}: {error}", self.address))
             })?;
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
 

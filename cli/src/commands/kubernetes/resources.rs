@@ -22,7 +22,7 @@ pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, Com
         let mut known: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
         known.extend(custom.filter(|word| Kind::by_user_word(word).is_none()));
 
-        CommandError::Usage(match similar_kind(discovered, word) {
+        CommandError::Failed(match similar_kind(discovered, word) {
             Some(near) => format!("unknown kind \"{word}\": did you mean {near}?"),
             None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
         })
@@ -63,14 +63,14 @@ pub async fn resolve(client: &Client, words: &[String]) -> Result<Vec<Target>, C
 
 pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Target>, CommandError> {
     let Some((first, names)) = words.split_first() else {
-        return Err(CommandError::Usage("specify a kind, for example 'pods' or 'pod/web'".into()));
+        return Err(CommandError::Failed("specify a kind, for example 'pods' or 'pod/web'".into()));
     };
     if first.contains('/') {
         return words
             .iter()
             .map(|word| {
                 let (kind_word, name) = word.split_once('/').ok_or_else(|| {
-                    CommandError::Usage(format!("\"{word}\": use KIND/NAME for each resource"))
+                    CommandError::Failed(format!("\"{word}\": use KIND/NAME for each resource"))
                 })?;
                 Ok((kind_in(discovered, kind_word)?, Some(name.to_string())))
             })
@@ -141,7 +141,7 @@ pub fn selected(kind: &Kind, namespace: &str, selector: Option<&str>) -> String 
 }
 
 pub fn name_with_selector() -> CommandError {
-    CommandError::Usage("-l cannot be combined with a name: specify only the kind".into())
+    CommandError::Failed("-l cannot be combined with a name: specify only the kind".into())
 }
 
 #[cfg(test)]

@@ -42,20 +42,20 @@ impl Scale {
         let scalable = |kind: &Kind| kind.subresources.contains(&"scale");
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
             let name =
-                name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
+                name.ok_or_else(|| CommandError::Failed("specify the workload to scale: KIND/NAME".into()))?;
 
             if !scalable(kind) && kind.is_custom() {
                 let why = format!(
                     "{} cannot be scaled: their definition has no scale subresource",
                     kind.resource()
                 );
-                return Err(CommandError::Usage(why));
+                return Err(CommandError::Failed(why));
             } else if !scalable(kind) {
                 let why = format!(
                     "{} cannot be scaled: only deployments, replicasets, replicationcontrollers and statefulsets can",
                     kind.plural
                 );
-                return Err(CommandError::Usage(why));
+                return Err(CommandError::Failed(why));
             }
 
             let path = format!("{}/scale", resources::path(kind, &self.scope.namespace, &name));
@@ -143,7 +143,7 @@ impl Workload {
         if self.is_paused() {
             let resume = format!("skein rollout resume {}", self.title());
             let why = format!("{} is paused: run '{resume}' before rolling back", self.title());
-            return Err(CommandError::Conflict(why));
+            return Err(CommandError::Failed(why));
         }
 
         let versions = self.versions(client).await?;
@@ -184,12 +184,12 @@ impl Workload {
     async fn pause(&self, client: &Client, paused: bool) -> Result<(), CommandError> {
         let done = if paused { "paused" } else { "resumed" };
         if self.kind.kind != "Deployment" {
-            return Err(CommandError::Usage(format!("only deployments can be {done}")));
+            return Err(CommandError::Failed(format!("only deployments can be {done}")));
         }
 
         if self.is_paused() == paused {
             let why = if paused { "is already paused" } else { "is not paused" };
-            return Err(CommandError::Conflict(format!("{} {why}", self.title())));
+            return Err(CommandError::Failed(format!("{} {why}", self.title())));
         }
 
         self.patch(client, "merge-patch", &json!({"spec": {"paused": paused}})).await?;
@@ -200,7 +200,7 @@ impl Workload {
     async fn restart(&self, client: &Client) -> Result<(), CommandError> {
         if self.is_paused() {
             let why = format!("{} is paused: resume it with 'skein rollout resume' first", self.title());
-            return Err(CommandError::Conflict(why));
+            return Err(CommandError::Failed(why));
         }
 
         let now = rfc3339(::agent::clock::wall());
@@ -268,7 +268,7 @@ impl Workload {
                     let is_replaced = object["spec"]["template"] != self.object.0["spec"]["template"];
                     match rollback {
                         Some(Rollback { message, .. }) if is_replaced => {
-                            return Err(CommandError::Remote(format!(
+                            return Err(CommandError::Failed(format!(
                                 "{} was rolled back. {message}",
                                 self.title()
                             )));
@@ -326,7 +326,7 @@ impl Target {
                     "{} do not support rollouts; only deployments, statefulsets and daemonsets do",
                     if kind.is_custom() { kind.resource() } else { kind.plural.into() }
                 );
-                return Err(CommandError::Usage(why));
+                return Err(CommandError::Failed(why));
             }
 
             let objects = match name {

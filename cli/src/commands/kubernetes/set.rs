@@ -54,13 +54,13 @@ impl Set {
 
         if pairs.is_empty() {
             let example = if what == "image" { "CONTAINER=IMAGE" } else { "NAME=VALUE or NAME-" };
-            return Err(CommandError::Usage(format!("no changes specified: use {example}")));
+            return Err(CommandError::Failed(format!("no changes specified: use {example}")));
         }
 
         for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &typed).await? {
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             let place = PLACES.iter().find(|place| object.pointer(&format!("{place}/containers")).is_some());
-            let refused = |why: String| CommandError::Conflict(format!("{title}: {why}"));
+            let refused = |why: String| CommandError::Failed(format!("{title}: {why}"));
 
             if kind.is_custom() {
                 return Err(refused(

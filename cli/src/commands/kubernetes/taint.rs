@@ -35,7 +35,7 @@ impl Taint {
             .partition(|word| word.contains([':', '=']) || word.ends_with('-'));
 
         if specs.is_empty() {
-            return Err(CommandError::Usage(FORMS.into()));
+            return Err(CommandError::Failed(FORMS.into()));
         }
 
         let is_kind = |word: &str| resources::kind(word).is_ok_and(|kind| kind.kind == "Node");
@@ -58,7 +58,7 @@ impl Taint {
             }
         }
 
-        if refusals.is_empty() { Ok(()) } else { Err(CommandError::Incomplete(refusals.join("\n  "))) }
+        if refusals.is_empty() { Ok(()) } else { Err(CommandError::Failed(refusals.join("\n  "))) }
     }
 
     /// Updates the taints. Returns whether the node changed.
@@ -80,7 +80,7 @@ impl Taint {
             }
         }
 
-        Err(CommandError::Conflict("the node was modified concurrently: try again".into()))
+        Err(CommandError::Failed("the node was modified concurrently: try again".into()))
     }
 }
 
@@ -90,11 +90,11 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
 
     if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
-        return Err(CommandError::Usage(format!("invalid taint \"{spec}\": {FORMS}")));
+        return Err(CommandError::Failed(format!("invalid taint \"{spec}\": {FORMS}")));
     }
 
     if !(removes || names::is_label_key(key) && names::is_label_value(value)) {
-        return Err(CommandError::Usage(format!(
+        return Err(CommandError::Failed(format!(
             "invalid taint \"{spec}\": the key and value can have up to 63 letters, digits, '-', '_' and '.', as in labels"
         )));
     }
@@ -104,7 +104,7 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
         None if removes => return Err(CommandError::NotFound(format!("taint {text} not found"))),
         Some(old) if !removes && old == value => return Ok(()),
         Some(old) if !removes && !overwrite => {
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "taint {key}={old}:{effect} already exists: use --overwrite to change it"
             )));
         }

@@ -21,7 +21,7 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
         logs.tail.is_some() || logs.since.is_some() || logs.since_time.is_some() || logs.previous;
     let formats_lines = logs.timestamps || logs.prefix || logs.all_containers || logs.container.is_some();
     if logs.pod.is_none() && (selects_lines || formats_lines) {
-        return Err(CommandError::Usage(
+        return Err(CommandError::Failed(
             "these flags need a pod: 'skein logs --deleted' alone lists them".into(),
         ));
     }
@@ -48,7 +48,7 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
         }
         (Some(word), pods @ [newest, earlier @ ..]) => {
             if earlier.iter().any(|pod| pod.name != newest.name) {
-                return Err(CommandError::Usage(format!(
+                return Err(CommandError::Failed(format!(
                     "ambiguous ID prefix {word}: it matches several pods"
                 )));
             }
@@ -153,7 +153,7 @@ fn table(pods: &[DeletedPod]) -> String {
 
 fn explain_old_agent(error: ClientError) -> CommandError {
     match error {
-        ClientError::Api { code: 404, object: None, .. } => CommandError::Environment(
+        ClientError::Api { code: 404, object: None, .. } => CommandError::Failed(
             "the agent is older than this command, and keeps no logs of deleted pods: run 'skein upgrade FILE'".into(),
         ),
         error => error.into(),

@@ -59,7 +59,7 @@ impl Source {
                 Err(error) if matches!(error.code(), Some(403 | 404)) && !needs_frames => {}
                 Err(crate::client::ClientError::Api { code: 404, object: None, .. }) => {
                     let why = "--until and --split-streams need all nodes to be upgraded: see 'skein cluster status'";
-                    return Err(CommandError::Environment(why.into()));
+                    return Err(CommandError::Failed(why.into()));
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -37,7 +37,7 @@ impl Repository {
         let password = read(self.password_file)?.or_else(|| std::env::var("RESTIC_PASSWORD").ok());
 
         let missing =
-            || CommandError::Usage("give the repository's password with --password-file FILE".into());
+            || CommandError::Failed("give the repository's password with --password-file FILE".into());
         let for_s3 = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
             Some(path) => keys(&read_secret(path)?, path)?,
@@ -58,7 +58,7 @@ impl Repository {
 }
 
 fn expiring() -> CommandError {
-    CommandError::Input(format!("credentials with an {TOKEN} expire: use a permanent access key"))
+    CommandError::Failed(format!("credentials with an {TOKEN} expire: use a permanent access key"))
 }
 
 /// Reads an environment file, or AWS's credentials file with one profile.
@@ -72,7 +72,7 @@ fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
     match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
         _ if !values(TOKEN).is_empty() => Err(expiring()),
         [Ok([id]), Ok([secret])] => Ok([id, secret]),
-        _ => Err(CommandError::Input(format!(
+        _ => Err(CommandError::Failed(format!(
             "{} must set {} once each",
             path.display(),
             KEY_NAMES.join(" and ")

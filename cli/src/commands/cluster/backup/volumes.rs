@@ -41,7 +41,7 @@ fn describe(RestoringVolume { claim, backup, copy, .. }: &RestoringVolume) -> St
 impl Restore {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Restore { names, backup, node, from, yes, detach, namespace } = self;
-        let claim = |name: &String| names::of_object(name).map_err(CommandError::Usage);
+        let claim = |name: &String| names::of_object(name).map_err(CommandError::Failed);
         let claims = names.iter().map(claim).collect::<Result<_, _>>()?;
         let from = from.map(|from| if from.contains('/') { Ok(from) } else { claim(&from) }).transpose()?;
 
@@ -52,7 +52,7 @@ impl Restore {
             let replaced: Vec<_> = volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
             let warning = format!("This resets {}. The current data is deleted.", replaced.join(" and "));
             if !replaced.is_empty() && !output::is_confirmed(&warning)? {
-                return Err(CommandError::Usage(
+                return Err(CommandError::Failed(
                     "nothing was restored. To proceed without a prompt, add --yes".into(),
                 ));
             }

@@ -92,7 +92,7 @@ impl Run {
             skein: None,
         };
 
-        let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Input(e.to_string()))?;
+        let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Failed(e.to_string()))?;
         let mut objects = Objects::new(client.namespace().unwrap_or("default"));
         let plan = Plan::new(&scenario, &facts, &mut objects, self.force).map_err(|all| self.refuse(all))?;
 
@@ -138,7 +138,7 @@ impl Run {
     fn refuse(&self, mut refusals: Vec<Refusal>) -> CommandError {
         refusals.sort_by_key(|refusal| refusal.line);
         let located = |Refusal { line, message }| format!("{}:{line}: {message}", self.file.display());
-        CommandError::Input(refusals.into_iter().map(located).collect::<Vec<_>>().join("\n"))
+        CommandError::Failed(refusals.into_iter().map(located).collect::<Vec<_>>().join("\n"))
     }
 
     /// Plays the scenario, and cleans up however that ends.
@@ -213,7 +213,7 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
     let mut nodes = Vec::new();
     for member in &status.members {
         let Ok(IpAddr::V4(address)) = member.address.parse().map(|address: SocketAddr| address.ip()) else {
-            return Err(CommandError::Conflict(format!("{} has no IPv4 address to probe", member.name)));
+            return Err(CommandError::Failed(format!("{} has no IPv4 address to probe", member.name)));
         };
 
         let state = match member.state {
@@ -254,7 +254,7 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
     }
 
     if let Some(drill) = chaos::list(client).await?.drills.first() {
-        return Err(CommandError::Conflict(format!(
+        return Err(CommandError::Failed(format!(
             "a {} drill is running on {}: wait {}s, or end it with 'skein chaos stop'",
             drill.kind, drill.node, drill.remaining_seconds
         )));
@@ -281,7 +281,7 @@ fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
     let is_report = report.parse::<Value>().is_ok_and(|report| report["failover"].is_array());
     if let Some(file) = files.iter().find(|file| !is_report && !file.ends_with(EVIDENCE_FILE)) {
         let why = format!("{} is not from an earlier run: choose another --directory", file.display());
-        return Err(CommandError::Usage(why));
+        return Err(CommandError::Failed(why));
     }
 
     files

@@ -71,12 +71,12 @@ pub async fn write(
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
 
     if path == Path::new("-") {
-        return Err(CommandError::Usage("--bundle needs a file name, such as bundle.tar.gz".into()));
+        return Err(CommandError::Failed("--bundle needs a file name, such as bundle.tar.gz".into()));
     }
 
     if path.symlink_metadata().is_ok() {
         let why = format!("{} exists already: remove it, or choose another name", path.display());
-        return Err(CommandError::Conflict(why));
+        return Err(CommandError::Failed(why));
     }
 
     // Fails before the checks if the directory is not writable.

@@ -28,7 +28,7 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
         Some(binary) if !is_cut(&binary) && (!fits(&binary, api::ARCHITECTURE) || runs(&binary)?) => {
             Ok(binary)
         }
-        _ => Err(CommandError::Input(format!(
+        _ => Err(CommandError::Failed(format!(
             "{} is not a skein binary that runs on this node, or a complete .deb or .tar.gz that contains one: build them with 'make package'",
             file.display()
         ))),
@@ -44,7 +44,7 @@ pub fn fits(binary: &[u8], architecture: &str) -> bool {
 /// Unpacks the file with a program that outputs a tar archive.
 fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, CommandError> {
     let lacking = |_| {
-        CommandError::Environment(format!(
+        CommandError::Failed(format!(
             "unpacking this file requires {program}: install it, or pass the binary itself"
         ))
     };

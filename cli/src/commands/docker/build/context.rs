@@ -45,14 +45,14 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
 
         match command.stdin(Stdio::null()).output() {
             Ok(output) if output.status.success() => Ok(()),
-            Ok(output) => Err(CommandError::Input(format!(
+            Ok(output) => Err(CommandError::Failed(format!(
                 "git {}: {}",
                 arguments[0],
                 String::from_utf8_lossy(&output.stderr).trim()
             ))),
-            Err(error) => {
-                Err(CommandError::Input(format!("a Git context needs the program git: install it ({error})")))
-            }
+            Err(error) => Err(CommandError::Failed(format!(
+                "a Git context needs the program git: install it ({error})"
+            ))),
         }
     };
 
@@ -75,7 +75,7 @@ impl Context {
         if git.is_none() && !is_url && text != "-" && !Path::new(text).is_file() {
             let directory =
                 Path::new(text).canonicalize().ok().filter(|path| path.is_dir()).ok_or_else(|| {
-                    CommandError::Usage(format!(
+                    CommandError::Failed(format!(
                         "build context {text} is not a directory: specify one, as in 'skein build .'"
                     ))
                 })?;
@@ -99,7 +99,7 @@ impl Context {
             return Ok(context);
         }
 
-        let failed = |error| CommandError::Input(format!("build context {text}: {error}"));
+        let failed = |error| CommandError::Failed(format!("build context {text}: {error}"));
         let mut file = if is_url || text == "-" {
             File::create_new(&path)?
         } else {
@@ -124,7 +124,7 @@ impl Context {
                 let why = format!(
                     "build context {text} is not a directory or a tar archive: for a Dockerfile, use 'skein build -f {text} .'"
                 );
-                return Err(CommandError::Usage(why));
+                return Err(CommandError::Failed(why));
             }
         }
 

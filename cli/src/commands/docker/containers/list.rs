@@ -71,8 +71,9 @@ impl Ps {
         let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         if let Some(node) = &self.node {
             let node = if node.is_empty() { select_node(client, None).await? } else { Some(node.clone()) };
-            let node = node
-                .ok_or_else(|| CommandError::Usage("with a kubeconfig, --node needs a node's name".into()))?;
+            let node = node.ok_or_else(|| {
+                CommandError::Failed("with a kubeconfig, --node needs a node's name".into())
+            })?;
             pods.retain(|pod| pod["spec"]["nodeName"] == node);
 
             if pods.is_empty()
@@ -99,7 +100,7 @@ impl Ps {
             &self.filter,
             &["name", "id", "status", "exited", "ancestor", "label", "volume", "network", "health", "node"],
         )
-        .map_err(CommandError::Usage)?;
+        .map_err(CommandError::Failed)?;
 
         let mut known = BTreeMap::new();
         for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {

@@ -47,7 +47,7 @@ pub enum System {
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         // A mistake is reported before the prompt.
-        Filters::parse(&self.filter, &OF_PRUNE).map_err(CommandError::Usage)?;
+        Filters::parse(&self.filter, &OF_PRUNE).map_err(CommandError::Failed)?;
         if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
             return Ok(());
         }

@@ -62,7 +62,7 @@ impl Rm {
             return Ok(());
         }
 
-        Err(CommandError::Usage(
+        Err(CommandError::Failed(
             "nothing was removed: 'skein ps -aq --node' lists only this node's containers".into(),
         ))
     }
@@ -72,14 +72,14 @@ impl Rm {
         let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
 
         if is_lost(pod) && !self.force {
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "container {name} is on node {node}, which is unreachable: wait for the node, or use 'skein rm -f {name}'"
             )));
         }
 
         if is_up(pod) && !self.force {
             let state = if lifecycle::is_paused(&Object(pod.clone())) { "paused" } else { "running" };
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "container {name} is {state}: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
             )));
         }

@@ -59,7 +59,7 @@ impl Top {
         let container = pods::container(client, &self.namespace, &name, None).await?;
         let processes = usage(client, &pod, &container).await?.processes;
         if processes.is_empty() {
-            return Err(CommandError::Conflict(format!("container {name} is not running")));
+            return Err(CommandError::Failed(format!("container {name} is not running")));
         }
 
         let row = |Process { uid, pid, parent, cpu_seconds: seconds, command }: &Process| {

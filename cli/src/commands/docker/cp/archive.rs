@@ -37,7 +37,7 @@ fn target<'a>(
     (from, from_directory): (&'a str, bool),
     (to, to_directory): (&'a str, Option<bool>),
 ) -> Result<(&'a str, &'a str), CommandError> {
-    let failed = |why: String| Err(CommandError::Remote(why));
+    let failed = |why: String| Err(CommandError::Failed(why));
     match to_directory {
         Some(true) => Ok((to, name_of(from))),
         Some(false) if from_directory => failed(format!("cannot copy the directory {from} to the file {to}")),
@@ -75,9 +75,9 @@ async fn receive(
 
 async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, CommandError> {
     match read_frame(session).await {
-        Some(ExecFrame::Failed(why)) => Err(CommandError::Remote(why)),
+        Some(ExecFrame::Failed(why)) => Err(CommandError::Failed(why)),
         Some(frame) => Ok(frame),
-        None => Err(CommandError::Incomplete(
+        None => Err(CommandError::Failed(
             "the copy is incomplete: the connection to the container's node was lost".into(),
         )),
     }
@@ -110,7 +110,7 @@ impl Remote<'_> {
     }
 
     fn missing(&self, path: &str) -> CommandError {
-        CommandError::Remote(format!("{}:{path}: No such file or directory", self.pod))
+        CommandError::Failed(format!("{}:{path}: No such file or directory", self.pod))
     }
 
     pub(super) async fn download(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
@@ -132,7 +132,7 @@ impl Remote<'_> {
         let existing = match fs::metadata(&to) {
             Ok(found) if found.is_dir() || found.is_file() => Some(found.is_dir()),
             Ok(_) => {
-                return Err(CommandError::Usage(format!(
+                return Err(CommandError::Failed(format!(
                     "{to} is not a file or directory: use - for standard output"
                 )));
             }
@@ -169,7 +169,7 @@ impl Remote<'_> {
             if existing != Some(true) || io::stdin().is_terminal() {
                 let why =
                     "- needs a tar archive on standard input, and an existing directory as the destination";
-                return Err(CommandError::Usage(why.into()));
+                return Err(CommandError::Failed(why.into()));
             }
             return self.send(&path, cp, standard_input()?, async { Ok(()) }).await;
         }
@@ -177,7 +177,7 @@ impl Remote<'_> {
         let source = open(&cp.from, if cp.follow_link { OFlag::empty() } else { OFlag::O_NOFOLLOW })?;
         let kind = File::from(source.try_clone()?).metadata()?.file_type();
         if !kind.is_dir() && !kind.is_file() && !kind.is_symlink() {
-            return Err(CommandError::Usage(format!("{} is not a file or directory", cp.from)));
+            return Err(CommandError::Failed(format!("{} is not a file or directory", cp.from)));
         }
 
         let (directory, name) = target((&cp.from, kind.is_dir()), (&path, existing))?;

@@ -81,7 +81,7 @@ impl Remote<'_> {
     }
 
     fn failed(&self, code: i32, said: &str) -> CommandError {
-        CommandError::Remote(match code {
+        CommandError::Failed(match code {
             126 | 127 => format!(
                 "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",
                 self.pod
@@ -131,7 +131,7 @@ impl Remote<'_> {
                 (ExecFrame::Stdout(bytes), Some(output)) => drop(output.write_all(&bytes).await),
                 (ExecFrame::Stderr(bytes), _) => said.extend_from_slice(&bytes),
                 (ExecFrame::Exit(code), _) => return Ok((code, String::from_utf8_lossy(&said).into())),
-                (ExecFrame::Failed(why), _) => return Err(CommandError::Remote(why)),
+                (ExecFrame::Failed(why), _) => return Err(CommandError::Failed(why)),
                 _ => {}
             }
         }

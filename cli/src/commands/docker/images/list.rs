@@ -144,7 +144,7 @@ enum Filter {
 impl Filter {
     fn parse(filter: &str, images: &[&Value]) -> Result<Filter, CommandError> {
         let refused = || {
-            CommandError::Usage(format!(
+            CommandError::Failed(format!(
                 "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
             ))
         };

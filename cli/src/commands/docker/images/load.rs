@@ -59,7 +59,7 @@ impl Load {
     async fn load(self, client: &Client) -> Result<Vec<Value>, CommandError> {
         // Validate the name before uploading a large archive.
         if let Some(Err(why)) = self.name.as_deref().map(Reference::parse) {
-            return Err(CommandError::Usage(format!("--name is not a valid image name: {why}")));
+            return Err(CommandError::Failed(format!("--name is not a valid image name: {why}")));
         }
 
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
@@ -70,7 +70,7 @@ impl Load {
 
         let mut count = archive.read(&mut buffer).await.map_err(failed)?;
         if count == 0 {
-            return Err(CommandError::Input(format!("{}: the archive is empty", shown.display())));
+            return Err(CommandError::Failed(format!("{}: the archive is empty", shown.display())));
         }
 
         // The archive can be read only once, so first wait until the agent has started.
@@ -129,7 +129,7 @@ async fn open(path: Option<&Path>) -> Result<Box<dyn AsyncRead + Send + Unpin>, 
     let Some(path) = path else {
         if std::io::stdin().is_terminal() {
             let how = "no archive specified: use 'skein load FILE', or a pipe such as 'docker save IMAGE | skein load'";
-            return Err(CommandError::Usage(how.into()));
+            return Err(CommandError::Failed(how.into()));
         }
         return Ok(Box::new(tokio::io::stdin()));
     };

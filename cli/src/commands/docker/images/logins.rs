@@ -73,7 +73,7 @@ impl Login {
         let has_terminal = io::stdin().is_terminal();
         if !has_terminal && (self.username.is_none() || (self.password.is_none() && !self.password_stdin)) {
             let how = "standard input is not a terminal: use --username and --password-stdin";
-            return Err(CommandError::Usage(how.into()));
+            return Err(CommandError::Failed(how.into()));
         }
 
         let user = match (self.username, known) {
@@ -103,7 +103,7 @@ impl Login {
         };
 
         if user.is_empty() || password.is_empty() {
-            return Err(CommandError::Input("a username and a password are required".into()));
+            return Err(CommandError::Failed("a username and a password are required".into()));
         }
 
         Ok(Credentials { user, password })
@@ -170,7 +170,7 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
 fn registry(server: Option<&str>) -> Result<String, CommandError> {
     let Some(server) = server else { return Ok("docker.io".into()) };
     let name = host(server);
-    let refused = |why: String| CommandError::Usage(format!("invalid registry {server:?}: {why}"));
+    let refused = |why: String| CommandError::Failed(format!("invalid registry {server:?}: {why}"));
     let image = Reference::parse(&format!("{name}/any")).map_err(|why| refused(why.to_string()))?;
     if image.registry() == name {
         Ok(name.into())
@@ -201,9 +201,7 @@ fn docker_file() -> Result<PathBuf, CommandError> {
     let named = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = named.or_else(|| Some(home()?.join(".docker")));
     let folder = folder.ok_or_else(|| {
-        CommandError::Environment(
-            "HOME is not set: set DOCKER_CONFIG to the directory for credentials".into(),
-        )
+        CommandError::Failed("HOME is not set: set DOCKER_CONFIG to the directory for credentials".into())
     })?;
 
     Ok(folder.join("config.json"))
@@ -246,7 +244,7 @@ impl Config {
 
         match serde_json::from_slice(&text) {
             Ok(document) => Ok(Config { path, document }),
-            Err(error) => Err(CommandError::Input(format!("{} is not valid JSON: {error}", path.display()))),
+            Err(error) => Err(CommandError::Failed(format!("{} is not valid JSON: {error}", path.display()))),
         }
     }
 
@@ -337,7 +335,8 @@ impl Config {
         };
 
         let auths = self.document.entry("auths").or_insert_with(|| json!({}));
-        let not_good = || CommandError::Input(format!("{}: auths is not a JSON object", self.path.display()));
+        let not_good =
+            || CommandError::Failed(format!("{}: auths is not a JSON object", self.path.display()));
         auths.as_object_mut().ok_or_else(not_good)?.insert(key(registry).into(), entry);
 
         self.write()

@@ -28,7 +28,7 @@ impl Save {
         let Some(file) = self.output.filter(|file| file != Path::new("-")) else {
             if io::stdout().is_terminal() {
                 let how = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";
-                return Err(CommandError::Usage(how.into()));
+                return Err(CommandError::Failed(how.into()));
             }
 
             let out = io::stdout();

@@ -170,7 +170,7 @@ impl Push {
 async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> {
     let wanted = full(name)?;
     if familiar_name(&wanted.to_string()) == name {
-        return Err(CommandError::Usage("a tag cannot be used with --all-tags".into()));
+        return Err(CommandError::Failed("a tag cannot be used with --all-tags".into()));
     }
 
     let list = client.get(&resources::kind("images")?.path(None)).await?;

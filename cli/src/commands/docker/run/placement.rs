@@ -23,7 +23,7 @@ pub async fn select_node(client: &Client, requested: Option<&str>) -> Result<Opt
 
     let Some(nodes) = if_allowed(client.get(&resources::kind("nodes")?.path(None)).await)? else {
         // A pod for a mistyped node would wait forever.
-        return Err(CommandError::Usage(
+        return Err(CommandError::Failed(
             "--node needs the permission to list nodes: omit it, or ask an administrator for the role skein:cluster-viewer".into(),
         ));
     };

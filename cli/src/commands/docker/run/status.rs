@@ -89,8 +89,8 @@ impl<'a> StatusWatch<'a> {
     pub async fn created(&mut self) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
-                Status::Blocked(why) => return Err(CommandError::Remote(why)),
-                Status::Removed => return Err(CommandError::Remote("the container was removed".into())),
+                Status::Blocked(why) => return Err(CommandError::Failed(why)),
+                Status::Removed => return Err(CommandError::Failed("the container was removed".into())),
                 Status::Created if !lifecycle::is_prepared(&self.pod) => {}
                 _ => return Ok(()),
             }
@@ -101,10 +101,10 @@ impl<'a> StatusWatch<'a> {
     pub async fn paused(&mut self, wanted: bool) -> Result<(), CommandError> {
         loop {
             match self.next().await? {
-                Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                Status::Blocked(why) => return Err(CommandError::Failed(why)),
                 _ if lifecycle::is_paused(&self.pod) == wanted => return Ok(()),
                 Status::Running => {}
-                _ => return Err(CommandError::Conflict("the container is no longer running".into())),
+                _ => return Err(CommandError::Failed("the container is no longer running".into())),
             }
         }
     }
@@ -122,7 +122,7 @@ impl<'a> StatusWatch<'a> {
                 _ => return Ok(()),
             };
 
-            return Err(CommandError::Remote(why));
+            return Err(CommandError::Failed(why));
         }
     }
 
@@ -132,7 +132,7 @@ impl<'a> StatusWatch<'a> {
             match self.next().await? {
                 Status::Running | Status::Restarting(_) => {}
                 Status::Ended(_) if is(&self.pod, REMOVE) && !is(&self.pod, ATTACHED) => {}
-                Status::Blocked(why) if is_lost(&self.pod.0) => return Err(CommandError::Remote(why)),
+                Status::Blocked(why) if is_lost(&self.pod.0) => return Err(CommandError::Failed(why)),
                 _ => return Ok(()),
             }
         }
@@ -183,7 +183,7 @@ impl<'a> StatusWatch<'a> {
 
             match self.reconnect().await? {
                 Status::Running | Status::Waiting | Status::Created => {}
-                Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                Status::Blocked(why) => return Err(CommandError::Failed(why)),
                 Status::Removed => {
                     return Err(CommandError::NotFound("the container was removed".into()));
                 }
@@ -196,7 +196,7 @@ impl<'a> StatusWatch<'a> {
             }
         }
 
-        Err(CommandError::Incomplete(format!(
+        Err(CommandError::Failed(format!(
             "lost the connection to the container: reconnect with 'skein attach {}'",
             self.pod.name()
         )))

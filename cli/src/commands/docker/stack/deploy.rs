@@ -64,7 +64,7 @@ impl Deploy {
                 existing: &existing,
             };
 
-            stack::translate(project.clone(), &context).map_err(CommandError::Input)
+            stack::translate(project.clone(), &context).map_err(CommandError::Failed)
         };
 
         // This finds mistakes before the builds. Only then are the images' health checks and volumes known.
@@ -259,7 +259,7 @@ impl Deployed<'_> {
         for object in stack.objects().skip(stack.shared.len()) {
             let stored = self.stored(object).await?;
             if let Some(stored) = stored.as_ref().filter(|stored| stored.label(STACK) != Some(self.name)) {
-                return Err(CommandError::Conflict(format!(
+                return Err(CommandError::Failed(format!(
                     "{} exists and is not part of stack {}: delete it, or choose another name",
                     resources::title(kind_of(stored)?, stored.name()),
                     self.name

@@ -41,13 +41,13 @@ impl Project {
             .output()?;
 
         if !output.status.success() {
-            return Err(CommandError::Input(
+            return Err(CommandError::Failed(
                 "Compose could not read the project: see its message above".into(),
             ));
         }
 
         serde_json::from_str(&String::from_utf8_lossy(&output.stdout)).map_err(|error| {
-            CommandError::Environment(format!(
+            CommandError::Failed(format!(
                 "Compose printed invalid JSON ({error}): install version 2 or later"
             ))
         })
@@ -98,7 +98,7 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
     }
 
     let line = Line::try_parse_from(words.iter().chain(&build.arguments));
-    line.map_err(|error| CommandError::Input(format!("invalid build: {error}")))?.build.run(client).await
+    line.map_err(|error| CommandError::Failed(format!("invalid build: {error}")))?.build.run(client).await
 }
 
 /// The digest and the `Config` of each image that the cluster has.

@@ -31,7 +31,7 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
     Ok(match condition {
         Condition::Started if pods.iter().any(has_started) => true,
         _ if is_job && has_condition(workload, "Failed") => {
-            return Err(CommandError::Remote(format!("it failed: see 'skein logs job/{}'", workload.name())));
+            return Err(CommandError::Failed(format!("it failed: see 'skein logs job/{}'", workload.name())));
         }
         Condition::Completed => has_condition(workload, "Complete"),
         _ if is_job => have >= want,
@@ -78,9 +78,7 @@ impl Deployed<'_> {
         let outcome: Result<(), CommandError> =
             tokio::time::timeout(timeout, waiting).await.unwrap_or_else(late);
 
-        outcome.map_err(|why| {
-            CommandError::Incomplete(format!("service {} did not {goal}: {why}", service.name))
-        })
+        outcome.map_err(|why| CommandError::Failed(format!("service {} did not {goal}: {why}", service.name)))
     }
 
     /// Waits until all services are ready and none has restarted for a while.
@@ -112,7 +110,7 @@ impl Deployed<'_> {
             eprintln!("Waiting for {unstable} to keep running");
         }
 
-        Err(CommandError::Incomplete(format!(
+        Err(CommandError::Failed(format!(
             "service {unstable} does not keep running: see 'skein stack ps {}'",
             self.name
         )))

@@ -43,7 +43,7 @@ pub struct Move {
 
 impl Move {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let claim = names::of_object(&self.name).map_err(CommandError::Usage)?;
+        let claim = names::of_object(&self.name).map_err(CommandError::Failed)?;
         let name = &self.name;
         let running = running(client, &self.namespace, &claim).await?;
 
@@ -52,7 +52,7 @@ impl Move {
                 running.ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
             let ended: VolumeMove = client.delete(&Endpoint::CancelVolumeMove(&running.id).path()).await?;
             if ended.phase == MovePhase::Moved {
-                return Err(CommandError::Conflict(format!(
+                return Err(CommandError::Failed(format!(
                     "volume {name} has just been moved to {}",
                     ended.to
                 )));
@@ -89,7 +89,7 @@ async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option
     let all: Vec<VolumeMove> =
         client.fetch(&Endpoint::ListVolumeMoves.path()).await.map_err(|error| match error.code() {
             Some(404) => {
-                CommandError::Conflict("the agent is too old to move volumes: upgrade the cluster".into())
+                CommandError::Failed("the agent is too old to move volumes: upgrade the cluster".into())
             }
             _ => error.into(),
         })?;
@@ -171,7 +171,7 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
             Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
             Err(error) => {
                 let hint = "The move does not depend on this command: see 'skein volume ls'";
-                return Err(CommandError::Incomplete(format!("{error}. {hint}")));
+                return Err(CommandError::Failed(format!("{error}. {hint}")));
             }
         }
 
@@ -179,7 +179,7 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
     };
 
     if ended.phase == MovePhase::Failed {
-        return Err(CommandError::Remote(format!(
+        return Err(CommandError::Failed(format!(
             "{}. Existing data is unchanged on {}",
             ended.reason, ended.from
         )));
@@ -235,7 +235,7 @@ pub async fn plan_all(
                 Err(error) if error.code() == Some(400) => {
                     let namespace = claim.namespace();
                     let name = claim.name();
-                    return Err(CommandError::Conflict(format!(
+                    return Err(CommandError::Failed(format!(
                         "cannot move volume {namespace}/{name}: {error}"
                     )));
                 }

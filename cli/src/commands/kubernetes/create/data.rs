@@ -32,7 +32,7 @@ impl Sources {
         let mut entries = Entries::new();
         for text in &self.from_literal {
             let (key, value) = text.split_once('=').ok_or_else(|| {
-                CommandError::Usage(format!("invalid --from-literal {text:?}: use KEY=VALUE"))
+                CommandError::Failed(format!("invalid --from-literal {text:?}: use KEY=VALUE"))
             })?;
             entries.push((key.into(), value.into()));
         }
@@ -62,7 +62,7 @@ impl Sources {
         keys.sort();
 
         match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(CommandError::Input(format!("duplicate key {:?}", pair[0]))),
+            Some(pair) => Err(CommandError::Failed(format!("duplicate key {:?}", pair[0]))),
             None => Ok(entries),
         }
     }

@@ -20,7 +20,7 @@ pub fn of(kind: &str, object: &Value) -> Result<Progress, CommandError> {
     if kind != "Deployment" && object.text("/spec/updateStrategy/type") == "OnDelete" {
         let why =
             "the update strategy OnDelete has no automatic rollout: each pod is updated when you delete it";
-        return Err(CommandError::Conflict(why.into()));
+        return Err(CommandError::Failed(why.into()));
     }
 
     match kind {
@@ -45,7 +45,7 @@ pub fn rollback(object: &Value) -> Option<Rollback> {
 
 fn deployment(object: &Object) -> Result<Progress, CommandError> {
     if let Some(Rollback { is_pending: true, message }) = rollback(&object.0) {
-        return Err(CommandError::Remote(message));
+        return Err(CommandError::Failed(message));
     }
 
     let is_late = |c: &Value| c["type"] == "Progressing" && c["reason"] == "ProgressDeadlineExceeded";

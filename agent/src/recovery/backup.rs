@@ -67,19 +67,17 @@ impl Schedule {
     }
 }
 
+/// Parses an interval, which is one word and a positive number of whole minutes.
 fn seconds(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
-    let unit = text.chars().last().ok_or_else(wrong)?;
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
+    let interval = api::duration::parse(text).ok_or_else(wrong)?;
 
-    let factor = match unit {
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return Err(wrong()),
-    };
+    let is_whole_minutes = interval.as_secs() % 60 == 0 && interval.subsec_nanos() == 0;
+    if text.contains(' ') || !interval.is_positive() || !is_whole_minutes {
+        return Err(wrong());
+    }
 
-    number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(wrong)
+    Ok(interval.as_secs().unsigned_abs())
 }
 
 /// Creates a backup of `view` on a blocking thread, because a large state takes a while. The store keeps running.
@@ -311,9 +309,12 @@ mod tests {
         assert_eq!(changed(json!({"every": "1h"})), Ok(Schedule { every_s: 3_600, keep: 30 }));
         assert_eq!(changed(json!({"keep": 2})), Ok(Schedule { every_s: 60, keep: 2 }));
         assert_eq!(read("6h"), Ok(Schedule { every_s: 21_600, keep: 3 }));
+        for (every, every_s) in [("1m", 60), ("90m", 5_400), ("1h30m", 5_400), ("7d", 604_800)] {
+            assert_eq!(read(every), Ok(Schedule { every_s, keep: 3 }));
+        }
         assert_eq!(read("off"), Ok(Schedule { every_s: 0, keep: 3 }));
 
-        for wrong in ["", "6", "h", "6 h", "-1h", "0m", "99999999999999999999d", "6é"] {
+        for wrong in ["", "6", "h", "6 h", "-1h", "0m", "30s", "99999999999999999999d", "6é"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
 

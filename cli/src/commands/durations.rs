@@ -1,30 +1,41 @@
-//! Parses durations such as `30s` and `1h30m`.
+//! Parses durations such as `30s` and `1h30m` for flags that count seconds.
 
-use jiff::SignedDuration;
-
-/// Parses `30`, or `30s`, `5m` and `1h30m` as kubectl does. Fractions of a second are rounded up.
+/// Parses a number of seconds, or a duration as [`api::duration::parse`] does. Fractions of a second are rounded up.
 pub fn seconds(text: &str) -> Result<u64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
 
     let wrong = || "expected a duration such as 30s, 5m or 1h30m".to_string();
-    let span: SignedDuration = text.parse().map_err(|_| wrong())?;
+    let span = api::duration::parse(text).ok_or_else(wrong)?;
     let whole = u64::try_from(span.as_secs()).map_err(|_| wrong())?;
 
     Ok(whole + u64::from(span.subsec_nanos() > 0))
 }
 
-/// Like [`seconds`], and also accepts whole days, as in `30d`.
+/// The same as [`seconds`], with longer examples in its error.
 pub fn lifetime(text: &str) -> Result<u64, String> {
-    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-    let parsed = days.map_or_else(|| seconds(text), |days| Ok(u64::from(days) * 86_400));
-    parsed.map_err(|_| "expected a duration such as 90m, 8h or 30d".into())
+    seconds(text).map_err(|_| "expected a duration such as 90m, 8h or 30d".into())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::seconds;
+    use super::{lifetime, seconds};
+
+    #[test]
+    fn timeouts_and_lifetimes_share_one_grammar() {
+        for (text, expected) in [
+            ("0", 0),
+            ("90", 90),
+            ("90m", 5_400),
+            ("1h30m", 5_400),
+            ("30d", 2_592_000),
+            ("4294967295d", 371_085_174_288_000),
+        ] {
+            assert_eq!(seconds(text), Ok(expected), "{text}");
+            assert_eq!(lifetime(text), Ok(expected), "{text}");
+        }
+    }
 
     #[test]
     fn durations_are_seconds_or_in_kubectls_format() {

@@ -169,7 +169,7 @@ fn line(event: &Value) -> String {
 /// Docker's forms of a time. A duration counts back from now, and a time without an offset is local.
 fn time(text: &str) -> Result<Timestamp, String> {
     let unix = || Timestamp::from_duration(SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?).ok();
-    let ago = || agent::clock::wall().checked_sub(text.parse::<SignedDuration>().ok()?).ok();
+    let ago = || agent::clock::wall().checked_sub(api::duration::parse(text)?).ok();
     let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
     let parsed = unix().or_else(ago).or_else(|| text.parse().ok()).or_else(local);
 

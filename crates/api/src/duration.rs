@@ -1,6 +1,27 @@
-//! Formats ages as kubectl does: `12s`, `3m5s`, `4h`, `2d`.
+//! Parses the durations that users type, and formats ages as kubectl does: `12s`, `3m5s`, `4h`, `2d`.
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+
+/// Parses `0`, or a duration with units such as `200ms`, `1h30m`, `30d` or `1d12h`. A day has 24 hours.
+pub fn parse(text: &str) -> Option<SignedDuration> {
+    if text == "0" {
+        return Some(SignedDuration::ZERO);
+    }
+    if let Ok(duration) = text.parse() {
+        return Some(duration);
+    }
+
+    // jiff takes no unit above hours without a date to count from.
+    let (days, rest) = text.split_once('d')?;
+    let seconds = days.parse::<u64>().ok()?.checked_mul(86_400)?;
+    let days = SignedDuration::from_secs(seconds.try_into().ok()?);
+    if rest.is_empty() {
+        return Some(days);
+    }
+
+    let rest: SignedDuration = rest.parse().ok()?;
+    if rest.is_negative() { None } else { days.checked_add(rest) }
+}
 
 /// Formats a duration in seconds for display (k8s.io/apimachinery `HumanDuration`).
 pub fn human(seconds: i64) -> String {
@@ -41,6 +62,28 @@ pub fn rfc3339(now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_have_units_up_to_days() {
+        for (text, millis) in [
+            ("0", 0),
+            ("200ms", 200),
+            ("1.5s", 1_500),
+            ("30 seconds", 30_000),
+            ("+090m", 5_400_000),
+            ("1h30m", 5_400_000),
+            ("PT1H", 3_600_000),
+            ("-5m", -300_000),
+            ("30d", 2_592_000_000),
+            ("1d12h", 129_600_000),
+        ] {
+            assert_eq!(parse(text), Some(SignedDuration::from_millis(millis)), "{text}");
+        }
+
+        for text in ["", "5", "d", "5x", "-1d", "1.5d", "1d5", "1d-1h", "1d1d", "999999999999999999d"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn ages_read_like_kubectl() {

@@ -94,7 +94,7 @@ pub fn nano_cpus(text: &str) -> Result<i64, String> {
 }
 
 pub fn nanos(flag: &str, text: &str) -> Result<i64, String> {
-    let duration = if text == "0" { Some(jiff::SignedDuration::ZERO) } else { text.parse().ok() };
+    let duration = api::duration::parse(text);
     let nanos = duration.and_then(|duration| i64::try_from(duration.as_nanos()).ok());
     nanos.ok_or_else(|| format!("{flag} {text:?} is not a duration: use a value such as 30s or 1m30s"))
 }

@@ -2,6 +2,7 @@
 
 use api::errors::ApiError;
 use api::kinds::{Kind, METRICS, REVIEWS};
+use percent_encoding::percent_decode_str;
 
 use crate::monitor::Report;
 
@@ -132,26 +133,7 @@ pub fn is_in_builtin_group(path: &str) -> bool {
 
 /// Percent-decoding (RFC 3986); a broken escape is kept as it is.
 pub(super) fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let code = tail
-            .get(..2)
-            .and_then(|pair| std::str::from_utf8(pair).ok())
-            .and_then(|pair| u8::from_str_radix(pair, 16).ok());
-        match (first, code) {
-            (b'%', Some(code)) => {
-                bytes.push(code);
-                rest = &tail[2..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Parameters of a query, decoded, in order.
@@ -230,6 +212,14 @@ mod tests {
         ] {
             assert_eq!(named(bad), "nothing", "{bad}");
         }
+    }
+
+    #[test]
+    fn an_escape_needs_two_hex_digits() {
+        for text in ["%+1", "%-1", "%1", "%"] {
+            assert_eq!(unescape(text), text);
+        }
+        assert_eq!(unescape("%41%2f%C3%A9"), "A/é");
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub(crate) mod proxy;
 mod pull_access;
 mod readiness;
 pub(crate) mod registry;
+mod relay;
 pub(crate) mod resources;
 pub(crate) mod reviews;
 pub(crate) mod skein_api;

@@ -13,17 +13,14 @@ use api::typed::APIService;
 use api::{Object, keys};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
-use hyper::{HeaderMap, Request, StatusCode, Version};
-use hyper_util::rt::TokioIo;
+use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
+use hyper::{HeaderMap, Request, Version};
 use raft_store::View;
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 
-use super::http::{self, Answer, Reply};
+use super::http::{self, Reply};
 use super::path::unescape;
+use super::relay::relay;
 use crate::access::User;
-use crate::clock::spawn;
 use crate::identity::credential::Credential;
 use crate::objects::Objects;
 use crate::store::shared_object;
@@ -137,30 +134,8 @@ pub async fn answer(
 
     let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
-    relay(stream, request).await.map_err(|error| unavailable(&error))
-}
-
-/// Streams the response, or joins both connections after an upgrade. The tasks end when either side closes.
-async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> Result<Answer, hyper::Error> {
-    let ours = request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    spawn(connection.with_upgrades());
-
-    let mut answer = sender.send_request(request).await?;
-    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
-        let theirs = hyper::upgrade::on(&mut answer);
-        spawn(async move {
-            if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
-                let _ =
-                    tokio::io::copy_bidirectional(&mut TokioIo::new(ours), &mut TokioIo::new(theirs)).await;
-            }
-        });
-    } else {
-        answer.headers_mut().remove(CONNECTION);
-        answer.headers_mut().remove(TRANSFER_ENCODING);
-    }
-
-    Ok(answer.map(|body| body.map_err(std::io::Error::other).boxed()))
+    let response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
+    Ok(response.map(|body| body.map_err(std::io::Error::other).boxed()))
 }
 
 /// Replaces the client's credentials, and any identity that it claims, with the authenticated user.

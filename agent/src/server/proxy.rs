@@ -10,16 +10,16 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{
     ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+    HeaderValue, LOCATION, UPGRADE,
 };
 use hyper::{Method, Request, StatusCode, Uri, Version};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::http::{self, Reply};
 use super::path::Resource;
+use super::relay::relay;
 use crate::clock::spawn;
 use crate::objects::{Freshness, Objects, Target};
 use crate::pods::probing::tls;
@@ -84,28 +84,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     };
 
     let prefix = below(&mut request, host)?;
-    let upgrades = request.headers().contains_key(UPGRADE);
-    let ours = upgrades.then(|| hyper::upgrade::on(&mut request));
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| unavailable(&e))?;
-    spawn(async move {
-        let _ = connection.with_upgrades().await;
-    });
-
-    let mut answer = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
-    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
-        let theirs = hyper::upgrade::on(&mut answer);
-        spawn(async move {
-            if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
-                let mut ours = TokioIo::new(ours);
-                let mut theirs = TokioIo::new(theirs);
-                let _ = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await;
-            }
-        });
-    } else {
-        answer.headers_mut().remove(CONNECTION);
-        answer.headers_mut().remove(TRANSFER_ENCODING);
-    }
+    let mut answer = relay(stream, request).await.map_err(|error| unavailable(&error))?;
 
     // A redirect within the same server is rewritten to go through the proxy.
     let moved =

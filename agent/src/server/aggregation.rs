@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
 use hyper::{HeaderMap, Request, Version};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use raft_store::View;
 
 use super::http::{self, Reply};
@@ -27,6 +28,17 @@ use crate::store::shared_object;
 use crate::webhooks::{Peer, Place, Trust};
 
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// All but lower-case letters, digits, `.` and `-`. Header names ignore case, so capitals must be escaped to survive.
+const ESCAPED_IN_HEADER_NAME: &AsciiSet = &{
+    let mut set = NON_ALPHANUMERIC.remove(b'.').remove(b'-');
+    let mut letter = b'A';
+    while letter <= b'Z' {
+        set = set.add(letter);
+        letter += 1;
+    }
+    set
+};
 
 /// A path below `/apis/GROUP/VERSION` that an APIService serves. Absent parts are empty.
 #[derive(Debug, Default, PartialEq)]
@@ -160,11 +172,7 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
     fields.extend(user.groups.iter().map(|group| ("group".into(), group)));
 
     for (key, values) in &user.extra {
-        let escape = |byte: u8| match byte {
-            b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
-            _ => format!("%{byte:02x}"),
-        };
-        let name = format!("extra-{}", key.bytes().map(escape).collect::<String>());
+        let name = format!("extra-{}", utf8_percent_encode(key, ESCAPED_IN_HEADER_NAME)).to_ascii_lowercase();
         fields.extend(values.iter().map(|value| (name.clone(), value)));
     }
 

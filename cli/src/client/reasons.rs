@@ -10,7 +10,7 @@ pub(super) fn of_response(head: &Parts, message: &str) -> Option<Reason> {
     }
 }
 
-/// Recognizes the messages of agents up to release 0.3, which send no reason. Their wording can no longer change.
+/// Recognizes the messages of agents of earlier releases, which send no reason. Their wording can no longer change.
 fn from_legacy_message(code: u16, message: &str) -> Option<Reason> {
     match (code, message) {
         // An unknown route requires every permission.

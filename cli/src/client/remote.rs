@@ -161,9 +161,7 @@ impl Remote {
 
             match timeout(HEAD_START, probes.next()).await {
                 Ok(Some((_, Ok((link, Health::Healthy))))) => break Some(link),
-                Ok(Some((_, Ok((link, Err(why)))))) if !why.contains("removed") => {
-                    fallback = fallback.or(Some(link))
-                }
+                Ok(Some((_, Ok((link, Health::NotReady))))) => fallback = fallback.or(Some(link)),
                 Ok(Some((server, Ok((_, Health::Removed(why))) | Err(why)))) => {
                     failures.push(format!("\n  {}: {why}", servers[server]))
                 }

@@ -1,0 +1,28 @@
+//! The tracing span of an HTTP request, at debug level. It has no query, header or body, which may hold secrets.
+
+use hyper::Request;
+use tracing::{Instrument, Span, debug, debug_span, field};
+
+use super::User;
+use super::http::Answer;
+use crate::clock;
+
+pub fn new<B>(request: &Request<B>) -> Span {
+    debug_span!("request", method = %request.method(), path = request.uri().path(), user = field::Empty)
+}
+
+/// Adds the user to the current request's span, once it is authenticated.
+pub fn record_user(user: &User) {
+    Span::current().record("user", user.name.as_str());
+}
+
+/// Runs a handler in its span, and logs its status. The body of a stream is sent after that.
+pub async fn run(span: Span, handler: impl Future<Output = Answer>) -> Answer {
+    let began = clock::monotonic();
+    let response = handler.instrument(span.clone()).await;
+
+    span.in_scope(
+        || debug!(status = response.status().as_u16(), duration = ?(clock::monotonic() - began), "responded"),
+    );
+    response
+}

@@ -27,6 +27,7 @@ mod pull_access;
 mod readiness;
 pub(crate) mod registry;
 mod relay;
+mod request_span;
 pub(crate) mod resources;
 pub(crate) mod reviews;
 pub(crate) mod skein_api;
@@ -182,6 +183,7 @@ async fn admit(
     };
 
     request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
+    request_span::record_user(&user);
     entry.user = Some(user.clone());
 
     if let Some(other) = impersonation::take(request.headers_mut())? {

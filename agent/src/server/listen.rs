@@ -29,7 +29,7 @@ use tracing::{debug, info};
 use super::certificates::{Authenticated, Certificates};
 use super::http::Answer;
 use super::store_stream::protocol;
-use super::{ApiServer, User, serve_store_stream};
+use super::{ApiServer, User, request_span, serve_store_stream};
 use crate::clock::{self, spawn};
 use crate::identity::credential::Credential;
 use crate::store::Store;
@@ -383,7 +383,8 @@ where
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
         let in_flight = counted.begin();
-        let answer = handler(user(), request);
+        let span = request_span::new(&request);
+        let answer = request_span::run(span, handler(user(), request));
         async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
     });
 

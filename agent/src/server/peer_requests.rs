@@ -9,11 +9,11 @@ use quinn::{RecvStream, SendStream};
 use raft_store::{Command, Input, NodeId, Op, Outcome, Transaction};
 use runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
-use tracing::debug;
+use tracing::{Instrument, debug, debug_span};
 
 use crate::access::tokens::issue;
 use crate::builds::commit;
-use crate::clock::spawn;
+use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::identity::roster;
 use crate::identity::roster::Member;
@@ -62,22 +62,32 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
             Incoming::DiskFull { from, full } => peers.cluster.store.set_peer_disk_full(from, full),
             Incoming::Request { from, request, send, receive, serving } => {
                 let peers = peers.clone();
-                spawn(async move {
+                let span = debug_span!("peer_request", %from, kind = kind_of(&request));
+                let handler = async move {
+                    let began = clock::monotonic();
                     answer(peers, from, request, send, receive).await;
                     drop(serving);
-                });
+                    debug!(duration = ?(clock::monotonic() - began), "responded");
+                };
+                spawn(handler.instrument(span));
             }
             Incoming::Join { request, supported, mut send } => {
                 let peers = peers.clone();
-                spawn(async move {
+                let handler = async move {
                     let answer = leader_requests::admit(&peers.keyring, &request, supported).await;
                     let _ = wire::write_frame(&mut send, &answer).await;
                     let _ = send.finish();
                     let _ = send.stopped().await;
-                });
+                };
+                spawn(handler.instrument(debug_span!("peer_request", kind = "Join")));
             }
         }
     }
+}
+
+/// The name of a request's variant, without its fields, which may hold secrets.
+fn kind_of(request: &Request) -> String {
+    format!("{request:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 /// The Raft input for a delivery result. A snapshot's result is always reported, because Raft sends that

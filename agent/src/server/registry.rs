@@ -25,13 +25,13 @@ use raft_store::View;
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::User;
 use super::audit::{AuditLog, Entry};
 use super::http::{self, Answer};
 use super::listen::{self, Handler, ListenerOptions};
 use super::passwords::{self, BadCredentials, Permission};
 use super::path::{Query, unescape};
 use super::skein_api::users;
+use super::{User, request_span};
 use crate::access::Attributes;
 use crate::identity::credential::Credential;
 use crate::images::Images;
@@ -113,6 +113,9 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
 
     let done = match user {
         Ok(user) => {
+            if let Some(user) = &user {
+                request_span::record_user(user);
+            }
             entry.user.clone_from(&user);
             route(&RegistryRequest { images: &registry.images, user, view }, &mut entry, request).await
         }

@@ -141,7 +141,7 @@ pub async fn container(
 
     let pod = client.get(&resources::path(resources::kind("pods")?, namespace, pod)).await?;
     let (name, note) = usual_container(&pod);
-    for note in note {
+    if let Some(note) = note {
         eprintln!("{note}");
     }
 

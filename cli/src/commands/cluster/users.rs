@@ -195,7 +195,7 @@ impl Repository {
         let repository = repository.strip_prefix(&format!("{OWN_REGISTRY}/")).unwrap_or(&repository);
         let public = (public || private).then_some(public);
         let change = Sharing { public, readers: read, writers: write, without };
-        let spec: Sharing = client.put(&Endpoint::ShareRepository(&repository).path(), &change).await?;
+        let spec: Sharing = client.put(&Endpoint::ShareRepository(repository).path(), &change).await?;
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };
         println!("{repository}: read by {readers}, written by {}", names(&spec.writers));

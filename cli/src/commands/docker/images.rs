@@ -88,7 +88,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
     match when {
         "always" => {}
         _ if known.is_some() => {
-            for image in known {
+            if let Some(image) = known {
                 transfer::warn_about_platform(client, image);
             }
             return Ok(name.into());

@@ -135,8 +135,8 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
         let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
         let (have, want) = counts(&workload);
-        *all = *all + 1;
-        *ready = *ready + usize::from(have >= want);
+        *all += 1;
+        *ready += usize::from(have >= want);
     }
 
     let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);

@@ -24,9 +24,9 @@ fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
 
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
-    let url = if starts(&["git://", "git@", "ssh://"]) {
-        url.into()
-    } else if starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git") {
+    let is_git_url = starts(&["git://", "git@", "ssh://"])
+        || (starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git"));
+    let url = if is_git_url {
         url.into()
     } else if starts(&["github.com/"]) && !Path::new(text).exists() {
         format!("https://{url}")

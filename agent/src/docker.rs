@@ -60,8 +60,8 @@ impl Context<'_> {
     }
 
     async fn require(&self, verb: &str, target: Target<'_>) -> Result<(), ApiError> {
-        let wanted = Attributes::kind(verb, target.kind).named(target.namespace, target.name);
-        self.caller.authorizer.require(&self.caller.user, &wanted).await
+        let permission = Attributes::kind(verb, target.kind).named(target.namespace, target.name);
+        self.caller.authorizer.require(&self.caller.user, &permission).await
     }
 
     /// Runs `deletion` if the caller may delete the target, and records the attempt for the audit log.

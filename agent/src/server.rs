@@ -88,7 +88,7 @@ pub(crate) struct ApiServer {
     pub lifecycle: Lifecycle,
 }
 
-/// Answers one request. `user` is that of the connection.
+/// Handles one request. `user` is that of the connection.
 pub(crate) async fn answer(
     server: Arc<ApiServer>,
     user: Option<User>,
@@ -102,101 +102,107 @@ pub(crate) async fn answer(
     let began = crate::clock::monotonic();
     let mut entry = Entry::begin(&server.audit, &request);
 
-    let mut wanted = discovery::route(&server.objects, &path);
+    let mut target = discovery::route(&server.objects, &path);
     let has_credentials = user.is_some() || request.headers().contains_key(hyper::header::AUTHORIZATION);
-    if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &wanted) {
+    if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &target) {
         let newest = server.objects.view(Freshness::Linearizable).await;
-        wanted = newest.and_then(|_| discovery::route(&server.objects, &path));
+        target = newest.and_then(|_| discovery::route(&server.objects, &path));
     }
 
-    let asked =
-        Asked::new(request.method(), &path, wanted.as_ref().ok(), &Query::parse(request.uri().query()));
-    let [verb, resource] = asked.labels(wanted.as_ref().ok());
+    let info =
+        Asked::new(request.method(), &path, target.as_ref().ok(), &Query::parse(request.uri().query()));
+    let [verb, resource] = info.labels(target.as_ref().ok());
 
     let is_unknown_endpoint =
-        matches!(&wanted, Ok(Route::Own(route)) if Endpoint::parse(request.method(), route).is_none());
+        matches!(&target, Ok(Route::Own(route)) if Endpoint::parse(request.method(), route).is_none());
 
-    let reply = match admit(&server, user, &asked, wanted, &mut request, &mut entry).await {
-        Ok((caller, wanted)) => {
-            let reply = route(&server, &caller, wanted, request).await;
+    let reply = match admit(&server, user, &info, target, &mut request, &mut entry).await {
+        Ok((caller, target)) => {
+            let reply = route(&server, &caller, target, request).await;
             let warnings = std::mem::take(&mut caller.notes().warnings);
-            match reply {
+            let reply = match reply {
                 Err(denial @ ApiError::Webhook { .. }) => Ok(http::status(&denial)),
                 reply => reply,
-            }
-            .map(|answer| http::with_warnings(answer, &warnings))
+            };
+            reply.map(|response| http::with_warnings(response, &warnings))
         }
         Err(error) => http::refuse(request, error).await,
     };
 
-    let mut answer = match reply {
-        Ok(answer) => answer,
+    let mut response = match reply {
+        Ok(response) => response,
         Err(ApiError::NoSuchPath) if !path.ends_with('z') && !path::is_in_builtin_group(&path) => {
-            let mut answer = http::plain(404, "404 page not found\n");
-            http::set_reason(&mut answer, Reason::UnknownRoute);
-            answer
+            let mut response = http::plain(404, "404 page not found\n");
+            http::set_reason(&mut response, Reason::UnknownRoute);
+            response
         }
         Err(error) => http::status(&error),
     };
 
     // An unknown endpoint requires every permission, so most users get 403 for it instead of 404.
-    if is_unknown_endpoint && answer.status() == StatusCode::FORBIDDEN {
-        http::set_reason(&mut answer, Reason::UnknownRoute);
+    if is_unknown_endpoint && response.status() == StatusCode::FORBIDDEN {
+        http::set_reason(&mut response, Reason::UnknownRoute);
     }
 
-    entry.code = Some(answer.status().as_u16());
-    METRICS
-        .api_seconds
-        .get_or_create(&[("verb", verb.clone())])
-        .observe((crate::clock::monotonic() - began).as_secs_f64());
+    entry.code = Some(response.status().as_u16());
+    record_metrics(verb, resource, response.status(), crate::clock::monotonic() - began);
+
+    response
+}
+
+fn record_metrics(verb: String, resource: String, status: StatusCode, duration: std::time::Duration) {
+    METRICS.api_seconds.get_or_create(&[("verb", verb.clone())]).observe(duration.as_secs_f64());
 
     // A proxied server may choose any status.
-    let code = answer
-        .status()
-        .canonical_reason()
-        .map_or_else(|| "other".into(), |_| answer.status().as_str().into());
-    METRICS.api_requests.get_or_create(&[("verb", verb), ("resource", resource), ("code", code)]).inc();
-
-    answer
+    let code = if status.canonical_reason().is_some() { status.as_str() } else { "other" };
+    METRICS
+        .api_requests
+        .get_or_create(&[("verb", verb), ("resource", resource), ("code", code.into())])
+        .inc();
 }
 
 /// Authenticates and authorizes a request. Every handler is behind this check.
 async fn admit(
     server: &ApiServer,
-    presented: Option<User>,
-    asked: &Asked,
+    connection_user: Option<User>,
+    info: &Asked,
     route: Result<Route, ApiError>,
     request: &mut Request<Incoming>,
     entry: &mut Entry,
 ) -> Result<(Arc<Caller>, Route), ApiError> {
-    if server.lifecycle.is_removed() && presented.as_ref().is_none_or(|user| !user.local) {
+    if server.lifecycle.is_removed() && connection_user.as_ref().is_none_or(|user| !user.local) {
         return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
 
-    let presented = authentication::authenticate(presented);
-    let is_unconfirmed = request.extensions().get().is_some_and(|own: &Connection| own.is_unconfirmed);
-    let mut user = match tokens::authenticate(&server.tokens, presented, request.headers_mut()).await {
+    let connection_user = authentication::authenticate(connection_user);
+    let is_unconfirmed =
+        request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
+    let mut user = match tokens::authenticate(&server.tokens, connection_user, request.headers_mut()).await {
         Err(ApiError::Unauthorized) if is_unconfirmed => {
             return Err(ApiError::Unavailable(listen::UNCONFIRMED.into()));
         }
         user => user?.with_group(AUTHENTICATED),
     };
 
-    request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
+    if let Some(connection) = request.extensions().get::<Connection>() {
+        connection.mark_authenticated();
+    }
     request_span::record_user(&user);
     entry.user = Some(user.clone());
 
-    if let Some(other) = impersonation::take(request.headers_mut())? {
-        require(server, &user, &impersonation::permissions(&other), entry).await?;
-        user = impersonation::completed(other);
+    if let Some(impersonated) = impersonation::take(request.headers_mut())? {
+        require(server, &user, &impersonation::permissions(&impersonated), entry).await?;
+        user = impersonation::completed(impersonated);
         entry.impersonated = Some(user.clone());
     }
 
-    let permissions = asked.permissions(route.as_ref().ok());
+    let permissions = info.permissions(route.as_ref().ok());
     require(server, &user, &permissions, entry).await?;
 
-    for wanted in permissions.first().filter(|wanted| audit::is_notable(wanted)) {
-        entry.describe(wanted);
+    if let Some(permission) = permissions.first()
+        && audit::is_notable(permission)
+    {
+        entry.describe(permission);
     }
 
     let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
@@ -207,14 +213,15 @@ async fn admit(
 async fn require(
     server: &ApiServer,
     user: &User,
-    all: &[Attributes<'_>],
+    permissions: &[Attributes<'_>],
     entry: &mut Entry,
 ) -> Result<(), ApiError> {
-    for wanted in all {
-        server.authorizer.require(user, wanted).await.inspect_err(|_| {
-            entry.describe(wanted);
+    for permission in permissions {
+        if let Err(error) = server.authorizer.require(user, permission).await {
+            entry.describe(permission);
             entry.code = Some(403);
-        })?;
+            return Err(error);
+        }
     }
 
     Ok(())
@@ -223,7 +230,7 @@ async fn require(
 /// Serves a store stream for as long as its user may use one. The protocol has no errors, so a denial closes it.
 pub(crate) async fn serve_store_stream<S>(
     server: &ApiServer,
-    presented: Option<User>,
+    connection_user: Option<User>,
     connection: Connection,
     stream: S,
 ) where
@@ -233,51 +240,50 @@ pub(crate) async fn serve_store_stream<S>(
     request.extensions_mut().insert(connection);
 
     let mut entry = Entry::begin(&server.audit, &request);
-    let wanted = permissions::store_stream();
-    entry.describe(&wanted);
+    let permission = permissions::store_stream();
+    entry.describe(&permission);
     entry.code = Some(401);
 
-    let Some(user) = authentication::authenticate(presented).map(|user| user.with_group(AUTHENTICATED))
+    let Some(user) = authentication::authenticate(connection_user).map(|user| user.with_group(AUTHENTICATED))
     else {
         return;
     };
-
     entry.user = Some(user.clone());
 
-    if require(server, &user, &[wanted], &mut entry).await.is_ok() {
+    if require(server, &user, &[permission], &mut entry).await.is_ok() {
         entry.code = Some(101);
         drop(entry);
 
         tokio::select! {
             () = store_stream::serve(stream, server.cluster.store.clone()) => {}
-            () = server.authorizer.until_denied(&user, &wanted), if !user.is_admin() => {}
+            () = server.authorizer.until_denied(&user, &permission), if !user.is_admin() => {}
         }
     }
 }
 
-async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request: Request<Incoming>) -> Reply {
+async fn route(server: &ApiServer, caller: &Arc<Caller>, target: Route, request: Request<Incoming>) -> Reply {
     let accept = http::Accept::of(&request);
     let objects = &server.objects.on_behalf_of(caller);
 
-    if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_) | Route::Aggregated(_)) {
+    if server.lifecycle.is_removed() && matches!(target, Route::Resource(_) | Route::Aggregated(_)) {
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
 
-    if let Route::Resource(resource) = &wanted {
+    if let Route::Resource(resource) = &target {
         caller.notes().resource = Some((resource.kind, resource.subresource.clone().unwrap_or_default()));
         if let Err(error) = connect::admit(objects, resource, request.uri()).await {
             return http::refuse(request, error).await;
         }
     }
 
-    match wanted {
+    match target {
         Route::Version => Ok(http::json(200, &api::discovery::version())),
         Route::Core
         | Route::Groups
         | Route::Group(_)
         | Route::GroupVersion(..)
         | Route::OpenApiIndex
-        | Route::OpenApi(_) => discovery::answer(objects, &server.credential, wanted, accept).await,
+        | Route::OpenApi(_) => discovery::answer(objects, &server.credential, target, accept).await,
         Route::Aggregated(remote) => {
             aggregation::answer(objects, &server.credential, &caller.user, &remote, request).await
         }
@@ -294,35 +300,48 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         }
         Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
         Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
-        Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
-            (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
-                let query = Query::parse(request.uri().query());
-                local_pods::answer(&server.access, &resource, query).await
+        Route::Resource(resource) => {
+            dispatch_resource(server, caller, objects, resource, accept, request).await
+        }
+    }
+}
+
+async fn dispatch_resource(
+    server: &ApiServer,
+    caller: &Caller,
+    objects: &Objects,
+    resource: path::Resource,
+    accept: http::Accept,
+    request: Request<Incoming>,
+) -> Reply {
+    match (request.method().clone(), resource.subresource.as_deref()) {
+        (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
+            let query = Query::parse(request.uri().query());
+            local_pods::answer(&server.access, &resource, query).await
+        }
+        (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
+        (Method::GET | Method::POST, Some("exec" | "attach")) => {
+            pod_streams::exec_or_attach(&server.access, &resource, request).await
+        }
+        (Method::GET | Method::POST, Some("portforward")) => {
+            pod_streams::forward(&server.access, &resource, request).await
+        }
+        (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
+        (Method::POST, Some("token")) => tokens::request(objects, &resource, request).await,
+        (_, Some("log" | "exec" | "attach" | "portforward" | "eviction" | "token")) => {
+            http::refuse(request, ApiError::MethodNotAllowed).await
+        }
+        (_, Some("proxy")) if !resource.kind.namespaced => {
+            metrics::node_proxy(&server.monitor, &resource, request).await
+        }
+        (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
+        _ => match resource.kind.newer() {
+            Some(newer) => conversion::answer(objects, resource, newer, accept, request).await,
+            None => {
+                let deprecation = objects.model(resource.kind).await?.deprecation();
+                caller.notes().warnings.extend(deprecation);
+                resources::answer(objects, resource, accept, request).await
             }
-            (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
-            (Method::GET | Method::POST, Some("exec" | "attach")) => {
-                pod_streams::exec_or_attach(&server.access, &resource, request).await
-            }
-            (Method::GET | Method::POST, Some("portforward")) => {
-                pod_streams::forward(&server.access, &resource, request).await
-            }
-            (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
-            (Method::POST, Some("token")) => tokens::request(objects, &resource, request).await,
-            (_, Some("log" | "exec" | "attach" | "portforward" | "eviction" | "token")) => {
-                http::refuse(request, ApiError::MethodNotAllowed).await
-            }
-            (_, Some("proxy")) if !resource.kind.namespaced => {
-                metrics::node_proxy(&server.monitor, &resource, request).await
-            }
-            (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
-            _ => match resource.kind.newer() {
-                Some(newer) => conversion::answer(objects, resource, newer, accept, request).await,
-                None => {
-                    let deprecation = objects.model(resource.kind).await?.deprecation();
-                    caller.notes().warnings.extend(deprecation);
-                    resources::answer(objects, resource, accept, request).await
-                }
-            },
         },
     }
 }

@@ -17,16 +17,16 @@ use crate::store::shared_object;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// `word` is a network's name or ID, and `settings` are Docker's `EndpointSettings`. Returns warnings.
+/// `settings` are Docker's `EndpointSettings`. Returns warnings.
 pub async fn connect(
     objects: &Objects,
     pod: Target<'_>,
-    word: &str,
+    name_or_id: &str,
     settings: Value,
 ) -> Result<Vec<String>, ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
-    let network = name_of(&view, word)?;
-    let usual = networks::of_namespace(&view, pod.namespace);
+    let network = name_of(&view, name_or_id)?;
+    let default_network = networks::of_namespace(&view, pod.namespace);
 
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
@@ -35,47 +35,52 @@ pub async fn connect(
         name_of(&objects.store.view(), &network).map_err(|error| error.to_string())?;
 
         // The node decides. This check spares a running container the attempt.
-        if let Some(address) = endpoint.address.filter(|_| is_attached(object)) {
+        if let Some(address) = endpoint.address
+            && is_attached(object)
+        {
             fixed::check_free(&view, object, address)?;
         }
-        docker_compat::network::connect(object, &usual, endpoint.clone())
+        docker_compat::network::connect(object, &default_network, endpoint.clone())
     });
 
     let changed = changed.await?;
-    let known = Report::of(&changed).and_then(|report| report.failure);
+    let old_failure = Report::of(&changed).and_then(|report| report.failure);
     let is_settled = |report: &Report| {
-        report.in_network(&network).is_some() || report.failure.is_some() && report.failure != known
+        report.in_network(&network).is_some() || report.failure.is_some() && report.failure != old_failure
     };
     let report = reported(objects, pod, &changed, is_settled).await?;
-    let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != known.as_ref()) else {
+    let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != old_failure.as_ref())
+    else {
         return Ok(warnings);
     };
 
     let undone =
-        change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
+        change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
+            .await?;
     reported(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
 
     Err(ApiError::BadRequest(why))
 }
 
-pub async fn disconnect(objects: &Objects, pod: Target<'_>, word: &str) -> Result<(), ApiError> {
+pub async fn disconnect(objects: &Objects, pod: Target<'_>, name_or_id: &str) -> Result<(), ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
     // A pod can name a network that does not exist.
-    let network = name_of(&view, word).unwrap_or_else(|_| word.into());
-    let usual = networks::of_namespace(&view, pod.namespace);
+    let network = name_of(&view, name_or_id).unwrap_or_else(|_| name_or_id.into());
+    let default_network = networks::of_namespace(&view, pod.namespace);
     let changed =
-        change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
+        change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
+            .await?;
 
     reported(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
 }
 
-fn name_of(view: &View, word: &str) -> Result<String, ApiError> {
-    if matches!(word, "host" | "none") {
+fn name_of(view: &View, name_or_id: &str) -> Result<String, ApiError> {
+    if matches!(name_or_id, "host" | "none") {
         return Err(ApiError::BadRequest(format!(
-            "{word} is not a network to connect to: use 'skein run --network {word}'"
+            "{name_or_id} is not a network to connect to: use 'skein run --network {name_or_id}'"
         )));
     }
-    super::networks::find(view, word).map(|network| network.name().into())
+    super::networks::find(view, name_or_id).map(|network| network.name().into())
 }
 
 async fn change(
@@ -91,9 +96,10 @@ async fn change(
 }
 
 fn is_attached(pod: &Object) -> bool {
-    let mut all = Pod::of(pod).status().container_statuses();
-    let runs = all.any(|status| status.state().running().exists());
-    runs && Pod::of(pod).status().phase() == PodPhase::Running
+    let mut statuses = Pod::of(pod).status().container_statuses();
+    let is_running = statuses.any(|status| status.state().running().exists());
+    is_running
+        && Pod::of(pod).status().phase() == PodPhase::Running
         && !pod.is_deleting()
         && containers::stopped(pod).is_none()
 }
@@ -110,11 +116,12 @@ async fn reported(
         objects.view(Freshness::Linearizable).await?;
 
         loop {
-            let now = changes.view().get(target.key().as_bytes()).and_then(shared_object);
-            let Some(now) = now.filter(|now| now.uid() == pod.uid() && is_attached(now)) else {
+            let current = changes.view().get(target.key().as_bytes()).and_then(shared_object);
+            let Some(current) = current.filter(|current| current.uid() == pod.uid() && is_attached(current))
+            else {
                 return Ok(None);
             };
-            if let Some(report) = Report::of(&now).filter(&is_expected) {
+            if let Some(report) = Report::of(&current).filter(&is_expected) {
                 return Ok(Some(report));
             }
 

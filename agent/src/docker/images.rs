@@ -1,4 +1,4 @@
-//! Describes, tags, removes and prunes the cluster's images. Transfers are in `node::images`.
+//! Describes, tags, removes and prunes the cluster's images. Transfers are in [`crate::images`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDe
     let image = one(view, name)?;
     let digest = image.text("/spec/digest").to_string();
     let names: Vec<Value> =
-        images::meant(view, &digest).map_err(image_error)?.into_iter().map(|i| i.0).collect();
+        images::meant(view, &digest).map_err(image_error)?.into_iter().map(|record| record.0).collect();
 
     let digest = images::parse_digest(&digest).map_err(image_error)?;
     let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
@@ -144,7 +144,7 @@ fn plan_removal(
 
     let mut removed = RemovedImage { removed: name.into(), untagged, deleted: None };
     if let Some(remaining) =
-        all_names.iter().find(|other| records.iter().all(|own| own.name() != other.name()))
+        all_names.iter().find(|other| records.iter().all(|record| record.name() != other.name()))
     {
         return Ok((expect_unchanged(plan, view, remaining), removed));
     }

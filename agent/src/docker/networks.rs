@@ -25,10 +25,10 @@ fn copies(view: &View, kind: &Kind) -> Vec<Object> {
 }
 
 /// The network with this name or ID.
-pub fn find(view: &View, word: &str) -> Result<Object, ApiError> {
+pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
     let networks = copies(view, Network::KIND);
-    let found = docker_compat::network::find(&networks, word).cloned();
-    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
+    let found = docker_compat::network::find(&networks, name_or_id).cloned();
+    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
 }
 
 fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
@@ -60,8 +60,8 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
     networks.iter().map(|network| describe(scope, network, &[])).collect()
 }
 
-pub fn inspect(scope: Scope<'_>, view: &View, word: &str) -> Result<Value, ApiError> {
-    Ok(describe(scope, &find(view, word)?, &copies(view, Pod::KIND)))
+pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
+    Ok(describe(scope, &find(view, name_or_id)?, &copies(view, Pod::KIND)))
 }
 
 /// Handles Docker's create request.
@@ -77,8 +77,8 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError
 }
 
 /// Removes a network that nothing uses, and returns its name.
-pub async fn remove(cx: Context<'_>, word: &str) -> Result<String, ApiError> {
-    let network = find(&cx.newest().await?, word)?;
+pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiError> {
+    let network = find(&cx.newest().await?, name_or_id)?;
     remove_network(cx, &network).await
 }
 

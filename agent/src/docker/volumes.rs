@@ -73,9 +73,9 @@ fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
 
 /// The node that has the volume, if the scope is another node.
 fn foreign_node(cx: Context<'_>, view: &View, claim: &Object) -> Option<String> {
-    let Scope::Node(own) = cx.scope else { return None };
+    let Scope::Node(this_node) = cx.scope else { return None };
     let volume = inspect(cx, view, claim.name()).ok()?;
-    volume["Node"].as_str().filter(|node| !node.is_empty() && *node != own).map(String::from)
+    volume["Node"].as_str().filter(|node| !node.is_empty() && *node != this_node).map(String::from)
 }
 
 fn is_in_scope(cx: Context<'_>, view: &View, claim: &Object) -> bool {
@@ -176,8 +176,8 @@ pub async fn provide(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Re
 }
 
 fn new_claim(volume: &VolumeRequest) -> Result<Object, String> {
-    let sort = if volume.is_anonymous { ANONYMOUS } else { NAMED };
-    let mut claim = containers::claim(&names::of_object(&volume.name)?, sort);
+    let kind = if volume.is_anonymous { ANONYMOUS } else { NAMED };
+    let mut claim = containers::claim(&names::of_object(&volume.name)?, kind);
 
     labels::store(&mut claim, labels::parse(&volume.labels));
     claim.set_annotation(NAME, &volume.name);
@@ -271,7 +271,8 @@ async fn remove_claim(cx: Context<'_>, claim: &Object) -> Result<(), ApiError> {
 /// Returns whether a terminating claim has disappeared in time.
 async fn wait_until_gone(cx: Context<'_>, claim: &Object) -> bool {
     let is_gone = |view: &View| {
-        stored(view, CLAIM, claim.namespace(), claim.name()).is_none_or(|now| now.uid() != claim.uid())
+        stored(view, CLAIM, claim.namespace(), claim.name())
+            .is_none_or(|current| current.uid() != claim.uid())
     };
 
     let mut changes = cx.objects.store.subscribe().key(Target::of(CLAIM, claim).key());

@@ -87,15 +87,16 @@ impl Remote {
 /// The route of a path that is forwarded.
 pub fn route(objects: &Objects, path: &str) -> Option<Remote> {
     let view = objects.store.view();
+    // Most clusters have no APIService, and then no path needs parsing.
     view.prefix(keys::prefix(APIService::KIND, None).as_bytes(), None).next()?;
     Remote::parse(path).filter(|remote| find(objects, &view, remote).is_some())
 }
 
 fn find(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
     let key = keys::object(APIService::KIND, "", &format!("{}.{}", remote.version, remote.group));
-    let is_own = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
+    let has_group = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
     shared_object(view.get(key.as_bytes())?)
-        .filter(is_own)
+        .filter(has_group)
         .filter(|service| is_forwarded(objects, view, service))
 }
 
@@ -134,7 +135,7 @@ pub async fn answer(
         ApiError::Unavailable(format!("the server of APIService {} is unavailable: {why}", service.name()))
     };
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, peer.connect(&view)).await;
-    let stream = match connected.unwrap_or_else(|late| Err(late.to_string())) {
+    let stream = match connected.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
         Ok(stream) => stream,
         Err(why) => return http::refuse(request, unavailable(&why)).await,
     };
@@ -146,6 +147,7 @@ pub async fn answer(
 
     let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
+
     let response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
     Ok(response.map(|body| body.map_err(std::io::Error::other).boxed()))
 }

@@ -27,15 +27,15 @@ fn short(text: &str) -> &str {
 }
 
 /// Whether an allowed request is logged.
-pub fn is_notable(wanted: &Attributes<'_>) -> bool {
-    let Attributes { verb, group, resource, subresource, .. } = *wanted;
+pub fn is_notable(attributes: &Attributes<'_>) -> bool {
+    let Attributes { verb, group, resource, subresource, .. } = *attributes;
     match (group, resource) {
         ("", "secrets") => true,
         _ if subresource == "proxy" => resource != "nodes",
         // Reviews store nothing, and clients renew their leases every few seconds.
         ("authentication.k8s.io" | "authorization.k8s.io", _) => false,
         ("coordination.k8s.io", "leases") if matches!(verb, "update" | "patch") => false,
-        _ => wanted.path.is_none() && !matches!(verb, "get" | "list" | "watch"),
+        _ => attributes.path.is_none() && !matches!(verb, "get" | "list" | "watch"),
     }
 }
 
@@ -82,8 +82,8 @@ impl Entry {
     }
 
     /// Marks the request for logging.
-    pub fn describe(&mut self, wanted: &Attributes<'_>) {
-        let Attributes { verb, group, resource, subresource, namespace, name, .. } = *wanted;
+    pub fn describe(&mut self, attributes: &Attributes<'_>) {
+        let Attributes { verb, group, resource, subresource, namespace, name, .. } = *attributes;
         let fields = [
             ("apiGroup", group),
             ("resource", resource),
@@ -129,7 +129,7 @@ impl Entry {
 
         let mut annotations = None;
         if let Some(notes) = self.caller.as_ref().map(|caller| caller.notes()) {
-            for name in notes.created.iter() {
+            if let Some(name) = &notes.created {
                 object["name"] = json!(name);
             }
             annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
@@ -148,7 +148,7 @@ impl Entry {
             ("responseStatus", self.code.map(|code| json!({"metadata": {}, "code": code}))),
             ("annotations", annotations),
         ] {
-            for value in value {
+            if let Some(value) = value {
                 event[field] = value;
             }
         }

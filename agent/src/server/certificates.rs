@@ -24,7 +24,7 @@ use crate::store::Store;
 /// How often an open connection rereads the wall clock, which may jump.
 const CLOCK_CHECK_S: i64 = 5;
 
-/// The CA as the API knows it. Cheap to clone.
+/// Verifies client certificates against the cluster's CA. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Certificates(Arc<dyn ClientCertVerifier>);
 
@@ -57,8 +57,9 @@ impl Authenticated {
     /// Returns once the certificate has expired or is revoked.
     pub async fn until_invalid(&self, store: &Store) {
         let expired = async {
-            while let left_s @ 0.. = self.until_s - clock::agreed().as_second() {
-                tokio::time::sleep(Duration::from_secs(left_s.clamp(1, CLOCK_CHECK_S).unsigned_abs())).await;
+            while let remaining_s @ 0.. = self.until_s - clock::agreed().as_second() {
+                tokio::time::sleep(Duration::from_secs(remaining_s.clamp(1, CLOCK_CHECK_S).unsigned_abs()))
+                    .await;
             }
         };
 
@@ -74,30 +75,30 @@ impl Authenticated {
 impl Certificates {
     /// Accepts the certificates that this CA (PEM) has signed.
     pub fn of(ca_certificate: &str) -> Result<Certificates, PkiError> {
-        let read = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
+        let read_error = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
         let mut roots = RootCertStore::empty();
-        roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read(&error))?;
+        roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read_error(&error))?;
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
             .build()
-            .map_err(|error| read(&error))?;
+            .map_err(|error| read_error(&error))?;
 
         Ok(Certificates(verifier))
     }
 
     /// The subject of a chain whose key the peer proved in its handshake. Also checks resumed sessions, which no verifier sees.
     pub fn prove(&self, chain: &[CertificateDer<'_>], now: jiff::Timestamp) -> Option<Authenticated> {
-        let (own, others) = chain.split_first()?;
-        let since = u64::try_from(now.as_second()).ok()?;
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(since));
-        self.0.verify_client_cert(own, others, now).ok()?;
+        let (leaf, intermediates) = chain.split_first()?;
+        let unix_seconds = u64::try_from(now.as_second()).ok()?;
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
+        self.0.verify_client_cert(leaf, intermediates, now).ok()?;
 
-        let (name, groups) = pki::subject(own).ok()?;
-        let (_, until_s) = pki::validity(own).ok()?;
+        let (name, groups) = pki::subject(leaf).ok()?;
+        let (_, until_s) = pki::validity(leaf).ok()?;
         let user = User { name, groups, ..User::default() };
-        let certificate = Certificate { fingerprint: pki::fingerprint(own), subject: user.clone() };
+        let certificate = Certificate { fingerprint: pki::fingerprint(leaf), subject: user.clone() };
 
         Some(Authenticated { user, until_s, certificate, is_revoked: Arc::default() })
     }

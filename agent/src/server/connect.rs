@@ -25,7 +25,9 @@ pub async fn check(
     dry_run: bool,
 ) -> Result<(), ApiError> {
     // No transaction would notice a configuration that has not reached this node.
-    if let Some(caller) = objects.caller.as_ref().filter(|_| objects.store.leader().is_some()) {
+    if let Some(caller) = &objects.caller
+        && objects.store.leader().is_some()
+    {
         caller.authorizer.catch_up().await;
     }
 
@@ -64,7 +66,7 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
             options[stream] = true.into();
         }
 
-        for container in query.get("container") {
+        if let Some(container) = query.get("container") {
             options["container"] = container.into();
         }
     }

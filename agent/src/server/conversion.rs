@@ -31,19 +31,19 @@ pub async fn answer(
         return resources::answer(objects, resource, accept, request).await;
     }
 
-    let asked = resource.kind;
+    let requested_kind = resource.kind;
     let write = Write::of(objects, &resource, &request);
 
     let resource = Resource { kind: newer, ..resource };
     let name = resource.name.as_deref();
     let method = request.method().clone();
     let (code, written) = match (name, method) {
-        (None, Method::POST) => (201, create(write?, asked, &resource, request).await?),
+        (None, Method::POST) => (201, create(write?, requested_kind, &resource, request).await?),
         (Some(name), Method::PATCH) if write.as_ref().is_ok_and(|write| write.options.is_apply) => {
-            apply(write?, asked, &resource, name, request).await?
+            apply(write?, requested_kind, &resource, name, request).await?
         }
         (Some(name), Method::PUT | Method::PATCH) => {
-            (200, change(write?, asked, &resource, name, request).await?)
+            (200, change(write?, requested_kind, &resource, name, request).await?)
         }
         (Some(name), Method::GET) if !accept.table && !accept.metadata_only => {
             let query = Query::parse(request.uri().query());
@@ -61,34 +61,34 @@ pub async fn answer(
 
 async fn create(
     Write { objects, options, .. }: Write,
-    asked: &'static Kind,
+    requested_kind: &'static Kind,
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
-    body.value = older::renewed(asked, body.value, None)?;
+    body.value = older::renewed(requested_kind, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
 }
 
 async fn apply(
     Write { objects, options, force }: Write,
-    asked: &'static Kind,
+    requested_kind: &'static Kind,
     resource: &Resource,
     name: &str,
     request: Request<Incoming>,
 ) -> Result<(u16, Written), ApiError> {
     let mut config = write_options::configuration(request).await?;
-    check_type(&asked.api_version(), asked.kind, &config.value)?;
-    config.value = older::renewed(asked, config.value, None)?;
+    check_type(&requested_kind.api_version(), requested_kind.kind, &config.value)?;
+    config.value = older::renewed(requested_kind, config.value, None)?;
     let (written, is_new) = objects.apply(target(resource, name), config, force, options).await?;
     Ok((if is_new { 201 } else { 200 }, written))
 }
 
 async fn change(
     Write { objects, options, .. }: Write,
-    asked: &'static Kind,
+    requested_kind: &'static Kind,
     resource: &Resource,
     name: &str,
     request: Request<Incoming>,
@@ -101,21 +101,21 @@ async fn change(
     let media = if format.is_some() { "application/json" } else { &media };
     let body = Document::from_body(media, &bytes)?;
     let mut warnings = Vec::new();
-    let make = |current: &Object| {
+    let build_object = |current: &Object| {
         let mut value = body.value.clone();
         if let Some(format) = format {
             value = older::aged(current.0.clone());
-            patch::apply(asked, name, format, &body.value, &mut value)?;
+            patch::apply(requested_kind, name, format, &body.value, &mut value)?;
         }
 
-        let value = older::renewed(asked, value, Some(&current.0))?;
+        let value = older::renewed(requested_kind, value, Some(&current.0))?;
         let document = body.with_value(value);
-        let (object, found) = decoded(resource.kind, document, options.field_validation)?;
-        warnings = found;
+        let (object, decode_warnings) = decoded(resource.kind, document, options.field_validation)?;
+        warnings = decode_warnings;
 
         Ok(object)
     };
 
-    let object = objects.change(target(resource, name), options, make).await?;
+    let object = objects.change(target(resource, name), options, build_object).await?;
     Ok(Written { object, warnings })
 }

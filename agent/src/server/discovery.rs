@@ -46,22 +46,22 @@ pub fn needs_newest_definitions(method: &Method, path: &str, route: &Result<Rout
 }
 
 async fn newest(objects: &Objects) -> View {
-    let has_leader = objects.store.leader().is_some();
-    let confirmed =
-        async { if has_leader { objects.view(Freshness::Linearizable).await.ok() } else { None } };
+    if objects.store.leader().is_some()
+        && let Ok(Ok(view)) =
+            tokio::time::timeout(LEADER_TIMEOUT, objects.view(Freshness::Linearizable)).await
+    {
+        return view;
+    }
 
-    tokio::time::timeout(LEADER_TIMEOUT, confirmed)
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_else(|| objects.store.view())
+    objects.store.view()
 }
 
 pub async fn answer(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
-    let all = if is_core { Vec::new() } else { objects.catalog.all(&newest(objects).await) };
-    let served = Discovery::with(all.iter().flat_map(|definition| definition.kinds.iter().copied()));
+    let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest(objects).await) };
+    let served = Discovery::with(definitions.iter().flat_map(|definition| definition.kinds.iter().copied()));
+
     let document = match route {
         Route::Core if accept.aggregated => return Ok(http::discovery(&served.aggregated(true))),
         Route::Groups if accept.aggregated => {
@@ -74,11 +74,12 @@ pub async fn answer(objects: &Objects, credential: &Credential, route: Route, ac
         Route::Group(name) => remote::group(&remote::add_groups(objects, served.group_list()), &name),
         Route::GroupVersion(group, version) => served.resource_list(&group, &version),
         Route::OpenApiIndex => {
-            let revisions =
-                all.iter().flat_map(|one| one.kinds.iter().map(|kind| (*kind, one.entry.mod_revision().0)));
+            let revisions = definitions.iter().flat_map(|definition| {
+                definition.kinds.iter().map(|kind| (*kind, definition.entry.mod_revision().0))
+            });
             Some(openapi::index(revisions))
         }
-        Route::OpenApi(path) => return open_api(path, all).await,
+        Route::OpenApi(path) => return open_api(path, definitions).await,
         _ => None,
     };
 
@@ -86,9 +87,14 @@ pub async fn answer(objects: &Objects, credential: &Credential, route: Route, ac
 }
 
 /// Documents with custom kinds are built for each request, because keeping them would double the memory of the definitions.
-async fn open_api(path: String, all: Vec<Arc<Definition>>) -> Reply {
-    let kind_in = |one: &Definition| one.kinds.iter().copied().find(|kind| openapi::path_of(kind) == path);
-    let members: Vec<_> = all.iter().filter_map(|one| Some((kind_in(one)?, one.entry.clone()))).collect();
+async fn open_api(path: String, definitions: Vec<Arc<Definition>>) -> Reply {
+    let kind_in = |definition: &Definition| {
+        definition.kinds.iter().copied().find(|kind| openapi::path_of(kind) == path)
+    };
+    let members: Vec<_> = definitions
+        .iter()
+        .filter_map(|definition| Some((kind_in(definition)?, definition.entry.clone())))
+        .collect();
     if members.is_empty() {
         return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
     }

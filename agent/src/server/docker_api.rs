@@ -30,7 +30,7 @@ use super::audit::Entry;
 use super::http::{self, Answer};
 use super::path::{Query, unescape};
 use super::skein_api::new_containers::ContainerApi;
-use super::{ApiServer, User};
+use super::{ApiServer, User, request_span};
 use crate::access::{Attributes, Caller};
 use crate::docker::{self, Context, Pruned, Scope};
 use crate::objects::{Freshness, Objects, Target};
@@ -155,8 +155,8 @@ impl Call {
             .map_err(|error| invalid(format!("invalid parameter {name}: {error}")))
     }
 
-    fn filters(&self, known: &[&str]) -> Outcome<Filters> {
-        Filters::of_request(&self.document("filters")?, known).map_err(invalid)
+    fn filters(&self, supported: &[&str]) -> Outcome<Filters> {
+        Filters::of_request(&self.document("filters")?, supported).map_err(invalid)
     }
 
     /// A parameter in Unix seconds, with an optional fraction. Zero is none.
@@ -173,10 +173,13 @@ impl Call {
         docker::containers::list(self.context(), view)
     }
 
-    async fn container(&self, word: &str) -> Outcome<Object> {
+    async fn container(&self, name_or_id: &str) -> Outcome<Object> {
         let pods = self.containers(&self.view().await?);
-        let found = docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), word).map_err(invalid)?;
-        found.map(|pod| Object(pod.clone())).ok_or_else(|| Failure(404, format!("No such container: {word}")))
+        let found =
+            docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), name_or_id).map_err(invalid)?;
+        found
+            .map(|pod| Object(pod.clone()))
+            .ok_or_else(|| Failure(404, format!("No such container: {name_or_id}")))
     }
 }
 
@@ -194,7 +197,7 @@ async fn body(request: Request<Incoming>) -> Outcome<Value> {
     }
 }
 
-/// Answers one request. Without a server, the error says why there is none.
+/// Handles one request. Without a server, the error says why there is none.
 pub(crate) async fn answer(
     server: Result<Arc<ApiServer>, ApiError>,
     sessions: Arc<Sessions>,
@@ -211,25 +214,27 @@ pub(crate) async fn answer(
                 entry.describe(&Attributes::url(&request.method().as_str().to_lowercase(), &path));
             }
 
+            request_span::record_user(&user);
             entry.user = Some(user.clone());
+
             let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
             let call =
                 Call { server, sessions, caller, query: Arc::new(Query::parse(request.uri().query())) };
             let outcome = Box::pin(route(&call, &path, request)).await;
-            entry.code =
-                Some(outcome.as_ref().map_or_else(|failure| failure.0, |answer| answer.status().as_u16()));
-
+            entry.code = Some(
+                outcome.as_ref().map_or_else(|failure| failure.0, |response| response.status().as_u16()),
+            );
             outcome
         }
     };
 
-    let mut answer =
+    let mut response =
         outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
     for (name, value) in [("api-version", VERSION), ("ostype", "linux"), ("docker-experimental", "false")] {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
 
-    answer
+    response
 }
 
 /// The segments of a path after its version.
@@ -270,8 +275,8 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         ("GET", ["containers", "json"]) => ok(&json!(containers::list(call).await?)),
         ("POST", ["containers", "create"]) => lifecycle::create(call, body(request).await?).await,
         ("POST", ["containers", "prune"]) => lifecycle::prune(call).await,
-        (method, ["containers", word, verb @ ..]) => {
-            route_container(call, method, &call.container(word).await?, verb, request).await
+        (method, ["containers", name_or_id, verb @ ..]) => {
+            route_container(call, method, &call.container(name_or_id).await?, verb, request).await
         }
         ("POST", ["exec", id, "start"]) => exec::start(call, id, request).await,
         ("POST", ["exec", id, "resize"]) => streams::resize(call, id),

@@ -16,17 +16,17 @@ use super::write_options::is_dry_deletion;
 use crate::objects::Objects;
 use crate::objects::delete::DeleteOptions;
 
-/// Answers a POST of an `Eviction` (policy/v1).
+/// Handles a POST of an `Eviction` (policy/v1).
 pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let query = Query::parse(request.uri().query());
     let media = http::content_type(&request);
     let eviction = Document::from_body(&media, &http::body(request).await?)?.value;
     let name = resource.name.as_deref().unwrap_or_default();
-    let said = eviction["metadata"]["name"].as_str().unwrap_or_default();
+    let named_pod = eviction["metadata"]["name"].as_str().unwrap_or_default();
 
     // Some clients omit the fields that the path already has.
-    let is_other = eviction["kind"].as_str().is_some_and(|kind| kind != "Eviction");
-    if is_other || (!said.is_empty() && said != name) {
+    let is_other_kind = eviction["kind"].as_str().is_some_and(|kind| kind != "Eviction");
+    if is_other_kind || (!named_pod.is_empty() && named_pod != name) {
         return Err(ApiError::BadRequest(format!("this path requires an Eviction for the pod \"{name}\"")));
     }
 
@@ -39,6 +39,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Inc
     body.set(&["kind"], "Eviction".into());
     body.edit_meta().name().set(name);
     body.edit_meta().namespace().set(target(resource, name).namespace);
+
     connect::check(objects, resource, Operation::Create, body.0, options.dry_run).await?;
     objects.delete(target(resource, name), &options).await?;
 

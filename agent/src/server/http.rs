@@ -88,11 +88,11 @@ pub fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
 }
 
 fn with_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
-    let mut answer = Response::new(body);
-    *answer.status_mut() =
+    let mut response = Response::new(body);
+    *response.status_mut() =
         hyper::StatusCode::from_u16(code).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    answer
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
 }
 
 /// A JSON document.
@@ -132,15 +132,15 @@ pub fn plain(code: u16, text: &str) -> Answer {
 
 /// The `Status` document of an error.
 pub fn status(error: &ApiError) -> Answer {
-    let mut answer = json(error.code_and_reason().0, &error.to_status());
+    let mut response = json(error.code_and_reason().0, &error.to_status());
     if let ApiError::Unavailable(_) | ApiError::Starting = error {
-        answer.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
+        response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
     }
     if let Some(reason) = error.reason() {
-        set_reason(&mut answer, reason);
+        set_reason(&mut response, reason);
     }
 
-    answer
+    response
 }
 
 /// Tells the client why its request failed, so that it need not read the message.
@@ -167,14 +167,14 @@ pub struct Chunks {
 impl Chunks {
     /// Returns a function that makes the response end with an error, so that no client takes it for complete.
     pub fn breaker(&self) -> impl Fn() + use<> {
-        let is_broken = self.is_broken.clone();
-        move || is_broken.store(true, Ordering::Relaxed)
+        let is_aborted = self.is_broken.clone();
+        move || is_aborted.store(true, Ordering::Relaxed)
     }
 }
 
 /// A body with a bounded queue of chunks. Its sender notices a disconnect at once, even while it is idle.
-pub fn chunks(waiting: usize) -> (mpsc::Sender<Bytes>, Chunks) {
-    let (sender, queue) = mpsc::channel(waiting);
+pub fn chunks(capacity: usize) -> (mpsc::Sender<Bytes>, Chunks) {
+    let (sender, queue) = mpsc::channel(capacity);
     (sender, Chunks { queue, is_broken: Arc::default() })
 }
 
@@ -194,15 +194,15 @@ impl Body for Chunks {
 }
 
 /// Adds a `Warning` header for each text (RFC 9111 form that kubectl prints).
-pub fn with_warnings(mut answer: Answer, warnings: &[String]) -> Answer {
+pub fn with_warnings(mut response: Answer, warnings: &[String]) -> Answer {
     for text in warnings {
         let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
-            answer.headers_mut().append(HeaderName::from_static("warning"), value);
+            response.headers_mut().append(HeaderName::from_static("warning"), value);
         }
     }
 
-    answer
+    response
 }
 
 /// Reads the whole body. Fails if it exceeds the limit or stalls.
@@ -210,15 +210,18 @@ pub async fn body(request: Request<Incoming>) -> Result<Bytes, ApiError> {
     body_without(IDLE_TIMEOUT, request).await
 }
 
-pub(super) async fn body_without(silence: Duration, request: Request<Incoming>) -> Result<Bytes, ApiError> {
-    let waits = request.headers().contains_key(EXPECT);
+pub(super) async fn body_without(
+    idle_timeout: Duration,
+    request: Request<Incoming>,
+) -> Result<Bytes, ApiError> {
+    let expects_continue = request.headers().contains_key(EXPECT);
     let mut body = request.into_body();
     let mut bytes = Vec::new();
     while bytes.len() as u64 + body.size_hint().lower() <= BODY_LIMIT as u64 {
-        match tokio::time::timeout(silence, body.frame()).await {
+        match tokio::time::timeout(idle_timeout, body.frame()).await {
             Ok(None) => return Ok(bytes.into()),
             Ok(Some(Ok(frame))) => {
-                for data in frame.data_ref() {
+                if let Some(data) = frame.data_ref() {
                     bytes.extend_from_slice(data);
                 }
             }
@@ -227,16 +230,16 @@ pub(super) async fn body_without(silence: Duration, request: Request<Incoming>) 
             }
             Err(_) => {
                 drain_in_background(body);
-                let got = bytes.len();
+                let received = bytes.len();
                 return Err(ApiError::BadRequest(format!(
-                    "the request body is incomplete: after {got} bytes, no data arrived for {silence:?}"
+                    "the request body is incomplete: after {received} bytes, no data arrived for {idle_timeout:?}"
                 )));
             }
         }
     }
 
     // A client that waits for 100 Continue will not send a body now.
-    if !(waits && bytes.is_empty()) {
+    if !(expects_continue && bytes.is_empty()) {
         drain(body).await;
     }
 

@@ -24,46 +24,53 @@ pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
             ("user", [name]) => user.name.clone_from(name),
             ("uid", [uid]) => user.uid.clone_from(uid),
             ("group", _) => user.groups = values,
-            (other, _) => match other.strip_prefix("extra-") {
-                Some(key) => drop(user.extra.insert(unescape(key), values)),
-                None => {
+            (other, _) => {
+                let Some(key) = other.strip_prefix("extra-") else {
                     return Err(ApiError::BadRequest(format!("the header {name} is unknown or repeated")));
-                }
-            },
+                };
+                user.extra.insert(unescape(key), values);
+            }
         }
     }
 
-    match user.name.is_empty() {
-        true if user == User::default() => Ok(None),
-        true => Err(ApiError::BadRequest("impersonation needs a user name: add --as".into())),
-        false => Ok(Some(user)),
+    if user == User::default() {
+        return Ok(None);
     }
+    if user.name.is_empty() {
+        return Err(ApiError::BadRequest("impersonation needs a user name: add --as".into()));
+    }
+
+    Ok(Some(user))
 }
 
 /// The permissions needed to impersonate this identity.
 pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
-    let of = |group, resource, name| Attributes::resource("impersonate", group, resource).named("", name);
-    let mut all = vec![match user.as_service_account() {
-        Some((namespace, name)) => Attributes { namespace, ..of("", "serviceaccounts", name) },
-        None => of("", "users", &user.name),
+    let impersonate =
+        |group, resource, name| Attributes::resource("impersonate", group, resource).named("", name);
+    let mut permissions = vec![match user.as_service_account() {
+        Some((namespace, name)) => Attributes { namespace, ..impersonate("", "serviceaccounts", name) },
+        None => impersonate("", "users", &user.name),
     }];
-    all.extend(user.groups.iter().map(|group| of("", "groups", group)));
-    all.extend((!user.uid.is_empty()).then(|| of(AUTHENTICATION, "uids", &user.uid)));
-
-    for (key, values) in &user.extra {
-        all.extend(
-            values
-                .iter()
-                .map(|value| Attributes { subresource: key, ..of(AUTHENTICATION, "userextras", value) }),
-        );
+    permissions.extend(user.groups.iter().map(|group| impersonate("", "groups", group)));
+    if !user.uid.is_empty() {
+        permissions.push(impersonate(AUTHENTICATION, "uids", &user.uid));
     }
 
-    all
+    for (key, values) in &user.extra {
+        for value in values {
+            permissions
+                .push(Attributes { subresource: key, ..impersonate(AUTHENTICATION, "userextras", value) });
+        }
+    }
+
+    permissions
 }
 
 /// Adds the groups that the identity would have if it had authenticated itself.
 pub fn completed(mut user: User) -> User {
-    if let Some((namespace, name)) = user.as_service_account().filter(|_| user.groups.is_empty()) {
+    if user.groups.is_empty()
+        && let Some((namespace, name)) = user.as_service_account()
+    {
         user.groups = User::service_account(namespace, name).groups;
     }
 
@@ -92,9 +99,9 @@ mod tests {
         ];
 
         let user = taken(&headers).unwrap().unwrap();
-        let needed = permissions(&user)
-            .into_iter()
-            .map(|p| format!("{} {} {}", p.full_resource(), p.namespace, p.name));
+        let needed = permissions(&user).into_iter().map(|permission| {
+            format!("{} {} {}", permission.full_resource(), permission.namespace, permission.name)
+        });
         let expected =
             ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
         assert_eq!(needed.collect::<Vec<_>>(), expected);

@@ -184,7 +184,7 @@ pub fn https(
     ));
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
-    let max_unauthenticated = Arc::new(Semaphore::new(options.max_unauthenticated));
+    let slots = Arc::new(Semaphore::new(options.max_unauthenticated));
     let clients = Clients::default();
     spawn(async move {
         loop {
@@ -203,7 +203,7 @@ pub fn https(
             }
 
             // Without shedding, a wait for a slot here would hold up clients that have a certificate.
-            let slot = if are_limited() { clients.slot(&max_unauthenticated, peer.ip()).await } else { None };
+            let slot = if are_limited() { clients.slot(&slots, peer.ip()).await } else { None };
             if are_limited() && slot.is_none() {
                 debug!(%peer, "too many unauthenticated connections");
                 continue;
@@ -212,7 +212,7 @@ pub fn https(
             let (stream, entry) = clients.track(stream, peer.ip());
             let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
 
-            let max_unauthenticated = max_unauthenticated.clone();
+            let slots = slots.clone();
             let acceptor = acceptor.clone();
             let certificates = certificates.clone();
             let options = options.clone();
@@ -220,38 +220,44 @@ pub fn https(
                 let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
-                        let mut proved = proved(&stream, &certificates);
-                        if let Some(claimed) = proved.take() {
-                            let subject = claimed.subject();
-                            proved = claimed.confirmed(&options.credentials).await;
+                        let mut identity = proved(&stream, &certificates);
+                        if let Some(unconfirmed) = identity.take() {
+                            let subject = unconfirmed.subject();
+                            identity = unconfirmed.confirmed(&options.credentials).await;
                             let connection = &mut session.connection;
-                            connection.rejected = proved.is_none().then(|| Arc::new(subject));
+                            connection.rejected = identity.is_none().then(|| Arc::new(subject));
                             connection.is_unconfirmed =
-                                proved.is_none() && options.credentials.leader().is_none();
+                                identity.is_none() && options.credentials.leader().is_none();
                         }
 
-                        let slot = slot.or_else(|| max_unauthenticated.try_acquire_owned().ok());
-                        if proved.is_none() && slot.is_none() {
+                        let slot = slot.or_else(|| slots.try_acquire_owned().ok());
+                        if identity.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");
                         }
 
                         // A client with a certificate needs no slot after the handshake, and is never shed.
-                        session.slot = proved.is_none().then_some(Box::new((slot, entry)));
+                        session.slot = identity.is_none().then_some(Box::new((slot, entry)));
 
                         let tls = stream.get_ref().1;
                         session.connection.peer = Some(peer.ip());
                         session.connection.has_certificate = tls.peer_certificates().is_some();
 
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
-                        let stream = Closable::until(stream, lapse(proved.clone(), options.credentials));
-                        match options.store.filter(|_| is_store_stream) {
-                            Some(server) => {
-                                let user = proved.map(|proved| proved.user);
+                        let stream = Closable::until(stream, lapse(identity.clone(), options.credentials));
+                        match options.store {
+                            Some(server) if is_store_stream => {
+                                let user = identity.map(|identity| identity.user);
                                 serve_store_stream(&server, user, session.connection, stream).await
                             }
-                            None => {
-                                serve_proved(stream, proved, options.handler, options.stranger_time, session)
-                                    .await
+                            _ => {
+                                serve_proved(
+                                    stream,
+                                    identity,
+                                    options.handler,
+                                    options.stranger_time,
+                                    session,
+                                )
+                                .await
                             }
                         }
                     }
@@ -280,11 +286,11 @@ fn proved<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authe
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
-async fn lapse(proved: Option<Authenticated>, credentials: Store) {
-    let Some(proved) = proved else { return std::future::pending().await };
-    proved.until_invalid(&credentials).await;
+async fn lapse(identity: Option<Authenticated>, credentials: Store) {
+    let Some(identity) = identity else { return std::future::pending().await };
+    identity.until_invalid(&credentials).await;
     tokio::time::sleep(LAST_RESPONSES).await;
-    debug!(user = proved.user.name, "closed a connection because its certificate expired or was revoked");
+    debug!(user = identity.user.name, "closed a connection because its certificate expired or was revoked");
 }
 
 fn tls(
@@ -298,7 +304,9 @@ fn tls(
         .with_client_cert_verifier(Arc::new(certificates.clone()))
         .with_cert_resolver(Arc::new(credential.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.alpn_protocols.extend(with_store.then(|| protocol::ALPN.to_vec()));
+    if with_store {
+        config.alpn_protocols.push(protocol::ALPN.to_vec());
+    }
 
     Ok(config)
 }
@@ -333,8 +341,8 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
                 continue;
             };
 
-            let root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
-            spawn(serve(stream, move || root.then(User::root), handler.clone(), Session::default()));
+            let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
+            spawn(serve(stream, move || is_root.then(User::root), handler.clone(), Session::default()));
         }
     });
 
@@ -344,38 +352,38 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
 /// Serves authenticated clients without a time limit, and others for a limited time.
 async fn serve_proved<S>(
     stream: S,
-    proved: Option<Authenticated>,
+    identity: Option<Authenticated>,
     handler: Handler,
-    max_unauthenticated: Duration,
+    lifetime: Duration,
     mut session: Session,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let is_stranger = proved.is_none();
+    let is_unauthenticated = identity.is_none();
     let slot = session.slot.take();
     let authenticated = session.connection.authenticated.clone();
     let expired = async move {
-        if !is_stranger || tokio::time::timeout(max_unauthenticated, authenticated.notified()).await.is_ok() {
+        if !is_unauthenticated || tokio::time::timeout(lifetime, authenticated.notified()).await.is_ok() {
             drop(slot);
             std::future::pending::<()>().await;
         }
     };
 
     tokio::select! {
-        () = serve(stream, move || proved.as_ref()?.current_user(), handler, session) => {}
+        () = serve(stream, move || identity.as_ref()?.current_user(), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
         () = expired => {}
     }
 }
 
-/// Answers requests, checking their user at each. Closes the connection once it has had no request in flight for
+/// Handles requests, checking their user at each. Closes the connection once it has had no request in flight for
 /// the session's idle time, or at most three times as long.
 async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, session: Session)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let Session { connection, requests, idle, unread, .. } = session;
-    let is_known = user().is_some();
+    let is_authenticated = user().is_some();
     let mut is_closing = false;
     let mut seen = 0;
 
@@ -384,8 +392,8 @@ where
         request.extensions_mut().insert(connection.clone());
         let in_flight = counted.begin();
         let span = request_span::new(&request);
-        let answer = request_span::run(span, handler(user(), request));
-        async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
+        let response = request_span::run(span, handler(user(), request));
+        async move { Ok::<_, Infallible>(in_flight.until_end_of(response.await)) }
     });
 
     let mut builder = Builder::new(Streams { unread });
@@ -405,7 +413,7 @@ where
             Err(_) if requests.was_busy(&mut seen) => {}
             Err(_) if !std::mem::replace(&mut is_closing, true) => connection.as_mut().graceful_shutdown(),
             // The end of a response may still be buffered for a client that has paused.
-            Err(_) if is_known => {}
+            Err(_) if is_authenticated => {}
             Err(_) => return debug!("closed an idle connection"),
         }
     }

@@ -36,11 +36,11 @@ struct Writing {
 }
 
 /// Responds with a list: at once if it is short, and in chunks otherwise.
-pub async fn answer(form: Form, reading: PageReader) -> Reply {
-    let before = form.head(reading.model());
-    let mut writing = Writing { form, reading, before };
+pub async fn answer(form: Form, reader: PageReader) -> Reply {
+    let prefix = form.head(reader.model());
+    let mut writer = Writing { form, reading: reader, before: prefix };
 
-    let (mut next_chunk, mut has_more) = writing.next_chunk().await?;
+    let (mut next_chunk, mut has_more) = writer.next_chunk().await?;
     if !has_more {
         return Ok(http::text(200, "application/json", next_chunk));
     }
@@ -53,7 +53,7 @@ pub async fn answer(form: Form, reading: PageReader) -> Reply {
                 return;
             }
 
-            (next_chunk, has_more) = match writing.next_chunk().await {
+            (next_chunk, has_more) = match writer.next_chunk().await {
                 Ok(next) => next,
                 Err(error) => return debug!(%error, "a list response was interrupted"),
             };
@@ -80,6 +80,7 @@ impl Writing {
             }
         };
 
+        // Each item starts with a comma. In the first one, the document's head replaces it.
         if !text.is_empty() && self.before != "," {
             text.splice(..1, std::mem::replace(&mut self.before, ",".into()).into_bytes());
         }
@@ -159,14 +160,14 @@ mod tests {
             opener: Default::default(),
         };
 
-        let reading = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
-        let before = form.head(reading.model());
-        let mut writing = Writing { form, reading, before };
+        let reader = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
+        let prefix = form.head(reader.model());
+        let mut writer = Writing { form, reading: reader, before: prefix };
 
         let mut text = Vec::new();
         let mut longest = 0;
         loop {
-            let (next_chunk, has_more) = writing.next_chunk().await.unwrap();
+            let (next_chunk, has_more) = writer.next_chunk().await.unwrap();
             longest = longest.max(next_chunk.len());
             text.extend(next_chunk);
 

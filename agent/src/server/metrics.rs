@@ -27,7 +27,7 @@ pub async fn node_proxy(monitor: &Monitor, resource: &Resource, request: Request
     let node = resource.name.as_deref().and_then(|name| name.split(':').next()).unwrap_or("");
     let path = request.uri().path().trim_end_matches('/').splitn(7, '/').nth(6);
     match path.and_then(Report::at) {
-        Some(wanted) => report(monitor, node, wanted, request).await,
+        Some(requested) => report(monitor, node, requested, request).await,
         None => http::refuse(request, ApiError::NoSuchPath).await,
     }
 }
@@ -36,7 +36,7 @@ pub async fn node_proxy(monitor: &Monitor, resource: &Resource, request: Request
 pub async fn answer(
     monitor: &Monitor,
     objects: &Objects,
-    asked: Resource,
+    resource: Resource,
     request: Request<Incoming>,
 ) -> Reply {
     let query = Query::parse(request.uri().query());
@@ -44,16 +44,15 @@ pub async fn answer(
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
 
-    let kind = asked.kind;
-    let source = Resource { kind: if kind.namespaced { Pod::KIND } else { Node::KIND }, ..asked };
+    let kind = resource.kind;
+    let source = Resource { kind: if kind.namespaced { Pod::KIND } else { Node::KIND }, ..resource };
 
-    let mut sources = Vec::new();
-    if let Some(name) = &source.name {
-        sources.push(objects.get(resources::target(&source, name), Freshness::Any).await?);
+    let sources = if let Some(name) = &source.name {
+        vec![objects.get(resources::target(&source, name), Freshness::Any).await?]
     } else {
         let selection = resources::selection(objects, &source, &query).await?;
-        sources = PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.rest().await?;
-    }
+        PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.rest().await?
+    };
 
     let node_of = |object: &Object| {
         if kind.namespaced { Pod::of(object).spec().node_name().into() } else { object.name().into() }
@@ -82,8 +81,9 @@ fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
 
     if kind.namespaced {
         let containers = node.pods.get(source.uid())?.containers.iter();
-        item.0["containers"] =
-            containers.map(|(name, one)| json!({"name": name, "usage": usage(one.used)})).collect();
+        item.0["containers"] = containers
+            .map(|(name, container)| json!({"name": name, "usage": usage(container.used)}))
+            .collect();
         item.set(&["metadata", "namespace"], json!(source.namespace()));
     } else {
         item.0["usage"] = usage(node.used);

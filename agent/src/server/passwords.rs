@@ -37,7 +37,7 @@ static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_defaul
 /// Recently verified passwords.
 pub struct Passwords {
     checking: Semaphore,
-    /// By a hash of name, password and stored hash: another password is another entry.
+    /// When each entry expires, by a hash of name, password and stored hash. A changed password thus has no entry.
     right: Mutex<BTreeMap<[u8; 32], u64>>,
 }
 
@@ -58,7 +58,7 @@ fn is_right(password: &str, hash: &str) -> bool {
     hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
 }
 
-/// Name and password of a request; none without them. Some clients send empty ones.
+/// The name and password of a request. An empty name, which some clients send, counts as none.
 fn given(headers: &HeaderMap) -> Option<(String, String)> {
     let text = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, rest) = text.split_once(' ')?;
@@ -75,7 +75,8 @@ fn given(headers: &HeaderMap) -> Option<(String, String)> {
 
 /// The user that a failed login names, for the audit log. An unknown name may be a mistyped password.
 pub fn claimed_user(view: &View, headers: &HeaderMap) -> Option<User> {
-    Some(User::remote(find(view, &given(headers)?.0)?.name(), false))
+    let (name, _) = given(headers)?;
+    Some(User::remote(find(view, &name)?.name(), false))
 }
 
 /// The user name or password is wrong.
@@ -91,30 +92,30 @@ impl Passwords {
         let hash = stored.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
         let key: [u8; 32] = Sha256::digest(format!("{name}\0{password}\0{hash}")).into();
         if !self.was_right(&key) {
-            let _place = self.checking.acquire().await;
-            let right = password.len() <= LONGEST_PASSWORD
-                && clock::blocking(move || {
-                    let has_password = !matches!(hash.as_str(), "" | NO_PASSWORD);
-                    is_right(&password, if has_password { &hash } else { &DUMMY_HASH }) && has_password
-                })
-                .await
-                .unwrap_or(false);
-
-            if !right {
+            let _slot = self.checking.acquire().await;
+            if password.len() > LONGEST_PASSWORD {
                 return Err(BadCredentials);
             }
 
-            let mut known = self.right.lock();
-            known.retain(|_, until| *until > clock::millis());
-            known.insert(key, clock::millis() + TRUSTED_MS);
+            let check = clock::blocking(move || {
+                let has_password = !matches!(hash.as_str(), "" | NO_PASSWORD);
+                is_right(&password, if has_password { &hash } else { &DUMMY_HASH }) && has_password
+            });
+            if !check.await.unwrap_or(false) {
+                return Err(BadCredentials);
+            }
+
+            let mut verified = self.right.lock();
+            verified.retain(|_, until| *until > clock::millis());
+            verified.insert(key, clock::millis() + TRUSTED_MS);
         }
 
         Ok(Some(with_role(User::remote(&name, false), stored)))
     }
 
     fn was_right(&self, key: &[u8; 32]) -> bool {
-        let known = self.right.lock();
-        known.get(key).is_some_and(|until| *until > clock::millis())
+        let verified = self.right.lock();
+        verified.get(key).is_some_and(|until| *until > clock::millis())
     }
 }
 
@@ -160,7 +161,7 @@ pub fn owns(user: &User, repository: &str) -> bool {
 }
 
 /// `record` holds the owner's sharing settings.
-fn may(user: Option<&User>, repository: &str, record: Option<&Object>, right: Permission) -> bool {
+fn may(user: Option<&User>, repository: &str, record: Option<&Object>, permission: Permission) -> bool {
     let is_listed = |list: &str| {
         let names = record.map(|record| record.list(list)).unwrap_or_default();
         user.is_some_and(|user| names.iter().any(|name| name == user.name.as_str()))
@@ -169,14 +170,14 @@ fn may(user: Option<&User>, repository: &str, record: Option<&Object>, right: Pe
 
     user.is_some_and(|user| owns(user, repository))
         || is_listed("/spec/writers")
-        || (right == Permission::Read && (is_public || is_listed("/spec/readers")))
+        || (permission == Permission::Read && (is_public || is_listed("/spec/readers")))
 }
 
 /// Whether a user, or an anonymous client, has this permission.
-pub fn allows(view: &View, user: Option<&User>, repository: &str, right: Permission) -> bool {
+pub fn allows(view: &View, user: Option<&User>, repository: &str, permission: Permission) -> bool {
     let kind = typed::Repository::KIND;
     let entry = view.get(keys::object(kind, "", &record_name(repository)).as_bytes());
-    may(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), right)
+    may(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), permission)
 }
 
 #[cfg(test)]
@@ -228,7 +229,7 @@ mod tests {
     fn a_repository_is_accessible_to_its_owner_and_those_it_is_shared_with() {
         let user = |name: &str| User::remote(name, false);
         let record = Object(json!({"spec": {"readers": ["bob"], "writers": ["eve"]}}));
-        let can = |name: &str, right| may(Some(&user(name)), "jane/app", Some(&record), right);
+        let can = |name: &str, permission| may(Some(&user(name)), "jane/app", Some(&record), permission);
         assert!(
             can("jane", Permission::Write) && can("eve", Permission::Write) && can("eve", Permission::Read)
         );
@@ -244,7 +245,10 @@ mod tests {
             !may(None, "jane/app", Some(&public), Permission::Write)
                 && !may(None, "jane/app", None, Permission::Read)
         );
-        assert!(!may(Some(&user("jane")), "jane", None, Permission::Write), "it is below nobody's name");
+        assert!(
+            !may(Some(&user("jane")), "jane", None, Permission::Write),
+            "a name without a prefix has no owner"
+        );
         assert!(may(Some(&User::root()), "nginx", None, Permission::Write));
     }
 }

@@ -73,14 +73,16 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
 
 fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
-    let (within, plural) = match rest {
+    let (review_namespace, plural) = match rest {
         ["namespaces", namespace, plural] => (Some(*namespace), *plural),
         [plural] => (None, *plural),
         _ => (None, ""),
     };
 
-    if let Some(kind) = reviews.find(|kind| kind.plural == plural && kind.namespaced == within.is_some()) {
-        return Ok(Route::Review(kind, within.unwrap_or("").into()));
+    if let Some(kind) =
+        reviews.find(|kind| kind.plural == plural && kind.namespaced == review_namespace.is_some())
+    {
+        return Ok(Route::Review(kind, review_namespace.unwrap_or("").into()));
     }
 
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
@@ -187,8 +189,14 @@ mod tests {
     fn named(path: &str) -> String {
         let text = |part: Option<String>| part.unwrap_or_else(|| "-".into());
         match parse(path, &Kind::by_path) {
-            Ok(Route::Resource(r)) => {
-                format!("{} {} {} {}", r.kind.kind, text(r.namespace), text(r.name), text(r.subresource))
+            Ok(Route::Resource(resource)) => {
+                format!(
+                    "{} {} {} {}",
+                    resource.kind.kind,
+                    text(resource.namespace),
+                    text(resource.name),
+                    text(resource.subresource)
+                )
             }
             _ => "nothing".into(),
         }

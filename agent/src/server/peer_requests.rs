@@ -74,8 +74,8 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
             Incoming::Join { request, supported, mut send } => {
                 let peers = peers.clone();
                 let handler = async move {
-                    let answer = leader_requests::admit(&peers.keyring, &request, supported).await;
-                    let _ = wire::write_frame(&mut send, &answer).await;
+                    let response = leader_requests::admit(&peers.keyring, &request, supported).await;
+                    let _ = wire::write_frame(&mut send, &response).await;
                     let _ = send.finish();
                     let _ = send.stopped().await;
                 };
@@ -110,7 +110,7 @@ async fn answer(
     let response = match request {
         Request::Propose(bytes) => propose(cluster, from, &bytes).await,
         Request::Forward => return forwarded(cluster, from, send, receive).await,
-        Request::Exchange(known) => exchange(&peers.gossip, known).await,
+        Request::Exchange(state) => exchange(&peers.gossip, state).await,
         // The sender distinguishes only alive and dead. A node whose agent is stopped, as during an upgrade,
         // counts as alive.
         Request::Probe { node } => match cluster.roster.get(NodeId(node)) {
@@ -138,7 +138,7 @@ async fn answer(
         | Request::Enrol(_)
         | Request::SetRecovery { .. }) => leader_requests::handle(&peers.keyring, from, request).await,
         Request::Survey => match recovery::survey::own(&peers.recovery).await {
-            Some(own) => Response::Survey(serde_json::to_vec(&own).unwrap_or_default()),
+            Some(report) => Response::Survey(serde_json::to_vec(&report).unwrap_or_default()),
             None => Response::Refused("the store has stopped".into()),
         },
         Request::Recover { lost } => recovery::survey::handle_order(&peers.recovery, &lost).await,
@@ -252,10 +252,10 @@ async fn propose(cluster: &Cluster, from: NodeId, bytes: &[u8]) -> Response {
 /// Proposes the commands on the stream, and sends each outcome as soon as it is known.
 async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, mut receive: RecvStream) {
     let (settled, mut outcomes) = mpsc::unbounded_channel::<Settled>();
-    let owned = cluster.clone();
+    let shared_cluster = cluster.clone();
     let reading = spawn(async move {
         while let Ok(Forwarded { id, command }) = wire::read_frame(&mut receive).await {
-            let cluster = owned.clone();
+            let cluster = shared_cluster.clone();
             let settled = settled.clone();
             spawn(async move {
                 let outcome = match propose(&cluster, from, &command).await {
@@ -285,11 +285,11 @@ async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, m
     reading.abort();
 }
 
-async fn exchange(gossip: &mpsc::UnboundedSender<GossipRequest>, known: Vec<u8>) -> Response {
-    let (reply, knowledge) = oneshot::channel();
+async fn exchange(gossip: &mpsc::UnboundedSender<GossipRequest>, peer_state: Vec<u8>) -> Response {
+    let (reply, local_state) = oneshot::channel();
     let _ = gossip.send(GossipRequest::State(reply));
-    let _ = gossip.send(GossipRequest::Input(membership::Input::Exchange(known)));
-    knowledge.await.map_or(Response::Refused("gossip has stopped".into()), Response::Exchanged)
+    let _ = gossip.send(GossipRequest::Input(membership::Input::Exchange(peer_state)));
+    local_state.await.map_or(Response::Refused("gossip has stopped".into()), Response::Exchanged)
 }
 
 async fn send_blob(images: &Images, digest: &str, mut send: SendStream) {
@@ -337,20 +337,15 @@ fn may_forward(sender: Option<&Member>, transaction: &Transaction) -> bool {
             return matches!(op, Op::PutFor { seconds, .. } if u64::from(*seconds) <= timing::TOKEN_LIFETIME.as_secs());
         }
 
-        let Some(value) = value.filter(|_| key.0.starts_with(roster::PREFIX.as_bytes())) else {
-            return true;
-        };
+        let is_member_record = key.0.starts_with(roster::PREFIX.as_bytes());
+        let (true, Some(value)) = (is_member_record, value) else { return true };
 
         let record = serde_json::from_slice::<Member>(&value.0).ok();
         let (Some(sender), Some(record)) = (sender, record) else { return false };
 
-        *key.0 == *roster::key(&sender.name).as_bytes()
-            && Member {
-                seal_key: sender.seal_key.clone(),
-                versions: sender.versions,
-                address: sender.address,
-                ..record
-            } == *sender
+        let is_own_key = *key.0 == *roster::key(&sender.name).as_bytes();
+        let without_allowed_changes = Member { seal_key: sender.seal_key.clone(), versions: sender.versions, address: sender.address, ..record };
+        is_own_key && without_allowed_changes == *sender
     })
 }
 
@@ -383,13 +378,13 @@ mod tests {
         let b = member("b", 2);
 
         let address = ([10, 0, 0, 9], 7443).into();
-        let said = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
-        assert!(may_forward(Some(&a), &put(&said, "a")));
-        assert!(!may_forward(Some(&b), &put(&said, "a")));
-        assert!(!may_forward(Some(&a), &put(&said, "b")));
+        let updated = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
+        assert!(may_forward(Some(&a), &put(&updated, "a")));
+        assert!(!may_forward(Some(&b), &put(&updated, "a")));
+        assert!(!may_forward(Some(&a), &put(&updated, "b")));
 
-        assert!(!may_forward(Some(&a), &put(&Member { key: "ef".into(), ..said.clone() }, "a")));
-        assert!(!may_forward(None, &put(&said, "a")));
+        assert!(!may_forward(Some(&a), &put(&Member { key: "ef".into(), ..updated.clone() }, "a")));
+        assert!(!may_forward(None, &put(&updated, "a")));
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().put("m/a", b"rubbish").build()));
         assert!(may_forward(Some(&a), &TransactionBuilder::new().delete("m/b").build()));
     }
@@ -399,7 +394,7 @@ mod tests {
         let peer = NodeId(7);
         for ok in [true, false] {
             assert!(
-                matches!(delivery_input(peer, Class::Bulk, ok), Input::SnapshotSent { peer: NodeId(7), ok: said } if said == ok)
+                matches!(delivery_input(peer, Class::Bulk, ok), Input::SnapshotSent { peer: NodeId(7), ok: reported } if reported == ok)
             );
         }
 

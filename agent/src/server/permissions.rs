@@ -45,7 +45,7 @@ pub struct Asked {
 
 impl Asked {
     pub fn new(method: &Method, path: &str, route: Option<&Route>, query: &Query) -> Asked {
-        let selected = match (route, query.get("fieldSelector")) {
+        let selector = match (route, query.get("fieldSelector")) {
             (Some(Route::Resource(resource)), Some(text)) => FieldSelector::parse(resource.kind, text).ok(),
             _ => None,
         };
@@ -57,7 +57,7 @@ impl Asked {
             is_remote_watch: query
                 .all("watch")
                 .any(|value| value != "0" && !value.eq_ignore_ascii_case("false")),
-            selected: selected.as_ref().and_then(|fields| fields.wants("metadata.name")).unwrap_or("").into(),
+            selected: selector.as_ref().and_then(|fields| fields.wants("metadata.name")).unwrap_or("").into(),
         }
     }
 
@@ -97,11 +97,11 @@ impl Asked {
 
     /// The verb and resource for metrics. They come from fixed tables, whatever the client sends.
     pub fn labels(&self, route: Option<&Route>) -> [String; 2] {
-        match self.permissions(route).first().filter(|wanted| wanted.path.is_none()) {
-            Some(wanted) if matches!(route, Some(Route::Aggregated(_))) => {
-                [wanted.verb.into(), "aggregated".into()]
+        match self.permissions(route).first().filter(|permission| permission.path.is_none()) {
+            Some(permission) if matches!(route, Some(Route::Aggregated(_))) => {
+                [permission.verb.into(), "aggregated".into()]
             }
-            Some(wanted) => [wanted.verb.into(), wanted.full_resource()],
+            Some(permission) => [permission.verb.into(), permission.full_resource()],
             None => [self.verb().into(), String::new()],
         }
     }
@@ -130,8 +130,11 @@ impl Asked {
         };
 
         // A binding in a namespace also applies to the Namespace object.
-        let own = resource.name.as_deref().filter(|_| resource.kind.id() == api::typed::Namespace::ID);
-        let namespace = resource.namespace.as_deref().or(own).unwrap_or("");
+        let namespace = match &resource.namespace {
+            Some(namespace) => namespace,
+            None if resource.kind.id() == api::typed::Namespace::ID => resource.name.as_deref().unwrap_or(""),
+            None => "",
+        };
 
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
     }
@@ -144,9 +147,9 @@ impl Asked {
             (verb, _) => verb,
         };
 
-        let whole = Attributes::resource(verb, &remote.group, &remote.resource)
+        let attributes = Attributes::resource(verb, &remote.group, &remote.resource)
             .named(&remote.namespace, &remote.name);
-        Attributes { subresource: &remote.subresource, ..whole }
+        Attributes { subresource: &remote.subresource, ..attributes }
     }
 
     /// A request that matches no endpoint requires every permission.
@@ -161,7 +164,7 @@ impl Asked {
 }
 
 fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
-    let own = |verb, resource| Attributes::resource(verb, OWN, resource);
+    let skein = |verb, resource| Attributes::resource(verb, OWN, resource);
     let core =
         |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
 
@@ -180,78 +183,78 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         | Endpoint::PlanBuild
         | Endpoint::SearchBackups => Attributes::everything(),
 
-        Endpoint::ClusterStatus | Endpoint::History => own("get", "cluster/status"),
+        Endpoint::ClusterStatus | Endpoint::History => skein("get", "cluster/status"),
         // The result names pods, volumes and images of all namespaces.
         Endpoint::Failover => {
             return vec![
-                own("get", "cluster/status"),
-                own("list", "images"),
+                skein("get", "cluster/status"),
+                skein("list", "images"),
                 core("list", "nodes", "", ""),
                 core("list", "pods", "", ""),
                 core("list", "persistentvolumes", "", ""),
             ];
         }
         // These start pods or send packets.
-        Endpoint::Doctor | Endpoint::CheckNetwork | Endpoint::Locate(_) => own("create", "cluster/checks"),
-        Endpoint::Subnets => own("get", "cluster/network"),
-        Endpoint::CreateJoinToken => own("create", "cluster/jointokens"),
-        Endpoint::SetVoters => own("update", "cluster/voters"),
-        Endpoint::SetTimeoutFactor => own("update", "cluster/timeout-factor"),
-        Endpoint::GetApiAddress => own("get", "cluster/apiaddress"),
-        Endpoint::SetApiAddress => own("update", "cluster/apiaddress"),
-        Endpoint::GetEncryption => own("get", "cluster/encryption"),
-        Endpoint::SetEncryption => own("update", "cluster/encryption"),
-        Endpoint::GetRebalancing | Endpoint::PreviewRebalance => own("get", "cluster/rebalancing"),
-        Endpoint::SetRebalancing => own("update", "cluster/rebalancing"),
-        Endpoint::Rebalance => own("create", "cluster/rebalancing"),
-        Endpoint::Recover | Endpoint::ConfirmDead => own("create", "cluster/recovery"),
+        Endpoint::Doctor | Endpoint::CheckNetwork | Endpoint::Locate(_) => skein("create", "cluster/checks"),
+        Endpoint::Subnets => skein("get", "cluster/network"),
+        Endpoint::CreateJoinToken => skein("create", "cluster/jointokens"),
+        Endpoint::SetVoters => skein("update", "cluster/voters"),
+        Endpoint::SetTimeoutFactor => skein("update", "cluster/timeout-factor"),
+        Endpoint::GetApiAddress => skein("get", "cluster/apiaddress"),
+        Endpoint::SetApiAddress => skein("update", "cluster/apiaddress"),
+        Endpoint::GetEncryption => skein("get", "cluster/encryption"),
+        Endpoint::SetEncryption => skein("update", "cluster/encryption"),
+        Endpoint::GetRebalancing | Endpoint::PreviewRebalance => skein("get", "cluster/rebalancing"),
+        Endpoint::SetRebalancing => skein("update", "cluster/rebalancing"),
+        Endpoint::Rebalance => skein("create", "cluster/rebalancing"),
+        Endpoint::Recover | Endpoint::ConfirmDead => skein("create", "cluster/recovery"),
 
         Endpoint::NodeUsage(name) => core("get", "nodes/stats", "", name),
-        Endpoint::LastCopies(_) => own("list", "images"),
-        Endpoint::CopyImages(_) => own("update", "images"),
+        Endpoint::LastCopies(_) => skein("list", "images"),
+        Endpoint::CopyImages(_) => skein("update", "images"),
         Endpoint::RemoveNode(name) => core("delete", "nodes", "", name),
 
-        Endpoint::ListDrills => own("list", "drills"),
-        Endpoint::StartDrill => own("create", "drills"),
-        Endpoint::StopAllDrills => own("delete", "drills"),
-        Endpoint::StopDrill(node) => own("delete", "drills").named("", node),
-        Endpoint::SetDrillSettings => own("update", "cluster/drillsettings"),
+        Endpoint::ListDrills => skein("list", "drills"),
+        Endpoint::StartDrill => skein("create", "drills"),
+        Endpoint::StopAllDrills => skein("delete", "drills"),
+        Endpoint::StopDrill(node) => skein("delete", "drills").named("", node),
+        Endpoint::SetDrillSettings => skein("update", "cluster/drillsettings"),
 
         // Not `get`: a role that may read everything must not download the cluster's whole state.
-        Endpoint::DownloadSnapshot => own("create", "cluster/backups"),
-        Endpoint::GetSnapshotSchedule => own("get", "cluster/backupschedule"),
-        Endpoint::SetSnapshotSchedule => own("update", "cluster/backupschedule"),
-        Endpoint::BackupStatus | Endpoint::ListBackups => own("list", "backups"),
+        Endpoint::DownloadSnapshot => skein("create", "cluster/backups"),
+        Endpoint::GetSnapshotSchedule => skein("get", "cluster/backupschedule"),
+        Endpoint::SetSnapshotSchedule => skein("update", "cluster/backupschedule"),
+        Endpoint::BackupStatus | Endpoint::ListBackups => skein("list", "backups"),
         // Whoever chooses the repository gets all data and keys.
         Endpoint::ConfigureBackups | Endpoint::DisableBackups => Attributes::everything(),
-        Endpoint::CreateBackup => own("create", "backups"),
-        Endpoint::InspectBackup(id) => own("get", "backups").named("", id),
-        Endpoint::RemoveBackup(id) => own("delete", "backups").named("", id),
-        Endpoint::RestoreVolumes => own("create", "backups/restore"),
+        Endpoint::CreateBackup => skein("create", "backups"),
+        Endpoint::InspectBackup(id) => skein("get", "backups").named("", id),
+        Endpoint::RemoveBackup(id) => skein("delete", "backups").named("", id),
+        Endpoint::RestoreVolumes => skein("create", "backups/restore"),
 
         // Whoever holds the credential acts as that user.
         Endpoint::CreateUserCredential(user) => {
             return vec![
-                own("create", "users/credentials").named("", user),
+                skein("create", "users/credentials").named("", user),
                 core("impersonate", "users", "", user),
             ];
         }
-        Endpoint::ListCredentials => own("list", "credentials"),
-        Endpoint::RevokeCredential(id) => own("delete", "credentials").named("", id),
-        Endpoint::AddUser => own("create", "users"),
-        Endpoint::SetPassword(user) => own("update", "users").named("", user),
+        Endpoint::ListCredentials => skein("list", "credentials"),
+        Endpoint::RevokeCredential(id) => skein("delete", "credentials").named("", id),
+        Endpoint::AddUser => skein("create", "users"),
+        Endpoint::SetPassword(user) => skein("update", "users").named("", user),
 
         Endpoint::RegistryInfo => Attributes::url("get", "/skein/v1/registry"),
-        Endpoint::ShareRepository(_) => own("update", "repositories"),
-        Endpoint::LoadImages => own("create", "images"),
-        Endpoint::RemoveImage => own("delete", "images"),
-        Endpoint::InspectImage | Endpoint::Mirrors => own("get", "images"),
-        Endpoint::SaveImages => own("create", "images/save"),
-        Endpoint::Login => own("create", "images/login"),
-        Endpoint::PullImage => own("create", "images/pull"),
-        Endpoint::PushImage => own("create", "images/push"),
-        Endpoint::TagImage => own("create", "images/tag"),
-        Endpoint::PruneBuildCache => own("delete", "images/buildcache"),
+        Endpoint::ShareRepository(_) => skein("update", "repositories"),
+        Endpoint::LoadImages => skein("create", "images"),
+        Endpoint::RemoveImage => skein("delete", "images"),
+        Endpoint::InspectImage | Endpoint::Mirrors => skein("get", "images"),
+        Endpoint::SaveImages => skein("create", "images/save"),
+        Endpoint::Login => skein("create", "images/login"),
+        Endpoint::PullImage => skein("create", "images/pull"),
+        Endpoint::PushImage => skein("create", "images/push"),
+        Endpoint::TagImage => skein("create", "images/tag"),
+        Endpoint::PruneBuildCache => skein("delete", "images/buildcache"),
 
         // The handler also requires `create` on the claims of new volumes.
         Endpoint::CreateContainer(namespace) => core("create", "pods", namespace, ""),
@@ -259,7 +262,7 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
             core("get", "pods", namespace, pod)
         }
         Endpoint::CommitContainer(namespace, pod) => {
-            return vec![core("create", "pods/exec", namespace, pod), own("create", "images")];
+            return vec![core("create", "pods/exec", namespace, pod), skein("create", "images")];
         }
         Endpoint::RenameContainer(namespace, pod)
         | Endpoint::StartContainer(namespace, pod)
@@ -288,14 +291,14 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         }
         Endpoint::CreateVolume(namespace) => core("create", CLAIMS, namespace, ""),
         Endpoint::InspectVolume(namespace, claim) => core("get", CLAIMS, namespace, claim),
-        Endpoint::ListVolumeMoves => own("list", "volumemoves"),
-        Endpoint::StartVolumeMove => own("create", "volumemoves"),
-        Endpoint::GetVolumeMove(id) => own("get", "volumemoves").named("", id),
-        Endpoint::CancelVolumeMove(id) => own("delete", "volumemoves").named("", id),
+        Endpoint::ListVolumeMoves => skein("list", "volumemoves"),
+        Endpoint::StartVolumeMove => skein("create", "volumemoves"),
+        Endpoint::GetVolumeMove(id) => skein("get", "volumemoves").named("", id),
+        Endpoint::CancelVolumeMove(id) => skein("delete", "volumemoves").named("", id),
 
-        Endpoint::ListNetworks => own("list", "networks"),
-        Endpoint::CreateNetwork => own("create", "networks"),
-        Endpoint::InspectNetwork => return vec![own("list", "networks"), core("list", "pods", "", "")],
+        Endpoint::ListNetworks => skein("list", "networks"),
+        Endpoint::CreateNetwork => skein("create", "networks"),
+        Endpoint::InspectNetwork => return vec![skein("list", "networks"), core("list", "pods", "", "")],
 
         // The handlers of these removals and prunes also require `delete` on each object.
         Endpoint::RemoveVolume(namespace, claim) => {
@@ -304,9 +307,11 @@ fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
         Endpoint::PruneVolumes(namespace) => {
             return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
         }
-        Endpoint::RemoveNetwork | Endpoint::PruneNetworks => own("list", "networks"),
+        Endpoint::RemoveNetwork | Endpoint::PruneNetworks => skein("list", "networks"),
         Endpoint::PruneContainers(namespace) => core("list", "pods", namespace, ""),
-        Endpoint::PruneImages => return with_users(&[own("list", "images"), own("delete", "images")], ""),
+        Endpoint::PruneImages => {
+            return with_users(&[skein("list", "images"), skein("delete", "images")], "");
+        }
     }]
 }
 
@@ -338,9 +343,9 @@ mod tests {
             let (method, uri) = request.split_once(' ').unwrap();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let route = path::parse(path, &api::Kind::by_path).unwrap();
-            let asked = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
+            let info = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
 
-            let found = asked.permissions(Some(&route))[0];
+            let found = info.permissions(Some(&route))[0];
             assert_eq!(
                 format!("{} {} {} {}", found.verb, found.full_resource(), found.namespace, found.name),
                 expected

@@ -32,7 +32,7 @@ use crate::pods::pods;
 pub use ending::splice;
 pub(crate) use exec::exec_or_attach;
 pub(crate) use forward::forward;
-pub(crate) use frames::{attach, copy, exec, forward as own_forward, log as own_log};
+pub(crate) use frames::{attach, copy, exec, forward as framed_forward, log as framed_log};
 pub use frames::{read_frame, write_frame};
 pub(crate) use logs::{Source, log, serve_log};
 
@@ -57,8 +57,8 @@ pub(crate) async fn place(
     name: &str,
     container: Option<&str>,
 ) -> Result<Place, ApiError> {
-    let (pod, place) = find(objects, namespace, name).await?;
-    Ok(Place { container: choose(&pod, container)?, ..place })
+    let (pod, location) = find(objects, namespace, name).await?;
+    Ok(Place { container: choose(&pod, container)?, ..location })
 }
 
 /// Finds a pod without selecting a container.
@@ -81,22 +81,23 @@ async fn find_in(
         return Err(ApiError::BadRequest(format!("pod {name} does not have a host assigned")));
     }
 
-    let place = Place { uid: pod.uid().into(), container: String::new(), node };
-    Ok((pod, place))
+    let location = Place { uid: pod.uid().into(), container: String::new(), node };
+    Ok((pod, location))
 }
 
-fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
+fn choose(pod: &Object, requested: Option<&str>) -> Result<String, ApiError> {
     let names: Vec<&str> = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
         .iter()
         .flat_map(|list| pod.list(list))
-        .filter_map(|c| c["name"].as_str())
+        .filter_map(|container| container["name"].as_str())
         .collect();
 
-    let main: Vec<&str> = pod.list("/spec/containers").iter().filter_map(|c| c["name"].as_str()).collect();
-    match (wanted, main.as_slice()) {
-        (Some(wanted), _) if names.contains(&wanted) => Ok(wanted.into()),
-        (Some(wanted), _) => {
-            Err(ApiError::BadRequest(format!("container {wanted} is not valid for pod {}", pod.name())))
+    let main: Vec<&str> =
+        pod.list("/spec/containers").iter().filter_map(|container| container["name"].as_str()).collect();
+    match (requested, main.as_slice()) {
+        (Some(requested), _) if names.contains(&requested) => Ok(requested.into()),
+        (Some(requested), _) => {
+            Err(ApiError::BadRequest(format!("container {requested} is not valid for pod {}", pod.name())))
         }
         (None, [only]) => Ok((*only).into()),
         (None, _) => Err(ApiError::BadRequest(format!(
@@ -107,13 +108,14 @@ fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
     }
 }
 
-pub(crate) fn node_of(roster: &Roster, place: &Place) -> Result<raft_store::NodeId, ApiError> {
-    let member = roster.by_name(&place.node);
+pub(crate) fn node_of(roster: &Roster, location: &Place) -> Result<raft_store::NodeId, ApiError> {
+    let member = roster.by_name(&location.node);
     member.map(|member| member.node_id()).ok_or_else(|| {
-        ApiError::Unavailable(format!("node {} is no longer a member of the cluster", place.node))
+        ApiError::Unavailable(format!("node {} is no longer a member of the cluster", location.node))
     })
 }
 
+/// Reads the response with which the pod's node accepts or refuses a stream.
 async fn check(receive: &mut RecvStream) -> Result<(), ApiError> {
     match wire::read_frame::<Response>(receive).await {
         Ok(Response::Done) => Ok(()),

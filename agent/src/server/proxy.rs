@@ -54,46 +54,46 @@ impl Wanted<'_> {
 /// Any method, and everything below `/proxy`.
 pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request<Incoming>) -> Reply {
     let name = resource.name.as_deref().unwrap_or("");
-    let wanted = Wanted::parse(name).ok_or_else(|| {
+    let proxy_target = Wanted::parse(name).ok_or_else(|| {
         ApiError::BadRequest(format!("\"{name}\" is not [SCHEME:]NAME[:PORT] with scheme http or https"))
     })?;
     let target = Target {
         kind: resource.kind,
         namespace: resource.namespace.as_deref().unwrap_or(""),
-        name: wanted.name,
+        name: proxy_target.name,
     };
 
     let object = objects.get(target, Freshness::Linearizable).await?;
-    let (host, port) = place(&object, wanted.port)?;
+    let (host, port) = place(&object, proxy_target.port)?;
 
     if let Some(location) = with_slash(&request) {
-        let mut moved = http::plain(301, "");
-        moved.headers_mut().insert(LOCATION, location);
-        return Ok(moved);
+        let mut redirect = http::plain(301, "");
+        redirect.headers_mut().insert(LOCATION, location);
+        return Ok(redirect);
     }
 
     let connecting = tokio::time::timeout(DIAL_TIMEOUT.get(), TcpStream::connect((host, port))).await;
     let unavailable = |error: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("error trying to reach {host}:{port} of {name}: {error}"))
     };
-    let stream = connecting.map_err(|late| unavailable(&late))?.map_err(|error| unavailable(&error))?;
-    let stream: Box<dyn Stream> = if wanted.tls {
+    let stream = connecting.map_err(|elapsed| unavailable(&elapsed))?.map_err(|error| unavailable(&error))?;
+    let stream: Box<dyn Stream> = if proxy_target.tls {
         Box::new(tls::over(stream, host).await.map_err(|error| unavailable(&error))?)
     } else {
         Box::new(stream)
     };
 
     let prefix = below(&mut request, host)?;
-    let mut answer = relay(stream, request).await.map_err(|error| unavailable(&error))?;
+    let mut response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
 
     // A redirect within the same server is rewritten to go through the proxy.
-    let moved =
-        answer.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
-    if let Some(Ok(moved)) = moved.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
-        answer.headers_mut().insert(LOCATION, moved);
+    let redirect =
+        response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
+    if let Some(Ok(redirect)) = redirect.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
+        response.headers_mut().insert(LOCATION, redirect);
     }
 
-    let (mut head, mut body) = answer.into_parts();
+    let (mut head, mut body) = response.into_parts();
     let is_page =
         head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
     let is_whole = head.status != StatusCode::PARTIAL_CONTENT && !head.headers.contains_key(CONTENT_ENCODING);
@@ -102,25 +102,28 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         head.headers.remove(CONTENT_LENGTH);
     }
 
-    let (pieces, taken) = http::chunks(4);
-    let break_off = taken.breaker();
+    let (sender, chunks) = http::chunks(4);
+    let abort = chunks.breaker();
     spawn(async move {
         while let Some(frame) = body.frame().await {
-            let Ok(frame) = frame else { return break_off() };
+            let Ok(frame) = frame else { return abort() };
             let Ok(bytes) = frame.into_data() else { continue };
 
-            let bytes = links.as_mut().map_or(bytes.clone(), |links| links.rewrite(&bytes).into());
-            if pieces.send(bytes).await.is_err() {
+            let bytes = match &mut links {
+                Some(links) => links.rewrite(&bytes).into(),
+                None => bytes,
+            };
+            if sender.send(bytes).await.is_err() {
                 return;
             }
         }
 
         if let Some(links) = links {
-            let _ = pieces.send(links.finish().into()).await;
+            let _ = sender.send(links.finish().into()).await;
         }
     });
 
-    Ok(hyper::Response::from_parts(head, taken.boxed()))
+    Ok(hyper::Response::from_parts(head, chunks.boxed()))
 }
 
 /// Where to redirect a read of `.../proxy`, so that the page's relative links stay below the proxy.
@@ -158,8 +161,8 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
         headers.remove(ACCEPT_ENCODING);
     }
 
-    for own in ["authorization", "keep-alive", "te", "proxy-connection"] {
-        headers.remove(HeaderName::from_static(own));
+    for name in ["authorization", "keep-alive", "te", "proxy-connection"] {
+        headers.remove(HeaderName::from_static(name));
     }
 
     Ok(prefix)
@@ -181,8 +184,8 @@ fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError>
     };
 
     let field = if is_service { "port" } else { "containerPort" };
-    let named = ports.iter().find(|known| port.is_empty() || known["name"] == port);
-    let number = named.and_then(|known| known[field].as_u64()).or_else(|| port.parse().ok());
+    let named = ports.iter().find(|declared| port.is_empty() || declared["name"] == port);
+    let number = named.and_then(|declared| declared[field].as_u64()).or_else(|| port.parse().ok());
     let number = number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0);
 
     let address = if is_service { object.text("/spec/clusterIP") } else { object.text("/status/podIP") };
@@ -204,11 +207,11 @@ mod tests {
 
     #[test]
     fn names_and_paths_select_the_target() {
-        let wanted = |text| Wanted::parse(text).map(|wanted| (wanted.tls, wanted.name, wanted.port));
-        assert_eq!(wanted("a"), Some((false, "a", "")));
-        assert_eq!(wanted("a:web"), Some((false, "a", "web")));
-        assert_eq!(wanted("https:a:443"), Some((true, "a", "443")));
-        assert_eq!((wanted("ftp:a:1"), wanted("a:b:c:d")), (None, None));
+        let parse = |text| Wanted::parse(text).map(|parse| (parse.tls, parse.name, parse.port));
+        assert_eq!(parse("a"), Some((false, "a", "")));
+        assert_eq!(parse("a:web"), Some((false, "a", "web")));
+        assert_eq!(parse("https:a:443"), Some((true, "a", "443")));
+        assert_eq!((parse("ftp:a:1"), parse("a:b:c:d")), (None, None));
 
         let prefix = "/api/v1/namespaces/n/pods/p/proxy";
         assert_eq!(split(&format!("{prefix}/a/b")), (prefix, "a/b"));

@@ -11,12 +11,8 @@ use crate::objects::guards::Repositories;
 
 impl Repositories for Passwords {
     fn is_readable(&self, view: &View, user: &User, repository: &str) -> bool {
-        passwords::allows(
-            view,
-            Some(&passwords::in_registry(view, user.clone())),
-            repository,
-            Permission::Read,
-        )
+        let user = passwords::in_registry(view, user.clone());
+        passwords::allows(view, Some(&user), repository, Permission::Read)
     }
 
     fn user<'a>(&'a self, view: &'a View, key: &'a Key) -> BoxFuture<'a, Option<User>> {

@@ -12,20 +12,22 @@ use crate::timing;
 pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle, path: &str, query: Option<&str>) -> Answer {
     let checks_clock = !query.is_some_and(|query| query.split('&').any(|pair| pair == "exclude=clock"));
     let problem = if path == "/readyz" { problem(cluster, lifecycle, checks_clock).await } else { None };
-    let mut answer = match problem {
+    let mut response = match problem {
         None => http::plain(200, "ok"),
         Some(problem) => http::plain(503, &format!("not ready: {problem}\n")),
     };
 
-    if !answer.status().is_success() && lifecycle.is_removed() {
-        http::set_reason(&mut answer, Reason::NodeRemoved);
+    if !response.status().is_success() && lifecycle.is_removed() {
+        http::set_reason(&mut response, Reason::NodeRemoved);
     }
 
     // Doctor compares clocks by this header, and hyper's own stands still after the clock was set back.
     let now = crate::clock::wall().strftime("%a, %d %b %Y %T GMT").to_string();
-    answer.headers_mut().extend(now.parse().ok().map(|now| (DATE, now)));
+    if let Ok(now) = now.parse() {
+        response.headers_mut().insert(DATE, now);
+    }
 
-    answer
+    response
 }
 
 async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -> Option<String> {
@@ -40,5 +42,8 @@ async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -
     }
 
     let read = tokio::time::timeout(timing::READINESS.get(), cluster.store.linearizable()).await;
-    (!matches!(read, Ok(Some(_)))).then(|| "this node cannot reach a quorum".into())
+    match read {
+        Ok(Some(_)) => None,
+        _ => Some("this node cannot reach a quorum".into()),
+    }
 }

@@ -69,11 +69,11 @@ struct RegistryRequest<'a> {
 /// Listens as soon as the port is free, until the process ends.
 pub async fn run(registry: Arc<Registry>, credential: Credential) {
     let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT);
-    let mut is_told = false;
+    let mut has_warned = false;
     let listener = loop {
         match listen::bind(address).await {
             Ok(listener) => break listener,
-            Err(error) if !std::mem::replace(&mut is_told, true) => {
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
                 warn!(%error, "this node does not serve the registry until its port is free; other nodes are not affected");
             }
             Err(_) => {}
@@ -82,8 +82,8 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
         tokio::time::sleep(RETRY).await;
     };
 
-    let owned = registry.clone();
-    let handler: Handler = Arc::new(move |user, request| Box::pin(answer(owned.clone(), user, request)));
+    let shared = registry.clone();
+    let handler: Handler = Arc::new(move |user, request| Box::pin(answer(shared.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
     let options = ListenerOptions::of_registry(handler, registry.images.cluster.store.clone());
     if let Err(error) = listen::https(listener, ca, &credential, options) {
@@ -91,18 +91,22 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
     }
 }
 
-/// Handles one request. `proved` is the user of the client's certificate.
-pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Request<Incoming>) -> Answer {
+/// Handles one request. `certificate_user` is the user of the client's certificate.
+pub async fn answer(
+    registry: Arc<Registry>,
+    certificate_user: Option<User>,
+    request: Request<Incoming>,
+) -> Answer {
     if registry.lifecycle.is_removed() {
         drain(request).await;
         return refused("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
     }
 
     let is_unconfirmed =
-        request.extensions().get().is_some_and(|own: &listen::Connection| own.is_unconfirmed);
+        request.extensions().get().is_some_and(|connection: &listen::Connection| connection.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
     let view = newest(&registry.images).await;
-    let user = match proved {
+    let user = match certificate_user {
         Some(user) => Ok(Some(passwords::in_registry(&view, user))),
         None => registry.passwords.user(&view, request.headers()).await,
     };
@@ -111,7 +115,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
     let is_head = request.method() == Method::HEAD;
     let is_read = request.method().is_safe();
 
-    let done = match user {
+    let result = match user {
         Ok(user) => {
             if let Some(user) = &user {
                 request_span::record_user(user);
@@ -126,38 +130,38 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         }
     };
 
-    let done = match done {
+    let result = match result {
         Err(Fault::Unauthorized) if is_unconfirmed => Err(Fault::Unavailable(listen::UNCONFIRMED.into())),
-        done => done,
+        result => result,
     };
-    let mut answer = done.unwrap_or_else(|fault| refused(&path, &fault));
-    entry.code = Some(answer.status().as_u16());
+    let mut response = result.unwrap_or_else(|fault| refused(&path, &fault));
+    entry.code = Some(response.status().as_u16());
 
     let labels = [
         ("access", if is_read { "read" } else { "write" }.into()),
-        ("code", answer.status().as_str().into()),
+        ("code", response.status().as_str().into()),
     ];
     crate::metrics::METRICS.registry_requests.get_or_create(&labels).inc();
 
     if is_head {
         // Over HTTP/2 a body would break the stream.
-        *answer.body_mut() = http::full("");
+        *response.body_mut() = http::full("");
     }
 
-    answer.headers_mut().insert(VERSION, HeaderValue::from_static("registry/2.0"));
-    answer
+    response.headers_mut().insert(VERSION, HeaderValue::from_static("registry/2.0"));
+    response
 }
 
 /// Without a quorum the registry serves its local state. It waits for a quorum once, not for each blob.
 async fn newest(images: &Images) -> View {
     let cluster = &images.cluster;
-    let is_alone = &images.catalog.has_no_quorum;
-    if is_alone.load(Relaxed) && cluster.store.leader().is_none() {
+    let has_no_quorum = &images.catalog.has_no_quorum;
+    if has_no_quorum.load(Relaxed) && cluster.store.leader().is_none() {
         return cluster.store.view();
     }
 
     let view = images.objects.view(Freshness::Linearizable).await;
-    is_alone.store(view.is_err(), Relaxed);
+    has_no_quorum.store(view.is_err(), Relaxed);
     view.unwrap_or_else(|_| cluster.store.view())
 }
 
@@ -166,8 +170,8 @@ async fn drain(request: Request<Incoming>) {
 }
 
 fn refused(path: &str, fault: &Fault) -> Answer {
-    let mut answer = http::json(fault.status().as_u16(), &fault.body());
-    let headers = answer.headers_mut();
+    let mut response = http::json(fault.status().as_u16(), &fault.body());
+    let headers = response.headers_mut();
     match fault {
         Fault::Unauthorized => {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"skein\""));
@@ -179,27 +183,24 @@ fn refused(path: &str, fault: &Fault) -> Answer {
         _ => {}
     }
 
-    answer
+    response
 }
 
-async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<Incoming>) -> Outcome {
+async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Request<Incoming>) -> Outcome {
     if let Some(rest) = request.uri().path().strip_prefix(PATH_PREFIX).map(String::from) {
         let (resource, name) = rest.split_once('/').unwrap_or((&rest, ""));
         entry.describe(&Attributes::resource("update", "skein.dev", resource).named("", name));
-        return asked.skein_route(&rest, request).await;
+        return context.skein_route(&rest, request).await;
     }
 
     let query = Query::parse(request.uri().query());
     let call = Call::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
-    let (call, allowed) = match call {
-        Ok(call) => {
-            let allowed = asked.allows_call(&call);
-            (call, allowed)
-        }
+    let call = match call {
+        Ok(call) => call,
         Err(fault) => {
             drain(request).await;
             // An anonymous client learns only how to log in.
-            return Err(if asked.user.is_none() { Fault::Unauthorized } else { fault });
+            return Err(if context.user.is_none() { Fault::Unauthorized } else { fault });
         }
     };
 
@@ -211,32 +212,34 @@ async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
 
-    if let Err(fault) = allowed {
+    if let Err(fault) = context.allows_call(&call) {
         drain(request).await;
         return Err(fault);
     }
 
     match call {
         Call::Ping => Ok(http::json(200, &json!({}))),
-        Call::Repositories(page) => Ok(asked.repositories(&page)),
-        Call::Tags { repository, page } => asked.tags(&repository, &page),
+        Call::Repositories(page) => Ok(context.repositories(&page)),
+        Call::Tags { repository, page } => context.tags(&repository, &page),
         Call::Referrers { repository, digest, artifact_type } => {
-            asked.referrers(&repository, &digest, artifact_type.as_deref()).await
+            context.referrers(&repository, &digest, artifact_type.as_deref()).await
         }
-        Call::Manifest { verb: Verb::Put, repository, name } => asked.put(&repository, &name, request).await,
+        Call::Manifest { verb: Verb::Put, repository, name } => {
+            context.put(&repository, &name, request).await
+        }
         Call::Manifest { verb: Verb::Delete, repository, name } => {
-            asked.images.delete_manifest(&repository, &name).await?;
+            context.images.delete_manifest(&repository, &name).await?;
             Ok(empty(StatusCode::ACCEPTED))
         }
-        Call::Manifest { verb, repository, name } => asked.manifest(verb, &repository, &name).await,
-        call => asked.blobs(call, request).await,
+        Call::Manifest { verb, repository, name } => context.manifest(verb, &repository, &name).await,
+        call => context.blobs(call, request).await,
     }
 }
 
 fn empty(status: StatusCode) -> Answer {
-    let mut answer = Response::new(http::full(""));
-    *answer.status_mut() = status;
-    answer
+    let mut response = Response::new(http::full(""));
+    *response.status_mut() = status;
+    response
 }
 
 /// A header value from our own text, which is always valid.
@@ -246,7 +249,7 @@ fn header(text: &str) -> HeaderValue {
 
 impl RegistryRequest<'_> {
     fn allows_call(&self, call: &Call) -> Result<(), Fault> {
-        let (repository, right) = match call {
+        let (repository, permission) = match call {
             Call::Ping | Call::Repositories(_) => {
                 return if self.user.is_some() { Ok(()) } else { Err(Fault::Unauthorized) };
             }
@@ -263,16 +266,16 @@ impl RegistryRequest<'_> {
             | Call::Cancel { repository, .. } => (repository, Permission::Write),
         };
 
-        self.allows(repository, right)
+        self.allows(repository, permission)
     }
 
-    fn allows(&self, repository: &str, right: Permission) -> Result<(), Fault> {
-        if passwords::allows(&self.view, self.user.as_ref(), repository, right) {
+    fn allows(&self, repository: &str, permission: Permission) -> Result<(), Fault> {
+        if passwords::allows(&self.view, self.user.as_ref(), repository, permission) {
             return Ok(());
         }
 
         let Some(user) = &self.user else { return Err(Fault::Unauthorized) };
-        let what = if right == Permission::Read { "read" } else { "write to" };
+        let what = if permission == Permission::Read { "read" } else { "write to" };
         let name = &user.name;
 
         Err(Fault::Denied(format!(
@@ -287,7 +290,7 @@ impl RegistryRequest<'_> {
             return Err(Fault::Unauthorized);
         };
 
-        let done = match Endpoint::parse(request.method(), rest) {
+        let result = match Endpoint::parse(request.method(), rest) {
             Some(Endpoint::ShareRepository(repository)) => {
                 users::share(&self.images.objects, Some(user), repository, request).await
             }
@@ -297,13 +300,13 @@ impl RegistryRequest<'_> {
             _ => http::refuse(request, ApiError::NoSuchPath).await,
         };
 
-        Ok(done.unwrap_or_else(|error| http::status(&error)))
+        Ok(result.unwrap_or_else(|error| http::status(&error)))
     }
 
     fn repositories(&self, page: &Page) -> Answer {
         let may_read = |name: &str| self.allows(name, Permission::Read).is_ok();
         let (names, has_more) =
-            self.images.catalog.ask(&self.view, |shelf| shelf.repositories(page, may_read));
+            self.images.catalog.ask(&self.view, |index| index.repositories(page, may_read));
         let next = next_page("/v2/_catalog", page, &names, has_more);
         paged(&json!({"repositories": names}), next)
     }
@@ -312,7 +315,7 @@ impl RegistryRequest<'_> {
         let found = self
             .images
             .catalog
-            .ask(&self.view, |shelf| shelf.has(repository).then(|| shelf.tags(repository, page)));
+            .ask(&self.view, |index| index.has(repository).then(|| index.tags(repository, page)));
         let (tags, has_more) = found.ok_or_else(|| Fault::NoRepository(repository.into()))?;
         let next = next_page(&format!("/v2/{repository}/tags/list"), page, &tags, has_more);
 
@@ -332,28 +335,28 @@ impl RegistryRequest<'_> {
         let document = images::distribution::Document::parse(&bytes, "")?;
         let size = bytes.len();
 
-        let mut answer = match verb {
+        let mut response = match verb {
             Verb::Head => empty(StatusCode::OK),
             _ => http::text(200, "", bytes),
         };
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, header(&document.media_type));
         headers.insert(CONTENT_LENGTH, size.into());
         headers.insert(DIGEST, header(&digest.to_string()));
 
-        Ok(answer)
+        Ok(response)
     }
 
     async fn put(&self, repository: &str, name: &ManifestName, request: Request<Incoming>) -> Outcome {
-        let kind = http::content_type(&request);
+        let media_type = http::content_type(&request);
         let body = Limited::new(request.into_body(), MANIFEST_MAX).collect();
         let limit = if self.images.cluster.config.limits_clients { MANIFEST_TIMEOUT } else { Duration::MAX };
         let body = tokio::time::timeout(limit, body).await.map_err(|_| Fault::Size)?;
         let bytes = body.map_err(|_| Fault::TooLong(MANIFEST_MAX as u64))?.to_bytes();
-        let (digest, subject) = self.images.take_manifest(repository, name, &kind, &bytes).await?;
+        let (digest, subject) = self.images.take_manifest(repository, name, &media_type, &bytes).await?;
 
-        let mut answer = empty(StatusCode::CREATED);
-        let headers = answer.headers_mut();
+        let mut response = empty(StatusCode::CREATED);
+        let headers = response.headers_mut();
         headers.insert(LOCATION, header(&format!("/v2/{repository}/manifests/{digest}")));
         headers.insert(DIGEST, header(&digest.to_string()));
 
@@ -361,41 +364,46 @@ impl RegistryRequest<'_> {
             headers.insert(HeaderName::from_static("oci-subject"), header(&subject.to_string()));
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
-    async fn referrers(&self, repository: &str, subject: &Digest, wanted: Option<&str>) -> Outcome {
+    async fn referrers(&self, repository: &str, subject: &Digest, artifact_type: Option<&str>) -> Outcome {
         let images = self.images;
-        let about = images.catalog.ask(&self.view, |shelf| shelf.referrers(repository, subject));
+        let referrers = images.catalog.ask(&self.view, |index| index.referrers(repository, subject));
         let mut found: Vec<Value> = Vec::new();
-        for digest in about.into_keys() {
+        for digest in referrers.into_keys() {
             let name = ManifestName::Digest(digest);
             let manifest = images.manifest(&self.view, repository, &name).await?;
-            found.extend(manifest.and_then(|(_, bytes)| referrer(&bytes, wanted)));
+            found.extend(manifest.and_then(|(_, bytes)| referrer(&bytes, artifact_type)));
         }
 
-        let kind = "application/vnd.oci.image.index.v1+json";
-        let mut answer = http::json(200, &json!({"schemaVersion": 2, "mediaType": kind, "manifests": found}));
-        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        let media_type = "application/vnd.oci.image.index.v1+json";
+        let mut response =
+            http::json(200, &json!({"schemaVersion": 2, "mediaType": media_type, "manifests": found}));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
 
-        if wanted.is_some() {
+        if artifact_type.is_some() {
             let name = HeaderName::from_static("oci-filters-applied");
-            answer.headers_mut().insert(name, HeaderValue::from_static("artifactType"));
+            response.headers_mut().insert(name, HeaderValue::from_static("artifactType"));
         }
 
-        Ok(answer)
+        Ok(response)
     }
 }
 
 fn paged(body: &Value, next: Option<String>) -> Answer {
-    let mut answer = http::json(200, body);
+    let mut response = http::json(200, body);
     if let Some(next) = next {
-        answer.headers_mut().insert(LINK, header(&format!("<{next}>; rel=\"next\"")));
+        response.headers_mut().insert(LINK, header(&format!("<{next}>; rel=\"next\"")));
     }
-    answer
+    response
 }
 
 fn next_page(path: &str, page: &Page, names: &[String], has_more: bool) -> Option<String> {
-    let last = names.last().filter(|_| has_more)?;
+    if !has_more {
+        return None;
+    }
+
+    let last = names.last()?;
     Some(format!("{path}?n={}&last={}", page.count?, last.replace('/', "%2F")))
 }

@@ -21,8 +21,7 @@ pub async fn run(span: Span, handler: impl Future<Output = Answer>) -> Answer {
     let began = clock::monotonic();
     let response = handler.instrument(span.clone()).await;
 
-    span.in_scope(
-        || debug!(status = response.status().as_u16(), duration = ?(clock::monotonic() - began), "responded"),
-    );
+    let duration = clock::monotonic() - began;
+    span.in_scope(|| debug!(status = response.status().as_u16(), ?duration, "responded"));
     response
 }

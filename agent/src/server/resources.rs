@@ -22,7 +22,7 @@ use crate::objects::ownership::{Scaling, check_type};
 use crate::objects::verbatim::{self, Verbatim};
 use crate::objects::{Freshness, Objects, Part, Target, Written};
 
-/// Answers a request on a collection, an object, its status or its scale.
+/// Handles a request on a collection, an object, its status or its scale.
 pub async fn answer(
     objects: &Objects,
     resource: Resource,
@@ -62,8 +62,8 @@ pub async fn answer(
             let stale_warning = stale_warning(objects, &query).await?;
             // A stale state may lack an object that exists.
             let object = get(objects, &resource, name, accept, &query).await;
-            let answer = object.unwrap_or_else(|error| http::status(&error));
-            Ok(http::with_warnings(answer, stale_warning.as_slice()))
+            let response = object.unwrap_or_else(|error| http::status(&error));
+            Ok(http::with_warnings(response, stale_warning.as_slice()))
         }
         (Some(name), Method::PUT) => update(objects, &resource, name, request).await,
         (Some(name), Method::PATCH) => patch(objects, &resource, name, request).await,
@@ -82,10 +82,10 @@ pub(super) fn target<'a>(resource: &'a Resource, name: &'a str) -> Target<'a> {
 /// before reading the state, or an unconfirmed state could be served without the warning.
 async fn stale_warning(objects: &Objects, query: &Query) -> Result<Option<String>, ApiError> {
     // A resumed watch shows no state, only later changes.
-    let goes_on = query.is_true("watch") && !query.is_true("sendInitialEvents");
+    let is_resumed = query.is_true("watch") && !query.is_true("sendInitialEvents");
     match freshness(query)? {
         Freshness::Linearizable => return Ok(None),
-        Freshness::AtLeast(_) if goes_on => return Ok(None),
+        Freshness::AtLeast(_) if is_resumed => return Ok(None),
         Freshness::AtLeast(_) | Freshness::Any => {}
     }
 
@@ -148,7 +148,7 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
 
     let limit = query.number("limit")?.unwrap_or(0) as usize;
     let selection = selection(objects, resource, query).await?;
-    let reading = match (exactly(query)?, query.get("continue").filter(|token| !token.is_empty())) {
+    let reader = match (exactly(query)?, query.get("continue").filter(|token| !token.is_empty())) {
         (Some(revision), None) => PageReader::begin_at(view, selection, limit, revision, None)?,
         (_, token) => PageReader::begin(view, selection, limit, token)?,
     };
@@ -161,7 +161,7 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
         Form::Whole
     };
 
-    lists::answer(form, reading).await
+    lists::answer(form, reader).await
 }
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {
@@ -273,17 +273,17 @@ async fn scale(
     Write { objects, options, force }: &Write,
     resource: &Resource,
     name: &str,
-    mut make: impl FnMut(&Value) -> Result<Value, ApiError>,
+    mut build_scale: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Reply {
     let model = objects.model(resource.kind).await?;
     let written = objects.change(target(resource, name), *options, |current| {
-        let mut wanted = make(&model.scale_of(current))?;
-        let found = decode::decode("autoscaling.v1.Scale", &mut wanted);
+        let mut desired = build_scale(&model.scale_of(current))?;
+        let found = decode::decode("autoscaling.v1.Scale", &mut desired);
         if !found.mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
 
-        let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64);
+        let replicas = desired.pointer("/spec/replicas").and_then(Value::as_i64);
         if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
             let cause =
                 api::Cause::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
@@ -299,7 +299,7 @@ async fn scale(
         };
 
         let mut new = objects.scaled(&model, current, scaling)?;
-        match wanted.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
+        match desired.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
                 new.set(&["metadata", "resourceVersion"], json!(revision))
             }
@@ -365,9 +365,9 @@ async fn delete_collection(
     }
 
     let view = objects.view(Freshness::Linearizable).await?;
-    let mut reading = PageReader::begin(view, selection, 0, None)?;
+    let mut reader = PageReader::begin(view, selection, 0, None)?;
 
-    let selected = reading.rest().await?;
+    let selected = reader.rest().await?;
     for object in &selected {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
         match objects.delete(target, &options).await {
@@ -376,12 +376,12 @@ async fn delete_collection(
         }
     }
 
-    let model = reading.model();
+    let model = reader.model();
     let item = |object| list::item(model.kind, api::older::in_version_of(model.kind, object));
     let items: Vec<Value> = selected.into_iter().map(item).collect();
 
     Ok(http::json(
         200,
-        &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reading.metadata()?, "items": items}),
+        &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reader.metadata()?, "items": items}),
     ))
 }

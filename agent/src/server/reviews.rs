@@ -82,47 +82,47 @@ fn status(
     }
 
     let why = "exactly one of resourceAttributes and nonResourceAttributes is required";
-    let wanted = attributes(spec).ok_or_else(|| invalid("spec.resourceAttributes", why))?;
-    if kind.namespaced && (wanted.namespace != namespace || wanted.path.is_some()) {
+    let permission = attributes(spec).ok_or_else(|| invalid("spec.resourceAttributes", why))?;
+    if kind.namespaced && (permission.namespace != namespace || permission.path.is_some()) {
         return Err(invalid("spec.resourceAttributes.namespace", "must be the namespace of the review"));
     }
 
     if kind.id() == SELF_ACCESS_REVIEW {
-        return Ok(if user.is_admin() && !exists(&wanted) {
+        return Ok(if user.is_admin() && !exists(&permission) {
             json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})
         } else {
-            access(policy, user, &wanted)
+            access(policy, user, &permission)
         });
     }
 
     let groups = review.list("/spec/groups").iter().filter_map(Value::as_str).map(String::from).collect();
-    let other = User { name: review.text("/spec/user").into(), groups, ..User::default() };
-    if other == User::default() {
+    let subject = User { name: review.text("/spec/user").into(), groups, ..User::default() };
+    if subject == User::default() {
         return Err(invalid("spec.user", "a user or a group is required"));
     }
 
-    Ok(access(policy, &other, &wanted))
+    Ok(access(policy, &subject, &permission))
 }
 
 fn attributes(spec: &Value) -> Option<Attributes<'_>> {
     let resource = &spec["resourceAttributes"];
     let url = &spec["nonResourceAttributes"];
-    let word = |name: &str| resource[name].as_str().or(url[name].as_str()).unwrap_or("");
+    let field = |name: &str| resource[name].as_str().or(url[name].as_str()).unwrap_or("");
     match (resource.is_null(), url.is_null()) {
-        (true, false) => Some(Attributes::url(word("verb"), word("path"))),
+        (true, false) => Some(Attributes::url(field("verb"), field("path"))),
         (false, true) => {
-            let wanted = Attributes::resource(word("verb"), word("group"), word("resource"));
+            let permission = Attributes::resource(field("verb"), field("group"), field("resource"));
             let subresource =
-                Some(word("subresource")).filter(|name| !name.is_empty()).unwrap_or(wanted.subresource);
-            Some(Attributes { subresource, ..wanted.named(word("namespace"), word("name")) })
+                Some(field("subresource")).filter(|name| !name.is_empty()).unwrap_or(permission.subresource);
+            Some(Attributes { subresource, ..permission.named(field("namespace"), field("name")) })
         }
         _ => None,
     }
 }
 
 /// Whether the permission means anything here. Administrators' scripts ask for that reason.
-fn exists(wanted: &Attributes<'_>) -> bool {
-    let Attributes { verb, group, resource, subresource, path, .. } = *wanted;
+fn exists(permission: &Attributes<'_>) -> bool {
+    let Attributes { verb, group, resource, subresource, path, .. } = *permission;
     path.is_some()
         || group == "skein.dev"
         // A definition or an extension server may serve it.
@@ -134,12 +134,12 @@ fn exists(wanted: &Attributes<'_>) -> bool {
         || discovery::is_served(group, resource, subresource, verb)
 }
 
-fn access(policy: &Policy, user: &User, wanted: &Attributes<'_>) -> Value {
+fn access(policy: &Policy, user: &User, permission: &Attributes<'_>) -> Value {
     if user.is_admin() {
         return json!({"allowed": true, "reason": "administrators have full access"});
     }
 
-    let Some(binding) = policy.grant(user, wanted) else { return json!({"allowed": false}) };
+    let Some(binding) = policy.grant(user, permission) else { return json!({"allowed": false}) };
     let name = match binding.namespace.as_str() {
         "" => format!("ClusterRoleBinding {:?}", binding.name),
         namespace => format!("RoleBinding \"{namespace}/{}\"", binding.name),

@@ -42,7 +42,7 @@ use crate::objects::container_requests::Action;
 use crate::server::ApiServer;
 use new_containers::{ContainerApi, Options};
 
-/// Answers one request; `route` is the path below `/skein/v1/`.
+/// Handles one request; `route` is the path below `/skein/v1/`.
 pub async fn answer(
     server: &ApiServer,
     caller: &Arc<Caller>,
@@ -264,9 +264,9 @@ async fn dispatch(
         Endpoint::Exec(namespace, pod) => pod_streams::exec(access, namespace, pod, request).await,
         Endpoint::Attach(namespace, pod) => pod_streams::attach(access, namespace, pod, request).await,
         Endpoint::CopyFiles(namespace, pod) => pod_streams::copy(access, namespace, pod, request).await,
-        Endpoint::Logs(namespace, pod) => pod_streams::own_log(access, namespace, pod, request).await,
+        Endpoint::Logs(namespace, pod) => pod_streams::framed_log(access, namespace, pod, request).await,
         Endpoint::PortForward(namespace, pod) => {
-            pod_streams::own_forward(access, namespace, pod, request).await
+            pod_streams::framed_forward(access, namespace, pod, request).await
         }
         Endpoint::DeletedPods(namespace) => pod_streams::deleted::list(access, namespace, "").await,
         Endpoint::DeletedPodsNamed(namespace, pod) => {

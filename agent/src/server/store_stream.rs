@@ -35,6 +35,7 @@ const REQUEST_BYTES: usize = 16 << 20;
 const STALL: Duration = timing::CLIENT_STALL;
 /// The minimum read rate in bytes per second. A client gets the same timeout plus its response's duration at this rate.
 const SLOWEST: usize = 64 << 10;
+
 /// Serves one connection until it ends.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store) {
     if let Err(error) = Connection::new(stream, store).run().await {
@@ -70,9 +71,9 @@ struct Connection<S> {
     input: Vec<u8>,
     /// The client has stopped sending. Its pending requests are still answered.
     ended: bool,
-    /// `STALL`.
+    /// [`STALL_TIMEOUT`], except in tests.
     stall: Duration,
-    /// `SLOWEST`.
+    /// [`MIN_READ_RATE`], except in tests.
     slowest: f64,
     /// What is sent next.
     output: Vec<u8>,
@@ -82,7 +83,7 @@ struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn run(&mut self) -> Result<(), FrameError> {
-        let mut left = false;
+        let mut has_buffered = false;
         loop {
             // Flush before starting more requests, or the output would grow.
             if self.has_output() {
@@ -93,20 +94,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if self.encode() {
                 continue;
             }
-            if self.ended && self.in_flight.is_empty() && !left {
+            if self.ended && self.in_flight.is_empty() && !has_buffered {
                 return Ok(());
             }
 
             tokio::select! {
                 // Buffered requests go before newly arriving ones.
-                () = std::future::ready(()), if left && self.may_begin() => {}
+                () = std::future::ready(()), if has_buffered && self.may_begin() => {}
                 Some(ready) = ready_ones(&mut self.in_flight) => self.ready.extend(ready),
                 read = self.stream.read_buf(&mut self.input), if !self.ended && self.may_begin() => {
                     self.ended = read.map_err(ended)? == 0;
                 }
             }
 
-            left = self.take()?;
+            has_buffered = self.take()?;
         }
     }
 
@@ -117,8 +118,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
 
         {
-            let in_all = self.stall + Duration::from_secs_f64(self.sending.remaining() as f64 / self.slowest);
-            let mut sending = std::pin::pin!(tokio::time::timeout(in_all, async {
+            let total_timeout =
+                self.stall + Duration::from_secs_f64(self.sending.remaining() as f64 / self.slowest);
+            let mut sending = std::pin::pin!(tokio::time::timeout(total_timeout, async {
                 while self.sending.has_remaining() {
                     let written = tokio::time::timeout(self.stall, self.stream.write_buf(&mut self.sending));
                     if written.await.map_err(|_| io::ErrorKind::TimedOut)?? == 0 {
@@ -180,12 +182,12 @@ impl<S> Connection<S> {
     /// Encodes as many ready responses as fit. Returns whether there were any.
     fn encode(&mut self) -> bool {
         while self.output.len() < OUTPUT_BYTES
-            && let Some(Ready { id, weight, found }) = self.ready.pop_front()
+            && let Some(Ready { id, weight: request_bytes, found: completion }) = self.ready.pop_front()
         {
-            self.weight -= weight;
-            let answer = match found {
+            self.weight -= request_bytes;
+            let answer = match completion {
                 Found::Answer(answer) => answer,
-                Found::Look(ask) => look(&self.store.view(), &ask),
+                Found::Look(operation) => look(&self.store.view(), &operation),
             };
             protocol::put_frame(&Reply { id, answer }, &mut self.output);
         }
@@ -201,12 +203,12 @@ impl<S> Connection<S> {
                 break true;
             }
 
-            let Some((question, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
+            let Some((request, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
                 break false;
             };
 
             used += length;
-            self.begin(question, length);
+            self.begin(request, length);
         };
 
         self.input.drain(..used);
@@ -217,27 +219,27 @@ impl<S> Connection<S> {
         Ok(more && !self.input.is_empty())
     }
 
-    fn begin(&mut self, Question { id, ask }: Question, weight: usize) {
-        if !within_keys(&ask) {
+    fn begin(&mut self, Question { id, ask: operation }: Question, request_bytes: usize) {
+        if !within_keys(&operation) {
             let text =
                 format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
         }
 
         // Local reads are answered at once.
-        if let (Some(Read::Local), Some(view)) = (read_of(&ask), self.store.local_now()) {
-            return protocol::put_frame(&Reply { id, answer: look(&view, &ask) }, &mut self.output);
+        if let (Some(Read::Local), Some(view)) = (read_of(&operation), self.store.local_now()) {
+            return protocol::put_frame(&Reply { id, answer: look(&view, &operation) }, &mut self.output);
         }
 
         let store = self.store.clone();
-        self.weight += weight;
+        self.weight += request_bytes;
 
         self.in_flight.push(Box::pin(async move {
-            let found = match ask {
+            let completion = match operation {
                 Ask::Transact(transaction) => Found::Answer(transact(&store, transaction).await),
-                ask => read(&store, ask).await,
+                operation => read(&store, operation).await,
             };
-            Ready { id, weight, found }
+            Ready { id, weight: request_bytes, found: completion }
         }));
     }
 }
@@ -252,19 +254,20 @@ async fn ready_ones(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Re
     in_flight.ready_chunks(all).next().await
 }
 
-fn within_keys(ask: &Ask) -> bool {
-    let ours = |key: &Key| key.0.starts_with(KEYS);
-    match ask {
+fn within_keys(operation: &Ask) -> bool {
+    let is_allowed = |key: &Key| key.0.starts_with(KEYS);
+    match operation {
         Ask::Transact(Transaction { compares, ops }) => {
-            compares.iter().all(|compare| ours(&compare.key)) && ops.iter().all(|op| ours(op.key()))
+            compares.iter().all(|compare| is_allowed(&compare.key))
+                && ops.iter().all(|op| is_allowed(op.key()))
         }
-        Ask::Get { key, .. } => ours(key),
-        Ask::Range { start, end, .. } => ours(start) && ours(end),
+        Ask::Get { key, .. } => is_allowed(key),
+        Ask::Range { start, end, .. } => is_allowed(start) && is_allowed(end),
     }
 }
 
-fn read_of(ask: &Ask) -> Option<Read> {
-    match ask {
+fn read_of(operation: &Ask) -> Option<Read> {
+    match operation {
         Ask::Transact(_) => None,
         Ask::Get { read, .. } | Ask::Range { read, .. } => Some(*read),
     }
@@ -284,15 +287,15 @@ async fn transact(store: &Store, transaction: Transaction) -> Answer {
     }
 }
 
-async fn read(store: &Store, ask: Ask) -> Found {
-    let view = match read_of(&ask) {
+async fn read(store: &Store, operation: Ask) -> Found {
+    let view = match read_of(&operation) {
         Some(Read::AtLeast(revision)) => store.at_least(revision).await,
         Some(Read::Local) => store.local().await,
         _ => store.linearizable().await,
     };
 
     match view {
-        Some(_) => Found::Look(ask),
+        Some(_) => Found::Look(operation),
         None => Found::Answer(Answer::NoLeader(
             "timed out after 3 s waiting for up-to-date state; see 'skein cluster status'".into(),
         )),
@@ -303,17 +306,17 @@ fn size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
-fn look(view: &View, ask: &Ask) -> Answer {
+fn look(view: &View, operation: &Ask) -> Answer {
     let revision = view.revision();
-    match ask {
+    match operation {
         Ask::Range { start, end, limit, .. } => {
-            let most = ENTRIES.min(*limit as usize);
+            let max_entries = ENTRIES.min(*limit as usize);
             let mut found = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
             let mut bytes = 0;
 
             // At least one entry, or a paging client would never finish.
-            while entries.len() < most
+            while entries.len() < max_entries
                 && let Some(entry) =
                     found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= RESPONSE_BYTES)
             {

@@ -34,13 +34,13 @@ const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 /// request, so that a proxy does not pass it on.
 pub async fn authenticate(
     tokens: &Tokens,
-    presented: Option<User>,
+    connection_user: Option<User>,
     headers: &mut HeaderMap,
 ) -> Result<User, ApiError> {
     let header = headers.remove(AUTHORIZATION);
     let subprotocol = take_subprotocol(headers);
 
-    if let Some(user) = presented {
+    if let Some(user) = connection_user {
         return Ok(user);
     }
 
@@ -88,20 +88,14 @@ async fn read(
     objects::decoded(kind, Document::from_body(&media, &http::body(request).await?)?, validation)
 }
 
-/// Answers a TokenRequest, the `token` subresource of a service account.
+/// Handles a TokenRequest, the `token` subresource of a service account.
 pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let options = super::write_options::Write::of(objects, resource, &request)?.options;
     let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
 
-    super::connect::check(
-        objects,
-        resource,
-        api::webhooks::Operation::Create,
-        body.0.clone(),
-        options.dry_run,
-    )
-    .await?;
+    let operation = api::webhooks::Operation::Create;
+    super::connect::check(objects, resource, operation, body.0.clone(), options.dry_run).await?;
 
     let view = objects.view(Freshness::Linearizable).await?;
     let now = clock::agreed();
@@ -166,7 +160,7 @@ fn or_api<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
     if audiences.is_empty() { vec![ISSUER.into()] } else { audiences }
 }
 
-/// Answers a TokenReview.
+/// Handles a TokenReview.
 pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) -> Reply {
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
@@ -181,7 +175,7 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
     let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
         let mut audiences = or_api(spec.audiences());
         audiences.retain(|audience| verified.is_for(audience));
-        (!audiences.is_empty()).then_some((verified, audiences)).ok_or(Rejection::Audience)
+        if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified, audiences)) }
     });
 
     let status = match accepted {

@@ -58,7 +58,7 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
 
     // Absent and 0 both select the default timeout.
     let seconds = query.number("timeoutSeconds")?.filter(|seconds| *seconds > 0);
-    let length = seconds.map_or(timing::WATCH_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
+    let timeout = seconds.map_or(timing::WATCH_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
 
     let watch = Watch {
         selection,
@@ -71,7 +71,7 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
 
     let start = if initial || matches!(from, None | Some(0)) { None } else { from.map(Revision) };
     let (sender, body) = http::chunks(CHUNKS);
-    let out = Out { sender, end: deadline(length) };
+    let out = Out { sender, end: deadline(timeout) };
 
     let mut views = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
@@ -107,26 +107,27 @@ impl Out {
 async fn run(
     mut views: Subscription,
     mut watch: Watch,
-    now: Revision,
+    current: Revision,
     start: Option<Revision>,
     initial: bool,
     mut out: Out,
 ) {
-    let mut seen = start.unwrap_or(now);
+    let mut seen = start.unwrap_or(current);
     let listed = match start {
         Some(_) => Ok(()),
-        None => watch.send_current(&mut views, now, initial, &mut out).await,
+        None => watch.send_current(&mut views, current, initial, &mut out).await,
     };
 
     // A client with an incomplete initial list must not resume from its revision.
-    let has_all = listed.is_ok();
+    let is_list_complete = listed.is_ok();
     let ended = match listed {
         Ok(()) => watch.follow(&mut views, &mut seen, &mut out).await,
-        gone => gone,
+        error => error,
     };
 
     if let Err(Gone::History(floor)) = ended {
-        let mut last = if watch.bookmarks && has_all { watch.bookmark(seen, false) } else { Vec::new() };
+        let mut last =
+            if watch.bookmarks && is_list_complete { watch.bookmark(seen, false) } else { Vec::new() };
         last.extend(line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
         let _ = out.send(last).await;
     } else if let Err(Gone::Failed(error)) = ended {
@@ -221,8 +222,8 @@ impl Watch {
             self.renew_keys(&view).await;
 
             let is_served = self.renew_model(&view).await;
-            let (changes, upto) = self.pull(&view, *seen)?;
-            let is_all = upto >= view.revision();
+            let (changes, last) = self.pull(&view, *seen)?;
+            let is_caught_up = last >= view.revision();
 
             // Holding the view while waiting for the client would pin all of its data.
             drop(view);
@@ -230,9 +231,9 @@ impl Watch {
             let chunk = self.events(changes).await?;
             let has_events = !chunk.is_empty();
             out.send(chunk).await?;
-            *seen = upto;
+            *seen = last;
 
-            if is_all && !is_served {
+            if is_caught_up && !is_served {
                 return Ok(());
             }
 
@@ -247,15 +248,17 @@ impl Watch {
                 bookmark = deadline(timing::BOOKMARK);
             }
 
-            if !is_all {
+            if !is_caught_up {
                 continue;
             }
 
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
 
-            let sent = || PACING.lock().sent(clock::millis());
-            if let Some(pause @ 1..) = has_events.then(sent) {
-                tokio::time::sleep(Duration::from_millis(pause)).await;
+            if has_events {
+                let pause = PACING.lock().sent(clock::millis());
+                if pause > 0 {
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
+                }
             }
 
             tokio::select! {
@@ -278,9 +281,11 @@ impl Watch {
 
     /// Follows a changed definition. Returns whether the kind is still served.
     async fn renew_model(&mut self, view: &View) -> bool {
-        let Some(objects) = self.objects.as_ref().filter(|_| self.selection.model.is_outdated(view)) else {
+        let Some(objects) = &self.objects else { return true };
+        if !self.selection.model.is_outdated(view) {
             return true;
-        };
+        }
+
         let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
         self.with_definitions |= newer.columns() != self.selection.model.columns();
         self.selection.model = newer;
@@ -315,13 +320,13 @@ impl Watch {
         let prefix = self.selection.prefix();
         let mut changes = Vec::new();
         let mut bytes = 0;
-        let mut upto = after;
+        let mut last = after;
         for (scanned, change) in view.changes(after)?.enumerate() {
-            if change.revision > upto && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
-                return Ok((changes, upto));
+            if change.revision > last && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
+                return Ok((changes, last));
             }
 
-            upto = change.revision;
+            last = change.revision;
             if change.key().starts_with(prefix.as_bytes()) {
                 bytes += size(change);
                 changes.push(change.clone());
@@ -371,7 +376,7 @@ impl Watch {
             if let Some((name, object)) = event([before?, after?]) {
                 chunk.extend_from_slice(b"{\"object\":");
                 object.write(change.revision.0, false, &mut chunk);
-                for part in [",\"type\":\"", name, "\"}\n"].iter() {
+                for part in [",\"type\":\"", name, "\"}\n"] {
                     chunk.extend_from_slice(part.as_bytes());
                 }
             }

@@ -34,8 +34,8 @@ impl Write {
             causes.push(Cause::forbidden("force", "may not be specified for non-apply patch"));
         }
 
-        let named = query.get("fieldManager");
-        causes.extend(check_manager(named, is_apply));
+        let named_manager = query.get("fieldManager");
+        causes.extend(check_manager(named_manager, is_apply));
 
         let dry_run = is_dry_run(query.all("dryRun").filter(|value| !value.is_empty()), &mut causes);
         let field_validation = match query.get("fieldValidation").unwrap_or("Warn") {
@@ -57,8 +57,8 @@ impl Write {
             Method::PUT => "UpdateOptions",
             _ => "PatchOptions",
         };
-
         refuse(kind, causes)?;
+
         let part = match resource.subresource.as_deref() {
             Some("status") => Part::Status,
             Some("scale") => Part::Scale,
@@ -66,8 +66,9 @@ impl Write {
             _ => Part::Main,
         };
 
-        let agent = request.headers().get(USER_AGENT).map_or(&[][..], |value| value.as_bytes());
-        let manager = named.map_or_else(|| manager_of(&String::from_utf8_lossy(agent)), String::from);
+        let user_agent = request.headers().get(USER_AGENT).map_or(&[][..], |value| value.as_bytes());
+        let manager =
+            named_manager.map_or_else(|| manager_of(&String::from_utf8_lossy(user_agent)), String::from);
         Ok(Write {
             objects: objects.managed_by(&manager, resource.kind),
             options: WriteOptions { dry_run, field_validation, part, is_apply },

@@ -27,14 +27,14 @@ const CACHED_MS: u64 = 10_000;
 /// The APIServices that are forwarded, the most preferred first.
 fn forwarded(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
     let prefix = keys::prefix(APIService::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
-    let mut all: Vec<_> = all.filter(|service| is_forwarded(objects, view, service)).collect();
-    all.sort_by_key(|service| {
+    let services = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
+    let mut services: Vec<_> = services.filter(|service| is_forwarded(objects, view, service)).collect();
+    services.sort_by_key(|service| {
         let spec = APIService::of(service).spec();
         Reverse((spec.group_priority_minimum(), spec.version_priority()))
     });
 
-    all
+    services
 }
 
 /// The server's `APIResourceList`.
@@ -52,7 +52,7 @@ pub(super) async fn fetch(
     peer(service, credential).fetch(store, request, timeout).await
 }
 
-/// The item of a list that has this name, appended if there is none.
+/// The item that has the same value at `pointer` as `new`, which is appended if there is none.
 fn group_in<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mut Value {
     let index = groups.iter().position(|group| group.pointer(pointer) == new.pointer(pointer));
     let index = index.unwrap_or_else(|| {
@@ -74,7 +74,7 @@ pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
             json!({"name": spec.group(), "versions": [], "preferredVersion": version}),
         );
 
-        for versions in group["versions"].as_array_mut() {
+        if let Some(versions) = group["versions"].as_array_mut() {
             versions.push(version.clone());
         }
     }
@@ -112,7 +112,7 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
 
         let group =
             group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
-        for versions in group["versions"].as_array_mut() {
+        if let Some(versions) = group["versions"].as_array_mut() {
             versions.push(version.clone());
         }
     }
@@ -128,14 +128,13 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     let cache = || CACHE.lock();
     let key = format!("{}/{}", service.name(), service.resource_version()?);
     let now = clock::millis();
-    APIService::of(service)
-        .status()
-        .conditions()
-        .find(|one| one.type_() == "Available" && one.status() == "True")?;
-    cache().retain(|_, (since, _)| *since + CACHED_MS > now);
 
-    if let Some((_, known)) = cache().get(&key) {
-        return known.clone();
+    let mut conditions = APIService::of(service).status().conditions();
+    conditions.find(|condition| condition.type_() == "Available" && condition.status() == "True")?;
+
+    cache().retain(|_, (since, _)| *since + CACHED_MS > now);
+    if let Some((_, cached)) = cache().get(&key) {
+        return cached.clone();
     }
 
     let found = fetch(store, credential, service, TIMEOUT).await.ok().map(|list| aggregated(service, &list));
@@ -167,8 +166,9 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
             for field in ["verbs", "shortNames", "categories"] {
                 resource[field] = strings(field).into();
             }
-        } else if let Some(all) = resource["subresources"].as_array_mut() {
-            all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
+        } else if let Some(subresources) = resource["subresources"].as_array_mut() {
+            subresources
+                .push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
         }
     }
 

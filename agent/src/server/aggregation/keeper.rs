@@ -30,11 +30,13 @@ pub async fn run(objects: &Objects, credential: &Credential) {
     let namespace = keys::object(Namespace::KIND, "", NAMESPACE);
     let subscription = objects.store.subscribe().kinds(&[APIService::KIND]).prefix(MEMBERS).membership();
     let mut changes = subscription.key(&key).key(&namespace);
+
     loop {
         let view = changes.view();
         let mut waits = Vec::new();
         if view.version() >= features::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
             waits.push(publish(objects, &view, &key).await);
+
             let prefix = keys::prefix(APIService::KIND, None);
             let services: Vec<Object> =
                 view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
@@ -71,7 +73,9 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
     let nodes: Vec<String> = view.prefix(MEMBERS.as_bytes(), None).map(|entry| name(entry.key())).collect();
 
     // An empty list would admit every certificate of the CA.
-    nodes.first()?;
+    if nodes.is_empty() {
+        return None;
+    }
 
     let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     let mut object = stored.unwrap_or_else(|| {
@@ -113,17 +117,14 @@ async fn check(
     };
 
     let is_available = matches!(reason, "Local" | "Passed");
-    let wait = APIService::of(&service).spec().service().exists().then_some(if is_available {
-        INTERVAL
-    } else {
-        RETRY
-    });
+    let interval = if is_available { INTERVAL } else { RETRY };
+    let wait = APIService::of(&service).spec().service().exists().then_some(interval);
 
     let status = if is_available { "True" } else { "False" };
     let old = APIService::of(&service)
         .status()
         .conditions()
-        .find(|one| one.type_() == "Available" && one.status() == status);
+        .find(|condition| condition.type_() == "Available" && condition.status() == status);
 
     // A failing server's message may differ each time.
     if old.is_some_and(|old| old.reason() == reason) {
@@ -136,7 +137,7 @@ async fn check(
     APIService::edit(&mut service)
         .status()
         .conditions()
-        .retain(|one| one.type_() != "Available")
+        .retain(|condition| condition.type_() != "Available")
         .push(condition);
 
     let key = keys::object(APIService::KIND, "", service.name());

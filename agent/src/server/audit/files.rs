@@ -29,13 +29,18 @@ struct Backlog {
     lost: AtomicU64,
 }
 
-/// A line, whether it is a denial, and the number of entries that it stands for.
-type Line = (String, bool, u64);
+struct Line {
+    text: String,
+    is_denied: bool,
+    /// This entry, and the lost ones that it reports.
+    entries: u64,
+}
 
 /// Cheap to clone. The thread ends with the last clone.
 #[derive(Clone)]
 pub struct AuditLog {
     lines: mpsc::Sender<Line>,
+    /// Of allowed and of denied requests.
     backlogs: Arc<[Backlog; 2]>,
 }
 
@@ -56,7 +61,7 @@ impl AuditLog {
                 let batch: Vec<Line> = std::iter::once(first).chain(queue.try_iter()).collect();
                 for (index, file) in files.iter_mut().enumerate() {
                     file.write_batch(
-                        batch.iter().filter(|line| usize::from(line.1) == index),
+                        batch.iter().filter(|line| usize::from(line.is_denied) == index),
                         &backlogs[index],
                     );
                 }
@@ -88,7 +93,7 @@ impl AuditLog {
         line.push('\n');
         backlog.bytes.fetch_add(line.len(), Relaxed);
 
-        let _ = self.lines.send((line, is_denied, lost + 1));
+        let _ = self.lines.send(Line { text: line, is_denied, entries: lost + 1 });
     }
 }
 
@@ -104,7 +109,7 @@ impl LogFile {
     }
 
     fn write_batch<'a>(&mut self, lines: impl Iterator<Item = &'a Line> + Clone, backlog: &Backlog) {
-        let text: String = lines.clone().map(|line| line.0.as_str()).collect();
+        let text: String = lines.clone().map(|line| line.text.as_str()).collect();
         if text.is_empty() {
             return;
         }
@@ -113,7 +118,7 @@ impl LogFile {
         backlog.bytes.fetch_sub(text.len(), Relaxed);
 
         if let Err(error) = &written {
-            backlog.lost.fetch_add(lines.map(|line| line.2).sum(), Relaxed);
+            backlog.lost.fetch_add(lines.map(|line| line.entries).sum(), Relaxed);
             if !self.is_failing {
                 warn!(path = %self.path.display(), %error, "cannot write the audit log: entries are lost");
             }
@@ -127,7 +132,7 @@ impl LogFile {
         if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
             let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
             for number in (1..KEPT).rev() {
-                drop(std::fs::rename(numbered(number), numbered(number + 1)));
+                let _ = std::fs::rename(numbered(number), numbered(number + 1));
             }
             std::fs::rename(&self.path, numbered(1))?;
         }
@@ -179,6 +184,6 @@ mod tests {
         }
 
         log.write(false, json!({}));
-        assert_eq!(queue.recv().unwrap().0, format!("{}\n", json!({"annotations": {LOST: "2"}})));
+        assert_eq!(queue.recv().unwrap().text, format!("{}\n", json!({"annotations": {LOST: "2"}})));
     }
 }

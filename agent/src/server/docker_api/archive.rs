@@ -51,21 +51,24 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
     let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
     let (mut session, stat) = begin(call, pod, &path, action).await?;
-    let (sender, body) = http::chunks(4);
 
-    let break_off = body.breaker();
+    let (sender, body) = http::chunks(4);
+    let abort = body.breaker();
     clock::spawn(async move {
         let sending = async {
             while let Some(frame) = session.output.recv().await {
                 let _ = match frame {
                     ExecFrame::Stdout(bytes) => sender.send(bytes.into()).await,
                     // An archive that merely ends would pass for complete. An invalid header does not.
-                    ExecFrame::Failed(why) => return drop(sender.send(format!("{why:!<700}").into()).await),
+                    ExecFrame::Failed(why) => {
+                        let _ = sender.send(format!("{why:!<700}").into()).await;
+                        return;
+                    }
                     _ => return,
                 };
             }
 
-            break_off();
+            abort();
         };
 
         tokio::select! {
@@ -79,13 +82,13 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
         "name": name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": modified.to_string(),
         "linkTarget": stat.link_target.unwrap_or_default(),
     });
-    let mut answer = http::stream("application/x-tar", body.boxed());
 
+    let mut response = http::stream("application/x-tar", body.boxed());
     if let Ok(value) = HeaderValue::try_from(STANDARD.encode(stat.to_string())) {
-        answer.headers_mut().insert("x-docker-container-path-stat", value);
+        response.headers_mut().insert("x-docker-container-path-stat", value);
     }
 
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>) -> Outcome {

@@ -18,7 +18,7 @@ use crate::clock;
 use crate::images::find;
 use crate::images::pulls::PullRequest;
 use crate::server::http;
-use crate::server::skein_api::{Upload, build as own, receive};
+use crate::server::skein_api::{Upload, build as builds, receive};
 
 /// The size limit of a Dockerfile or `.dockerignore`.
 const FILE_MAX: u64 = 500 << 10;
@@ -100,7 +100,9 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     };
 
     let tags: Vec<String> = call.query.all("t").filter(|tag| !tag.is_empty()).map(String::from).collect();
-    tags.iter().try_for_each(own::check_tag)?;
+    for tag in &tags {
+        builds::check_tag(tag)?;
+    }
 
     let recipe =
         Recipe::of(&options).map_err(|LineError { line, why }| invalid(format!("{name}:{line}: {why}")))?;
@@ -126,22 +128,19 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let is_quiet = call.is_set("q");
     let name = name.to_string();
 
-    let progress = own::start(
-        &call.server.builder,
-        BuildRequest { options, tags: tags.clone(), network, hosts },
-        directory,
-    )
-    .await?;
+    let request = BuildRequest { options, tags: tags.clone(), network, hosts };
+    let progress = builds::start(&call.server.builder, request, directory).await?;
 
     Ok(images::translated(progress, move |line| {
         let messages = image::build_messages(&line, &name, &tags, is_quiet);
-        std::mem::take(&mut warnings).into_iter().filter(|_| !is_quiet).chain(messages).collect()
+        let warnings = std::mem::take(&mut warnings);
+        if is_quiet { messages } else { [warnings, messages].concat() }
     }))
 }
 
 pub(super) async fn prune(call: &Call) -> Outcome {
     call.filters(&[])?;
-    own::prune(&call.server.builder).await?;
+    builds::prune(&call.server.builder).await?;
     ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))
 }
 
@@ -160,15 +159,16 @@ pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
         pause: call.text("pause").is_none() || call.is_set("pause"),
     };
 
-    let image =
-        images::document(own::commit(&call.server.builder, NAMESPACE, pod.name(), request).await).await?;
+    let reply = builds::commit(&call.server.builder, NAMESPACE, pod.name(), request).await;
+    let image = images::document(reply).await?;
     Ok(http::json(201, &json!({"Id": image["id"]})))
 }
 
 pub(super) async fn changes(call: &Call, pod: &Object) -> Outcome {
-    let found = Object(
-        images::document(own::changes(&call.server.builder, NAMESPACE, pod.name(), None).await).await?,
-    );
-    let lines = found.list("/changes").iter().filter_map(|line| line.as_str()?.split_once(' '));
+    let reply = builds::changes(&call.server.builder, NAMESPACE, pod.name(), None).await;
+    let response = Object(images::document(reply).await?);
+    let lines = response.list("/changes").iter().filter_map(|line| line.as_str()?.split_once(' '));
+
+    // Docker numbers the kinds: 0 is changed, 1 added and 2 deleted.
     ok(&lines.map(|(kind, path)| json!({"Path": path, "Kind": "CAD".find(kind)})).collect())
 }

@@ -21,12 +21,12 @@ pub(super) async fn inspect(call: &Call, view: &View, pod: &Object) -> Value {
     engine::details(call.container_api().describe(view, pod).await)
 }
 
-/// The newest first.
+/// Each container's row in a list, and its details. The newest comes first.
 pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
     let mut pods = call.containers(view);
-    let mut all = Vec::new();
     pods.sort_by(|a, b| b.text("/metadata/creationTimestamp").cmp(a.text("/metadata/creationTimestamp")));
 
+    let mut all = Vec::new();
     for pod in pods {
         let (_, status) = state::state(&pod, &pod.0["status"]["containerStatuses"][0], clock::wall());
         let details = inspect(call, view, &pod).await;
@@ -39,11 +39,12 @@ pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
 pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
     let filters = call.filters(&engine::FILTERS)?;
     let limit = call.text("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
-    let is_all = call.is_set("all") || limit.is_some() || filters.has("status");
+    let include_stopped = call.is_set("all") || limit.is_some() || filters.has("status");
+
     let all = summaries(call, &call.view().await?).await.into_iter();
     let shown = all.filter(|(row, details)| {
-        (is_all || !matches!(row["State"].as_str(), Some("exited" | "created")))
-            && filters.hold(|field, wanted| engine::matches(details, field, wanted))
+        (include_stopped || !matches!(row["State"].as_str(), Some("exited" | "created")))
+            && filters.hold(|field, value| engine::matches(details, field, value))
     });
 
     Ok(shown.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
@@ -66,15 +67,15 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
         return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
     }
 
-    let rows = processes.into_iter().map(|one| {
+    let rows = processes.into_iter().map(|process| {
         let time = format!(
             "{:02}:{:02}:{:02}",
-            one.cpu_seconds / 3600,
-            one.cpu_seconds / 60 % 60,
-            one.cpu_seconds % 60
+            process.cpu_seconds / 3600,
+            process.cpu_seconds / 60 % 60,
+            process.cpu_seconds % 60
         );
 
-        [one.uid.to_string(), one.pid.to_string(), one.parent.to_string(), time, one.command]
+        [process.uid.to_string(), process.pid.to_string(), process.parent.to_string(), time, process.command]
     });
 
     ok(&json!({"Titles": ["UID", "PID", "PPID", "TIME", "CMD"], "Processes": rows.collect::<Vec<_>>()}))
@@ -83,7 +84,7 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
 /// CPU, memory and the number of processes. A single sample takes a second, so that it has a predecessor.
 pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
     let is_stream = call.text("stream").is_none() || call.is_set("stream");
-    let mut skipped = usize::from(!is_stream && !call.is_set("one-shot"));
+    let mut skip_next = !is_stream && !call.is_set("one-shot");
     let (sender, body) = http::chunks(1);
 
     let call = call.clone();
@@ -91,20 +92,24 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
     clock::spawn(async move {
         let (cpus, memory) = system::capacity();
         let mut last = json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}});
-        while call.containers(&call.server.cluster.store.view()).iter().any(|now| now.uid() == pod.uid()) {
-            let used = usage(&call.server.access.runtime, &pod).await;
+        while call
+            .containers(&call.server.cluster.store.view())
+            .iter()
+            .any(|current| current.uid() == pod.uid())
+        {
+            let sample = usage(&call.server.access.runtime, &pod).await;
             let now = clock::wall();
 
             // Clients use only its difference between samples.
             let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
             last = json!({
                 "id": containers::id(&pod.0), "name": format!("/{}", names::shown(&pod.0)), "read": now.to_string(), "preread": last["read"],
-                "cpu_stats": {"cpu_usage": {"total_usage": used.cpu_ns}, "system_cpu_usage": elapsed, "online_cpus": cpus},
-                "precpu_stats": last["cpu_stats"], "pids_stats": {"current": used.processes.len()},
-                "memory_stats": {"usage": used.memory_bytes, "limit": used.memory_limit_bytes.unwrap_or(memory), "stats": {}},
+                "cpu_stats": {"cpu_usage": {"total_usage": sample.cpu_ns}, "system_cpu_usage": elapsed, "online_cpus": cpus},
+                "precpu_stats": last["cpu_stats"], "pids_stats": {"current": sample.processes.len()},
+                "memory_stats": {"usage": sample.memory_bytes, "limit": sample.memory_limit_bytes.unwrap_or(memory), "stats": {}},
             });
 
-            if std::mem::take(&mut skipped) == 0
+            if !std::mem::take(&mut skip_next)
                 && (sender.send(format!("{last}\n").into()).await.is_err() || !is_stream)
             {
                 return;

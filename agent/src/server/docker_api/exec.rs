@@ -65,8 +65,8 @@ pub(super) struct Execs(Mutex<VecDeque<Exec>>);
 impl Execs {
     /// Returns the command as it was before.
     fn change(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
-        let mut all = self.0.lock();
-        let exec = all
+        let mut execs = self.0.lock();
+        let exec = execs
             .iter_mut()
             .find(|exec| exec.id == id)
             .ok_or_else(|| Failure(404, format!("No such exec instance: {id}")))?;
@@ -78,10 +78,12 @@ impl Execs {
 }
 
 fn check_running(pod: &Object) -> Outcome<()> {
-    let problem = match lifecycle::is_up(pod) {
-        true if containers::lifecycle::is_paused(pod) => "is paused: unpause it first",
-        true => return Ok(()),
-        false => "is not running",
+    let problem = if !lifecycle::is_up(pod) {
+        "is not running"
+    } else if containers::lifecycle::is_paused(pod) {
+        "is paused: unpause it first"
+    } else {
+        return Ok(());
     };
     Err(Failure(409, format!("container {} {problem}", containers::id(&pod.0))))
 }
@@ -100,16 +102,22 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     }
 
     check_running(pod)?;
+
     let id = containers::anonymous_name(clock::random_u64);
 
-    let mut all = call.sessions.execs.0.lock();
-    if let Some(oldest) =
-        all.iter().position(|exec| exec.state != State::Running).filter(|_| all.len() >= REMEMBERED)
+    let mut execs = call.sessions.execs.0.lock();
+    if execs.len() >= REMEMBERED
+        && let Some(oldest) = execs.iter().position(|exec| exec.state != State::Running)
     {
-        all.remove(oldest);
+        execs.remove(oldest);
     }
 
-    all.push_back(Exec { id: id.clone(), container: containers::id(&pod.0), config, state: State::Created });
+    execs.push_back(Exec {
+        id: id.clone(),
+        container: containers::id(&pod.0),
+        config,
+        state: State::Created,
+    });
     Ok(http::json(201, &json!({"Id": id})))
 }
 
@@ -118,6 +126,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let execs = &call.sessions.execs;
     let access = &call.server.access;
     let options = body(request).await?;
+
     let pod = call.container(&execs.change(id, |state| state)?.container).await?;
     check_running(&pod)?;
 
@@ -134,7 +143,8 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
 
     let pairs = config.env.iter().flatten().filter_map(|line| line.split_once('='));
     let env = pairs.map(|(name, value)| (name.into(), value.into())).collect();
-    let [cwd, user] = [config.working_dir, config.user].map(|text| text.filter(|text| !text.is_empty()));
+    let cwd = config.working_dir.filter(|directory| !directory.is_empty());
+    let user = config.user.filter(|user| !user.is_empty());
     let is_detached = options["Detach"] == true;
     let mode = if is_detached {
         SessionMode::ExecDetached { args, env, cwd, user }
@@ -166,7 +176,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     };
 
     let on_disconnect = if tty { OnDisconnect::Close } else { OnDisconnect::AwaitExit };
-    let (answer, mut client) = streams::connect(upgrade, streams);
+    let (response, mut client) = streams::connect(upgrade, streams);
 
     let call = call.clone();
     let id = id.to_string();
@@ -188,7 +198,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         let _ = call.sessions.execs.change(&id, |_| State::Exited(code));
     });
 
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) fn inspect(call: &Call, id: &str) -> Outcome {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, unsupported};
 use crate::docker;
 use crate::server::http::{self, Answer, Reply};
-use crate::server::skein_api::images as own;
+use crate::server::skein_api::images as transfers;
 
 /// Clients recognize a missing image by these words.
 fn failure(error: ApiError) -> Failure {
@@ -43,10 +43,10 @@ pub(super) async fn document(reply: Reply) -> Outcome<Value> {
 
 /// Translates a response of which each frame is a line of JSON.
 pub(super) fn translated(
-    answer: Answer,
+    response: Answer,
     mut translate: impl FnMut(Value) -> Vec<Value> + Send + Sync + 'static,
 ) -> Answer {
-    let body = answer.into_body().map_frame(move |frame| {
+    let body = response.into_body().map_frame(move |frame| {
         let messages = translate(parsed(&frame.into_data().unwrap_or_default()));
         Frame::data(messages.iter().map(|message| format!("{message}\r\n")).collect::<String>().into())
     });
@@ -56,16 +56,14 @@ pub(super) fn translated(
 /// A header with JSON in base64, or null.
 pub(super) fn header(request: &Request<Incoming>, name: &str) -> Value {
     let text = request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
-    parsed(
-        &URL_SAFE_NO_PAD
-            .decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_"))
-            .unwrap_or_default(),
-    )
+    // Clients use either alphabet, with or without padding.
+    let url_safe = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    parsed(&URL_SAFE_NO_PAD.decode(url_safe).unwrap_or_default())
 }
 
 /// Converts Docker's credentials, by registry.
-pub(super) fn keys(all: &Value) -> Vec<Key> {
-    Key::of_config(json!({"auths": all}).to_string().as_bytes()).unwrap_or_default()
+pub(super) fn keys(auths: &Value) -> Vec<Key> {
+    Key::of_config(json!({"auths": auths}).to_string().as_bytes()).unwrap_or_default()
 }
 
 fn keys_for(request: &Request<Incoming>, image: &str) -> Vec<Key> {
@@ -91,34 +89,34 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     match (method, rest) {
         ("GET", ["json"]) => list(call).await,
         ("GET", ["search"]) => Err(unsupported("searching registries")),
-        ("GET", ["get"]) => {
-            own::save(images, &call.query.all("names").collect::<Vec<_>>().join(",")).await.map_err(failure)
-        }
-        ("GET", [name @ .., "get"]) => own::save(images, &name.join("/")).await.map_err(failure),
+        ("GET", ["get"]) => transfers::save(images, &call.query.all("names").collect::<Vec<_>>().join(","))
+            .await
+            .map_err(failure),
+        ("GET", [name @ .., "get"]) => transfers::save(images, &name.join("/")).await.map_err(failure),
         ("GET", [name @ .., "json"]) => ok(&image::inspect(&details(name).await?)),
         ("GET", [name @ .., "history"]) => ok(&json!(image::history(&details(name).await?))),
         ("POST", ["create"]) => pull(call, &request).await,
         ("POST", ["prune"]) => prune(call).await,
         ("POST", ["load"]) => {
-            let loaded = Object(document(own::load(images, None, request).await).await?);
+            let loaded = Object(document(transfers::load(images, None, request).await).await?);
             let names = loaded
                 .list("/items")
                 .iter()
-                .map(|one| image::familiar_name(one["spec"]["reference"].as_str().unwrap_or("")));
+                .map(|item| image::familiar_name(item["spec"]["reference"].as_str().unwrap_or("")));
             let lines =
                 names.map(|name| format!("{}\r\n", json!({"stream": format!("Loaded image: {name}\n")})));
 
             Ok(http::text(200, "application/json", lines.collect::<String>().into()))
         }
         ("POST", [name @ .., "tag"]) => {
-            docker::images::tag(objects, &name.join("/"), &with_tag(call, call.text("repo").unwrap_or("")))
-                .await
-                .map_err(failure)?;
+            let target = with_tag(call, call.text("repo").unwrap_or(""));
+            docker::images::tag(objects, &name.join("/"), &target).await.map_err(failure)?;
             empty(201)
         }
         ("POST", [name @ .., "push"]) => {
             let name = with_tag(call, &name.join("/"));
-            let progress = own::push(images, &name, keys_for(&request, &name)).await.map_err(failure)?;
+            let progress =
+                transfers::push(images, &name, keys_for(&request, &name)).await.map_err(failure)?;
             Ok(translated(progress, |line| image::transfer_messages(&line, "Pushing")))
         }
         ("DELETE", [_, ..]) => {
@@ -133,22 +131,21 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
 }
 
 async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
-    let name = with_tag(
-        call,
-        call.text("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?,
-    );
+    let repository =
+        call.text("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?;
+    let name = with_tag(call, repository);
     check_platform(call)?;
 
     let progress =
-        own::pull(&call.server.images, &name, true, keys_for(request, &name)).await.map_err(failure)?;
+        transfers::pull(&call.server.images, &name, true, keys_for(request, &name)).await.map_err(failure)?;
     Ok(translated(progress, |line| image::transfer_messages(&line, "Downloading")))
 }
 
 pub(super) fn check_platform(call: &Call) -> Outcome<()> {
-    let own = format!("linux/{}", api::ARCHITECTURE);
-    match call.text("platform").filter(|platform| *platform != "linux" && !platform.starts_with(&own)) {
+    let native = format!("linux/{}", api::ARCHITECTURE);
+    match call.text("platform").filter(|platform| *platform != "linux" && !platform.starts_with(&native)) {
         Some(other) => Err(invalid(format!(
-            "platform {other} is not supported: this node is {own}, and skein does not emulate"
+            "platform {other} is not supported: this node is {native}, and skein does not emulate"
         ))),
         None => Ok(()),
     }
@@ -158,7 +155,7 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
     let server = credentials["serveraddress"].as_str().filter(|text| !text.is_empty()).unwrap_or("docker.io");
     let host = server.rsplit("://").next().and_then(|rest| rest.split('/').next()).unwrap_or(server);
     let registry = if host.ends_with(".docker.io") { "docker.io" } else { host };
-    let checked = own::login(
+    let checked = transfers::login(
         &call.server.objects,
         &call.server.passwords,
         registry,
@@ -177,25 +174,27 @@ fn removal_steps(removed: &RemovedImage) -> Vec<Value> {
 }
 
 async fn list(call: &Call) -> Outcome {
-    let wanted = call.filters(&["dangling", "label", "reference"])?;
+    let filters = call.filters(&["dangling", "label", "reference"])?;
     let mut rows = docker::images::summaries(&call.server.images, &call.view().await?).await;
 
     // As in Docker, a row then has only the matching names.
-    for row in rows.iter_mut().filter(|_| wanted.has("reference")) {
+    if filters.has("reference") {
         let matches = |name: &Value| {
-            wanted
+            filters
                 .values("reference")
                 .any(|value| image::matches(&json!({"RepoTags": [name]}), "reference", value))
         };
 
-        for field in ["RepoTags", "RepoDigests"] {
-            for names in row[field].as_array_mut() {
-                names.retain(matches);
+        for row in &mut rows {
+            for field in ["RepoTags", "RepoDigests"] {
+                if let Some(names) = row[field].as_array_mut() {
+                    names.retain(matches);
+                }
             }
         }
     }
 
-    rows.retain(|row| wanted.hold(|field, value| image::matches(row, field, value)));
+    rows.retain(|row| filters.hold(|field, value| image::matches(row, field, value)));
     ok(&json!(rows))
 }
 

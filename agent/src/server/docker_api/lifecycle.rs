@@ -35,16 +35,19 @@ pub(super) async fn until<T>(
     let key = target(Pod::KIND, pod).key();
     let objects = &call.server.objects;
     let mut changes = objects.store.subscribe().key(key.clone());
-    objects
-        .view(Freshness::AtLeast(pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0)))
-        .await?;
+
+    let revision = pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0);
+    objects.view(Freshness::AtLeast(revision)).await?;
 
     loop {
-        let now =
-            changes.view().get(key.as_bytes()).and_then(shared_object).filter(|now| now.uid() == pod.uid());
-        let Some(now) = now else { return Ok(None) };
+        let current = changes
+            .view()
+            .get(key.as_bytes())
+            .and_then(shared_object)
+            .filter(|current| current.uid() == pod.uid());
+        let Some(current) = current else { return Ok(None) };
 
-        if let Some(result) = decide(&now, status_of(&now.0)) {
+        if let Some(result) = decide(&current, status_of(&current.0)) {
             return Ok(Some(result));
         }
 
@@ -67,14 +70,14 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
 
     let name = call.text("name");
     let platform = call.text("platform");
-
     let node = Some(call.node());
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
     let written = call.container_api().create(request, &options).await?;
+
     let pod = &written.object;
-    let prepared = until(call, pod, |now, status| match status {
+    let prepared = until(call, pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(why)),
-        Status::Created if !is_prepared(now) => None,
+        Status::Created if !is_prepared(current) => None,
         _ => Some(Ok(())),
     });
 
@@ -83,9 +86,10 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         return Err(Failure(500, why));
     }
 
-    let of_networks = networks::warnings(&call.server.cluster.store.view(), pod);
+    let network_warnings = networks::warnings(&call.server.cluster.store.view(), pod);
     let warnings =
-        [written.warnings.clone(), of_networks, std::mem::take(&mut call.caller.notes().warnings)].concat();
+        [written.warnings.clone(), network_warnings, std::mem::take(&mut call.caller.notes().warnings)]
+            .concat();
 
     Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
 }
@@ -99,6 +103,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
         .text("t")
         .map(|text| text.parse::<i64>().map_err(|_| invalid(format!("invalid timeout {text:?}"))));
     let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(FOREVER));
+
     match (verb, call.text("signal").map(signal).transpose()?) {
         ("start", _) if is_up(pod) && containers::stopped(pod).is_none() && !is_paused(pod) => {
             return empty(304);
@@ -121,9 +126,12 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
         ("restart", _) => start(call, pod, Action::Restart { seconds }).await?,
         ("stop", _) => stop(call, pod, Action::Stop { seconds }).await?,
         _ => {
-            let wanted = verb == "pause";
-            let pod = request(call, pod, if wanted { Action::Pause } else { Action::Unpause }).await?;
-            until(call, &pod, |now, _| (is_paused(now) == wanted || !is_up(now)).then_some(())).await?;
+            let should_pause = verb == "pause";
+            let pod = request(call, pod, if should_pause { Action::Pause } else { Action::Unpause }).await?;
+            until(call, &pod, |current, _| {
+                (is_paused(current) == should_pause || !is_up(current)).then_some(())
+            })
+            .await?;
         }
     }
 
@@ -140,13 +148,13 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
         requested => requested?,
     };
 
-    let started = until(call, &pod, |now, status| match status {
+    let started = until(call, &pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(Failure(500, why))),
         Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),
         Status::Waiting => None,
-        _ if !is_current(now) => None,
+        _ if !is_current(current) => None,
         // Docker's CLI derives its exit code from these words.
-        _ => Some(cannot_run(now).map_or(Ok(()), |(code, why)| match code {
+        _ => Some(cannot_run(current).map_or(Ok(()), |(code, why)| match code {
             127 => Err(invalid(format!("executable file not found: {why}"))),
             126 => Err(invalid(format!("permission denied: {why}"))),
             _ => Err(Failure(500, why)),
@@ -154,6 +162,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     });
 
     let Some(Err(failure)) = started.await? else { return Ok(()) };
+
     // The reason matters more than a failed cleanup.
     if containers::is(&pod, REMOVE) {
         let _ = remove(call, &pod, true, true).await;
@@ -165,14 +174,18 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
 }
 
 async fn stop(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    until(call, &request(call, pod, action).await?, |now, _| (!is_up(now)).then_some(())).await.map(drop)
+    let pod = request(call, pod, action).await?;
+    until(call, &pod, |current, _| (!is_up(current)).then_some(())).await?;
+    Ok(())
 }
 
 /// Ends a client's hold on a container's output. Its node then removes a container with `AutoRemove`.
 pub(super) async fn release(call: &Call, pod: &Object) {
     let detach = |old: &Object| {
         let mut new = old.clone();
-        new.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(ATTACHED));
+        if let Some(annotations) = new.0["metadata"]["annotations"].as_object_mut() {
+            annotations.remove(ATTACHED);
+        }
         if old.uid() == pod.uid() { Ok(new) } else { Err(target(Pod::KIND, pod).not_found()) }
     };
 
@@ -234,26 +247,25 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     let filter =
         Filter::parse([format!("container={}", containers::id(&pod.0)).as_str()]).map_err(invalid)?;
     let mut events = call.server.events.read(Selection { namespace: None, filter, since: None, until: None });
-    let now =
-        call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
 
-    let now = now.filter(|now| now.uid() == pod.uid());
-    let (mut code, is_idle) = match status_of(&now.as_deref().unwrap_or(pod).0) {
+    let current =
+        call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
+    let current = current.filter(|current| current.uid() == pod.uid());
+    let (mut code, is_idle) = match status_of(&current.as_deref().unwrap_or(pod).0) {
         Status::Ended(code) => (code.into(), true),
         status => (0_i64, matches!(status, Status::Created | Status::Blocked(_))),
     };
-    let is_over = now.is_none() || (is_idle && condition == "not-running");
+    let is_over = current.is_none() || (is_idle && condition == "not-running");
+
     let (sender, body) = http::chunks(1);
 
     clock::spawn(async move {
         let ended = async {
             while let Some(event) = events.next().await {
-                code = event
-                    .attributes
-                    .get("exitCode")
-                    .filter(|_| event.action == "die")
-                    .and_then(|code| code.parse().ok())
-                    .unwrap_or(code);
+                if event.action == "die" {
+                    code =
+                        event.attributes.get("exitCode").and_then(|code| code.parse().ok()).unwrap_or(code);
+                }
 
                 if event.action == "destroy" || (event.action == "die" && condition != "removed") {
                     return Value::Null;

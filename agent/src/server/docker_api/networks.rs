@@ -38,7 +38,9 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let filters = call.filters(&networks::FILTERS)?;
             ok(&networks::list(cx.scope, &call.view().await?, &filters).into())
         }
-        ("GET", [word]) => ok(&networks::inspect(cx.scope, &call.view().await?, word).map_err(failure)?),
+        ("GET", [name_or_id]) => {
+            ok(&networks::inspect(cx.scope, &call.view().await?, name_or_id).map_err(failure)?)
+        }
         ("POST", ["create"]) => {
             let created = networks::create(cx, body(request).await?).await?;
             let id = api::containers::id(&created.object.0);
@@ -48,19 +50,19 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let pruned = networks::prune(cx, &call.filters(&filters::OF_PRUNE)?).await?;
             ok(&json!({"NetworksDeleted": completed(pruned)?}))
         }
-        ("DELETE", [word]) => {
-            networks::remove(cx, word).await.map_err(failure)?;
+        ("DELETE", [name_or_id]) => {
+            networks::remove(cx, name_or_id).await.map_err(failure)?;
             empty(204)
         }
-        ("POST", [word, verb @ ("connect" | "disconnect")]) => {
-            change_endpoint(call, word, verb, body(request).await?).await
+        ("POST", [name_or_id, verb @ ("connect" | "disconnect")]) => {
+            change_endpoint(call, name_or_id, verb, body(request).await?).await
         }
         _ => Err(no_route()),
     }
 }
 
-async fn change_endpoint(call: &Call, word: &str, verb: &str, request: Value) -> Outcome {
-    let network = networks::find(&call.view().await?, word).map_err(failure)?;
+async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Value) -> Outcome {
+    let network = networks::find(&call.view().await?, name_or_id).map_err(failure)?;
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
     let pod = target(Pod::KIND, &container);
     let objects = call.objects(Pod::KIND);
@@ -72,9 +74,11 @@ async fn change_endpoint(call: &Call, word: &str, verb: &str, request: Value) ->
 
     // The response has no place for warnings.
     let settings = &request["EndpointConfig"];
-    if let Some(warning) = network::endpoint(network.name(), settings.clone()).map_err(invalid)?.1.pop() {
+    let (_, mut warnings) = network::endpoint(network.name(), settings.clone()).map_err(invalid)?;
+    if let Some(warning) = warnings.pop() {
         return Err(invalid(warning));
     }
+
     endpoints::connect(&objects, pod, network.name(), settings.clone()).await?;
     empty(200)
 }

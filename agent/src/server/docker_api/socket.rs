@@ -19,8 +19,8 @@ pub const DOCKERS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
 /// Links Docker's path to skein's socket, or removes that link. A daemon that listens there is left alone.
 pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
     let path = Path::new(DOCKERS[0]);
-    let own = config.docker_socket();
-    match (path.read_link().is_ok_and(|target| target == own), is_wanted) {
+    let socket_path = config.docker_socket();
+    match (path.read_link().is_ok_and(|target| target == socket_path), is_wanted) {
         (true, false) => std::fs::remove_file(path),
         (false, true) if UnixStream::connect(path).is_ok() => Err(io::Error::other(
             "another daemon listens there: stop it, as with 'systemctl disable --now docker.socket docker'",
@@ -28,13 +28,13 @@ pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
         (false, true) => {
             // A dead socket, or the empty directory that a bind mount has created.
             let _ = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir(path));
-            std::os::unix::fs::symlink(own, path)
+            std::os::unix::fs::symlink(socket_path, path)
         }
         _ => Ok(()),
     }
 }
 
-/// A mount of a socket refers to one listener. This replaces the mounts of the previous agent's.
+/// A mount of a socket refers to one listener, so this replaces the mounts of the previous agent's socket.
 pub async fn remount(server: Arc<ApiServer>) {
     let cluster = &server.cluster;
     let socket = server.cluster.config.docker_socket();
@@ -44,15 +44,14 @@ pub async fn remount(server: Arc<ApiServer>) {
         }
     };
 
-    let own = socket.canonicalize().unwrap_or(socket);
+    let socket_path = socket.canonicalize().unwrap_or(socket);
     // Other paths are not resolved, because one may be on a file server that does not respond.
     let is_socket = |path: &str| {
-        path.ends_with("/docker.sock") && Path::new(path).canonicalize().is_ok_and(|path| path == own)
+        path.ends_with("/docker.sock") && Path::new(path).canonicalize().is_ok_and(|path| path == socket_path)
     };
-    for object in guards::all(&view, Pod::KIND, None)
-        .iter()
-        .filter(|pod| Pod::of(pod).spec().node_name() == cluster.name())
-    {
+
+    let pods = guards::all(&view, Pod::KIND, None);
+    for object in pods.iter().filter(|pod| Pod::of(pod).spec().node_name() == cluster.name()) {
         let sockets = object
             .list("/spec/volumes")
             .iter()
@@ -67,8 +66,11 @@ pub async fn remount(server: Arc<ApiServer>) {
             };
 
             for mount in container.volume_mounts().filter(|mount| sockets.contains(&mount.name())) {
-                if let Err(error) =
-                    server.access.runtime.remount(&uid, &name, own.clone(), mount.mount_path().into()).await
+                if let Err(error) = server
+                    .access
+                    .runtime
+                    .remount(&uid, &name, socket_path.clone(), mount.mount_path().into())
+                    .await
                 {
                     warn!(pod = object.name(), %error, "cannot mount the Docker socket again: restart the container");
                 }

@@ -1,6 +1,6 @@
 //! Docker's streams: logs and attach, and the connection that `exec` uses too.
 //!
-//! Without a terminal, each piece of output has a header of 8 bytes: the stream's number and the length.
+//! Without a terminal, each chunk of output has a header of 8 bytes: the stream's number and the length.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -42,10 +42,10 @@ pub(super) struct Terminals(Mutex<BTreeMap<String, Weak<Size>>>);
 impl Terminals {
     /// The entry lasts as long as any client holds the result.
     pub fn open(&self, id: &str) -> Terminal {
-        let mut all = self.0.lock();
-        all.retain(|_, terminal| terminal.strong_count() > 0);
-        let terminal = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
-        all.insert(id.into(), Arc::downgrade(&terminal));
+        let mut terminals = self.0.lock();
+        terminals.retain(|_, terminal| terminal.strong_count() > 0);
+        let terminal = terminals.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        terminals.insert(id.into(), Arc::downgrade(&terminal));
         terminal
     }
 
@@ -88,30 +88,30 @@ pub(super) fn upgrade(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
 
 /// Without an upgrade, the output is the response's body, and there is no input.
 pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, Client) {
-    let kind = if streams.tty {
+    let content_type = if streams.tty {
         "application/vnd.docker.raw-stream"
     } else {
         "application/vnd.docker.multiplexed-stream"
     };
 
-    let (typed, input) = mpsc::channel(WAITING);
+    let (keyboard, input) = mpsc::channel(WAITING);
     let (output, body) = http::chunks(WAITING);
     let client = Client { streams, input, output };
-    let Some(upgrade) = upgrade else { return (http::stream(kind, body.boxed()), client) };
+    let Some(upgrade) = upgrade else { return (http::stream(content_type, body.boxed()), client) };
 
     clock::spawn(async move {
         if let Ok(connection) = upgrade.await {
-            carry(connection, typed, body).await;
+            carry(connection, keyboard, body).await;
         }
     });
 
-    let mut answer = http::text(101, kind, Vec::new());
-    answer.headers_mut().extend([
+    let mut response = http::text(101, content_type, Vec::new());
+    response.headers_mut().extend([
         (CONNECTION, HeaderValue::from_static("Upgrade")),
         (UPGRADE, HeaderValue::from_static("tcp")),
     ]);
 
-    (answer, client)
+    (response, client)
 }
 
 async fn carry(
@@ -243,10 +243,10 @@ impl Client {
     /// Relays input, output and the terminal's size.
     pub async fn relay(&mut self, session: Session, terminal: &Terminal, on_disconnect: OnDisconnect) -> End {
         let Session { input, output } = session;
-        let Client { streams, input: typed, output: sink } = self;
+        let Client { streams, input: keyboard, output: sink } = self;
 
-        let mut typing = std::pin::pin!(maybe_done(async {
-            while let Some(frame) = typed.recv().await {
+        let mut forward_input = std::pin::pin!(maybe_done(async {
+            while let Some(frame) = keyboard.recv().await {
                 if streams.stdin {
                     let _ = input.send(frame).await;
                 }
@@ -258,11 +258,11 @@ impl Client {
         }));
         let end = tokio::select! {
             end = streams.send(output, sink, on_disconnect) => end,
-            _ = async { tokio::join!(follow_size(terminal, &input), &mut typing) } => End::Failed,
+            _ = async { tokio::join!(follow_size(terminal, &input), &mut forward_input) } => End::Failed,
         };
 
         if let End::Disconnected = end {
-            typing.await;
+            forward_input.await;
         }
         end
     }
@@ -306,9 +306,9 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         ..selection(call.time("since")?)
     };
 
-    let (answer, client) = connect(None, streams);
+    let (response, client) = connect(None, streams);
     if containers::lifecycle::status(pod).container_id().is_empty() {
-        return Ok(answer);
+        return Ok(response);
     }
 
     // The container was just looked up, with a quorum if there is one.
@@ -327,7 +327,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         client.send_log(session).await;
     });
 
-    Ok(answer)
+    Ok(response)
 }
 
 /// Attaches to the current run, or else to the next one, whose output the node then holds for this client.
@@ -338,7 +338,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
 
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
     let began = clock::wall();
-    let (answer, mut client) = connect(upgrade(&mut request), streams(call, pod));
+    let (response, mut client) = connect(upgrade(&mut request), streams(call, pod));
 
     let call = call.clone();
     let pod = pod.clone();
@@ -359,9 +359,9 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         }
 
         let was_idle = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created | Status::Blocked(_));
-        let asked = containers::lifecycle::Request::of(&pod);
+        let request_before = containers::lifecycle::Request::of(&pod);
         let started = lifecycle::until(&call, &pod, |now, status| match status {
-            _ if was_idle && containers::lifecycle::Request::of(now) == asked => None,
+            _ if was_idle && containers::lifecycle::Request::of(now) == request_before => None,
             Status::Blocked(_) | Status::Created => Some(false),
             Status::Waiting => None,
             _ => is_current(now).then_some(true),
@@ -390,7 +390,8 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             }
         }
 
-        drop((client, terminal));
+        drop(client);
+        drop(terminal);
 
         // A client that left before the start must not end the hold of one that came after it.
         let is_superseded = started.is_none() && call.sessions.terminals.has(&containers::id(&pod.0));
@@ -399,5 +400,5 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         }
     });
 
-    Ok(answer)
+    Ok(response)
 }

@@ -12,11 +12,11 @@ use crate::server::skein_api::containers::events::{self, Selection};
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 pub(super) fn ping() -> Answer {
-    let mut answer = http::plain(200, "OK");
+    let mut response = http::plain(200, "OK");
     for (name, value) in [("builder-version", "1"), ("swarm", "inactive"), ("cache-control", "no-store")] {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
 fn kernel() -> String {
@@ -48,7 +48,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
     let state = |pod: &api::Object| {
         docker_compat::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
     };
-    let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
+    let count = |states: &[&str]| pods.iter().filter(|pod| states.contains(&state(pod))).count();
     let cgroup_version = runtime::CgroupVersion::of_host().map(|version| version.number().to_string());
 
     let mut security_options = vec!["name=seccomp,profile=builtin"];
@@ -71,8 +71,8 @@ pub(super) async fn info(call: &Call) -> Outcome {
 }
 
 pub(super) fn events(call: &Call) -> Outcome {
-    let wanted = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
-    let texts: Vec<String> = wanted.texts().chain([format!("node={}", call.node())]).collect();
+    let filters = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
+    let texts: Vec<String> = filters.texts().chain([format!("node={}", call.node())]).collect();
     let filter = docker_compat::events::Filter::parse(texts.iter().map(String::as_str)).map_err(invalid)?;
     let selection = Selection {
         namespace: Some(NAMESPACE.into()),

@@ -36,7 +36,9 @@ impl<S: Unpin + Send + 'static> Closable<S> {
             let Some(shared) = weak.upgrade() else { return };
             let mut shared = shared.lock();
             shared.stream = None;
-            shared.waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
+            for waker in shared.waiting.iter_mut().filter_map(Option::take) {
+                waker.wake();
+            }
         });
 
         Closable { shared, closer }
@@ -71,9 +73,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Closable<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        to: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll(READER, context, |stream, context| stream.poll_read(context, to))
+        self.poll(READER, context, |stream, context| stream.poll_read(context, buffer))
     }
 }
 

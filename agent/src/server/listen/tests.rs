@@ -62,22 +62,22 @@ fn administrator(authority: &Authority, signed: Timestamp) -> pki::Credential {
     authority.sign_client("skein-admin", &["system:masters"], signed).unwrap()
 }
 
-fn connector(authority: &Authority, shown: Option<&pki::Credential>) -> TlsConnector {
+fn connector(authority: &Authority, presented: Option<&pki::Credential>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
 
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let trusting = rustls::ClientConfig::builder_with_provider(provider)
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
 
-    let config = match shown {
-        None => trusting.with_no_client_auth(),
-        Some(shown) => {
-            let key = PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).unwrap();
-            trusting
-                .with_client_auth_cert(vec![pki::certificate_der(&shown.certificate).unwrap()], key)
+    let config = match presented {
+        None => builder.with_no_client_auth(),
+        Some(presented) => {
+            let key = PrivateKeyDer::from_pem_slice(presented.key.as_bytes()).unwrap();
+            builder
+                .with_client_auth_cert(vec![pki::certificate_der(&presented.certificate).unwrap()], key)
                 .unwrap()
         }
     };
@@ -91,30 +91,30 @@ async fn response_to(
     acceptor: &TlsAcceptor,
     certificates: &Certificates,
 ) -> String {
-    let (here, there) = tokio::io::duplex(1 << 16);
-    let answers: Handler = Arc::new(|user, _| {
-        let answer = match user {
+    let (client_end, server_end) = tokio::io::duplex(1 << 16);
+    let handler: Handler = Arc::new(|user, _| {
+        let response = match user {
             Some(user) => http::plain(200, &user.name),
             None => http::status(&ApiError::Unauthorized),
         };
-        Box::pin(async move { answer })
+        Box::pin(async move { response })
     });
 
     let serving = async {
-        let stream = acceptor.accept(there).await.unwrap();
-        let proved = proved(&stream, certificates);
-        serve_proved(stream, proved, answers, UNAUTHENTICATED_LIFETIME, Session::default()).await;
+        let stream = acceptor.accept(server_end).await.unwrap();
+        let identity = proved(&stream, certificates);
+        serve_proved(stream, identity, handler, UNAUTHENTICATED_LIFETIME, Session::default()).await;
     };
 
-    let asking = async {
-        let mut stream = connector.connect(pki::SERVER_NAME.try_into().unwrap(), here).await.unwrap();
+    let requesting = async {
+        let mut stream = connector.connect(pki::SERVER_NAME.try_into().unwrap(), client_end).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
     };
 
-    tokio::join!(serving, asking).1
+    tokio::join!(serving, requesting).1
 }
 
 #[tokio::test]
@@ -123,19 +123,24 @@ async fn only_a_valid_certificate_of_the_cluster_ca_authenticates_and_others_get
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(tls(&certificates, &credential, true).unwrap()));
 
-    let own = administrator(&authority, days_ago(1));
+    let valid = administrator(&authority, days_ago(1));
     let expired = administrator(&authority, days_ago(500));
     let early = administrator(&authority, days_ago(-2));
     let foreign = administrator(&Authority::create("other").unwrap(), days_ago(1));
-    for (shown, user) in [(Some(&own), true), (Some(&expired), false), (Some(&early), false)]
-        .into_iter()
-        .chain([(Some(&foreign), false), (None, false)])
-    {
-        let connector = connector(&authority, shown);
+    let cases = [
+        (Some(&valid), true),
+        (Some(&expired), false),
+        (Some(&early), false),
+        (Some(&foreign), false),
+        (None, false),
+    ];
+
+    for (presented, is_authenticated) in cases {
+        let connector = connector(&authority, presented);
         // The second connection resumes the first one's session, so TLS checks no certificate.
         for _ in 0..2 {
             let text = response_to(&connector, &acceptor, &certificates).await;
-            if user {
+            if is_authenticated {
                 assert!(text.starts_with("HTTP/1.1 200") && text.ends_with("skein-admin"), "{text}");
             } else {
                 assert!(text.starts_with("HTTP/1.1 401"), "{text}");
@@ -149,11 +154,11 @@ async fn only_a_valid_certificate_of_the_cluster_ca_authenticates_and_others_get
 fn a_certificate_that_expires_on_an_open_connection_stops_authenticating() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
-    let shown = administrator(&authority, days_ago(500));
-    let chain = [pki::certificate_der(&shown.certificate).unwrap()];
-    let proved = certificates.prove(&chain, days_ago(200));
-    assert_eq!(proved.as_ref().map(|proved| proved.user.name.as_str()), Some("skein-admin"));
-    assert_eq!(proved.unwrap().current_user(), None);
+    let presented = administrator(&authority, days_ago(500));
+    let chain = [pki::certificate_der(&presented.certificate).unwrap()];
+    let identity = certificates.prove(&chain, days_ago(200));
+    assert_eq!(identity.as_ref().map(|identity| identity.user.name.as_str()), Some("skein-admin"));
+    assert_eq!(identity.unwrap().current_user(), None);
 }
 
 #[tokio::test]
@@ -165,17 +170,17 @@ async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_be
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
     let connect = || certificates.prove(&chain, clock::wall()).unwrap().confirmed(&alone.store);
     let valid = connect().await.unwrap();
-    let mut soon = connect().await.unwrap();
+    let mut expiring = connect().await.unwrap();
     let mut lasting = std::pin::pin!(lapse(Some(valid.clone()), alone.store.clone()));
-    soon.until_s = clock::wall().as_second();
+    expiring.until_s = clock::wall().as_second();
 
     let limit = Duration::from_secs(10);
     tokio::select! {
         () = &mut lasting => panic!("a valid certificate's connection ended"),
-        ended = tokio::time::timeout(limit, soon.until_invalid(&alone.store)) => ended.unwrap(),
+        ended = tokio::time::timeout(limit, expiring.until_invalid(&alone.store)) => ended.unwrap(),
     }
 
-    assert!(clock::wall().as_second() > soon.until_s, "its last second is part of it");
+    assert!(clock::wall().as_second() > expiring.until_s, "a certificate is valid during its last second");
     assert!(valid.current_user().unwrap().is_admin());
 
     crate::access::credentials::revoke(&alone.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
@@ -188,14 +193,14 @@ async fn an_idle_unauthenticated_connection_is_closed() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
-    let known = certificates.prove(&chain, clock::wall());
-    assert!(known.is_some());
+    let authenticated = certificates.prove(&chain, clock::wall());
+    assert!(authenticated.is_some());
 
-    let nothing: Handler = Arc::new(|_, _| unreachable!("nobody asks"));
+    let handler: Handler = Arc::new(|_, _| unreachable!("no request is sent"));
     let short = Duration::from_millis(20);
-    for (proved, ends) in [(None, true), (known, false)] {
+    for (identity, ends) in [(None, true), (authenticated, false)] {
         let (_silent, stream) = tokio::io::duplex(64);
-        let serving = serve_proved(stream, proved, nothing.clone(), short, Session::default());
+        let serving = serve_proved(stream, identity, handler.clone(), short, Session::default());
         let waited = if ends { Duration::from_secs(10) } else { 10 * short };
         assert_eq!(tokio::time::timeout(waited, serving).await.is_ok(), ends);
     }
@@ -203,7 +208,7 @@ async fn an_idle_unauthenticated_connection_is_closed() {
 
 #[tokio::test]
 async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_frees_its_slot() {
-    let accepts: Handler = Arc::new(|_, request| {
+    let handler: Handler = Arc::new(|_, request| {
         request.extensions().get::<Connection>().unwrap().mark_authenticated();
         Box::pin(async { http::plain(200, "") })
     });
@@ -213,15 +218,15 @@ async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_fre
     let slot = Arc::new(());
     let short = Duration::from_millis(20);
     let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
-    let mut serving = std::pin::pin!(serve_proved(stream, None, accepts, short, session));
+    let mut serving = std::pin::pin!(serve_proved(stream, None, handler, short, session));
     assert!(tokio::time::timeout(10 * short, &mut serving).await.is_err());
     assert_eq!(Arc::strong_count(&slot), 1);
 }
 
 /// The response to root when it announces a body of this size and sends `sent` bytes before reading.
 async fn posted(announced: usize, sent: usize) -> String {
-    let (mut here, there) = tokio::io::duplex(1 << 16);
-    let reads: Handler = Arc::new(|_, request| {
+    let (mut client_end, server_end) = tokio::io::duplex(1 << 16);
+    let handler: Handler = Arc::new(|_, request| {
         Box::pin(async move {
             match http::body_without(Duration::from_millis(100), request).await {
                 Ok(bytes) => http::plain(200, &bytes.len().to_string()),
@@ -232,25 +237,25 @@ async fn posted(announced: usize, sent: usize) -> String {
 
     let posting = async {
         let head = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {announced}\r\n\r\n");
-        here.write_all(head.as_bytes()).await.unwrap();
+        client_end.write_all(head.as_bytes()).await.unwrap();
 
-        let piece = [b'x'; 1 << 16];
-        for at in (0..sent).step_by(piece.len()) {
-            here.write_all(&piece[..piece.len().min(sent - at)]).await.unwrap();
+        let chunk = [b'x'; 1 << 16];
+        for at in (0..sent).step_by(chunk.len()) {
+            client_end.write_all(&chunk[..chunk.len().min(sent - at)]).await.unwrap();
         }
 
         let mut text = vec![0; 1 << 12];
-        let count = here.read(&mut text).await.unwrap();
+        let count = client_end.read(&mut text).await.unwrap();
         let status = String::from_utf8_lossy(&text[..count]).into_owned();
 
         if sent < announced {
-            assert_eq!(here.read(&mut text).await.unwrap(), 0, "the connection ends after {status}");
+            assert_eq!(client_end.read(&mut text).await.unwrap(), 0, "the connection ends after {status}");
         }
 
         status
     };
 
-    let serving = serve(there, || Some(User::root()), reads, Session::default());
+    let serving = serve(server_end, || Some(User::root()), handler, Session::default());
     tokio::select! {
         status = posting => status,
         () = async { serving.await; std::future::pending().await } => String::new(),

@@ -55,14 +55,14 @@ pub(super) struct Channels {
 
 impl Channels {
     /// Streams that exist from the start, identified by their channel numbers.
-    pub fn numbered(channels: Vec<Channel>, documents: bool) -> Channels {
+    pub fn numbered(channels: Vec<Channel>, exit_as_status: bool) -> Channels {
         let streams = channels.into_iter().map(|channel| (channel as u32, channel)).collect();
-        Channels { streams, awaited: Vec::new(), documents }
+        Channels { streams, awaited: Vec::new(), documents: exit_as_status }
     }
 
     /// Streams that the client is to open.
-    pub fn awaited(channels: Vec<Channel>, documents: bool) -> Channels {
-        Channels { streams: BTreeMap::new(), awaited: channels, documents }
+    pub fn awaited(channels: Vec<Channel>, exit_as_status: bool) -> Channels {
+        Channels { streams: BTreeMap::new(), awaited: channels, documents: exit_as_status }
     }
 
     /// Whether the client has opened all streams that it requested.
@@ -162,15 +162,15 @@ mod tests {
         assert_eq!(channels.input_for(resize), Some(ExecFrame::Resize { width: 80, height: 24 }));
         assert_eq!(channels.input_for(Event::Ended(0)), Some(ExecFrame::StdinEnd));
 
-        for nothing in [data(4, "{\"Width\":-1}"), data(1, "x"), data(9, "x"), Event::Ended(4)] {
-            assert_eq!(channels.input_for(nothing), None);
+        for ignored in [data(4, "{\"Width\":-1}"), data(1, "x"), data(9, "x"), Event::Ended(4)] {
+            assert_eq!(channels.input_for(ignored), None);
         }
     }
 
     #[test]
     fn the_end_is_a_document_with_the_exit_code_or_before_version_four_a_text() {
-        let end = |documents, frame| {
-            let (stream, bytes) = Channels::numbered(ALL.into(), documents).output_for(frame).unwrap();
+        let end = |exit_as_status, frame| {
+            let (stream, bytes) = Channels::numbered(ALL.into(), exit_as_status).output_for(frame).unwrap();
             assert_eq!(stream, 3);
             String::from_utf8(bytes.into()).unwrap()
         };

@@ -54,7 +54,7 @@ pub(super) enum Framing {
 /// The protocol that was negotiated with a client.
 #[derive(Debug)]
 pub(super) struct Negotiated {
-    /// The answer to a WebSocket client's key.
+    /// The response to a WebSocket client's key.
     accept: Option<String>,
     /// Empty when the client named none.
     pub protocol: &'static str,
@@ -69,7 +69,7 @@ impl Negotiated {
     ) -> Result<Negotiated, ApiError> {
         let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let upgrade = header(UPGRADE).unwrap_or("").to_ascii_lowercase();
-        let (accept, naming, known) = match (upgrade.as_str(), header(SEC_WEBSOCKET_KEY)) {
+        let (accept, protocol_header, supported) = match (upgrade.as_str(), header(SEC_WEBSOCKET_KEY)) {
             ("websocket", Some(key)) => (Some(accept(key)), SEC_WEBSOCKET_PROTOCOL, websocket),
             ("spdy/3.1", _) => (None, STREAM_PROTOCOL, spdy),
             _ => {
@@ -79,13 +79,14 @@ impl Negotiated {
             }
         };
 
-        let named = request.headers().get_all(naming).iter().filter_map(|value| value.to_str().ok());
-        let named: Vec<&str> = named.flat_map(|value| value.split(',')).map(str::trim).collect();
-        let protocol = named.iter().find_map(|name| known.iter().find(|known| *known == name));
-        let Some(protocol) = protocol.or(named.is_empty().then_some(&"")) else {
-            let named = named.join(", ");
-            let known = known.join(", ");
-            return Err(ApiError::BadRequest(format!("{named} is not supported; use one of {known}")));
+        let offered =
+            request.headers().get_all(protocol_header).iter().filter_map(|value| value.to_str().ok());
+        let offered: Vec<&str> = offered.flat_map(|value| value.split(',')).map(str::trim).collect();
+        let protocol = offered.iter().find_map(|name| supported.iter().find(|supported| *supported == name));
+        let Some(protocol) = protocol.or(offered.is_empty().then_some(&"")) else {
+            let offered = offered.join(", ");
+            let supported = supported.join(", ");
+            return Err(ApiError::BadRequest(format!("{offered} is not supported; use one of {supported}")));
         };
 
         Ok(Negotiated { accept, protocol })
@@ -109,23 +110,23 @@ impl Negotiated {
     {
         let upgrade = hyper::upgrade::on(request);
         let (from_client, incoming) = mpsc::channel(WAITING);
-
         let (out, to_client) = mpsc::channel(WAITING);
-        let outlet = Outlet { out, framing: self.framing() };
-        let reading = match outlet.framing {
+        let sender = Outlet { out, framing: self.framing() };
+        let decoder = match sender.framing {
             Framing::Channels => Reading::Channels { closes: self.protocol.starts_with("v5.") },
             Framing::Spdy => Reading::Spdy(Box::new(spdy::Decoder::new())),
         };
-        let client = Client { incoming, outlet, reading, heard: VecDeque::new() };
+        let client = Client { incoming, outlet: sender, reading: decoder, heard: VecDeque::new() };
 
-        let mut answer = http::plain(101, "");
-        let headers = answer.headers_mut();
+        let mut response = http::plain(101, "");
+        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
 
-        let (upgraded_to, naming) = match &self.accept {
+        let (upgraded_to, protocol_header) = match &self.accept {
             Some(accept) => {
-                headers
-                    .extend(HeaderValue::from_str(accept).ok().map(|accept| (SEC_WEBSOCKET_ACCEPT, accept)));
+                if let Ok(accept) = HeaderValue::from_str(accept) {
+                    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+                }
                 ("websocket", SEC_WEBSOCKET_PROTOCOL)
             }
             None => ("SPDY/3.1", STREAM_PROTOCOL),
@@ -133,7 +134,7 @@ impl Negotiated {
 
         headers.insert(UPGRADE, HeaderValue::from_static(upgraded_to));
         if !self.protocol.is_empty() {
-            headers.insert(naming, HeaderValue::from_static(self.protocol));
+            headers.insert(protocol_header, HeaderValue::from_static(self.protocol));
         }
 
         spawn(async move {
@@ -148,7 +149,7 @@ impl Negotiated {
             ending::close(reader, writer).await;
         });
 
-        answer
+        response
     }
 }
 
@@ -163,7 +164,7 @@ enum Reading {
     Spdy(Box<spdy::Decoder>),
 }
 
-/// The client's side of a session. Its connection ends when this and all its outlets are dropped.
+/// The client's side of a session. Its connection ends when this and all its senders are dropped.
 pub(super) struct Client {
     incoming: mpsc::Receiver<Bytes>,
     outlet: Outlet,
@@ -187,11 +188,11 @@ impl Client {
     }
 
     async fn hear(&mut self, bytes: Bytes) -> Option<()> {
-        let heard = match &mut self.reading {
+        let decoded = match &mut self.reading {
             Reading::Channels { closes } => Ok(channel_message(bytes, *closes)),
             Reading::Spdy(decoder) => decoder.feed(&bytes),
         };
-        match heard {
+        match decoded {
             Ok(events) => self.heard.extend(events),
             Err(error) => {
                 debug!(%error, "client streams closed");
@@ -283,7 +284,7 @@ async fn websocket(
     };
 
     let writing = async move {
-        let mut beat = tokio::time::interval(BEAT);
+        let mut heartbeat = tokio::time::interval(BEAT);
         let end = loop {
             let message = tokio::select! {
                 next = outgoing.recv() => match next {
@@ -291,7 +292,7 @@ async fn websocket(
                     Some(Outgoing::Close) => break OutputEnd::Closed,
                     None => break OutputEnd::SessionOver,
                 },
-                _ = beat.tick() => Message::Pong(Bytes::new()),
+                _ = heartbeat.tick() => Message::Pong(Bytes::new()),
             };
 
             if writer.send(message).await.is_err() || has_failed.load(Ordering::Relaxed) {

@@ -28,18 +28,19 @@ pub async fn list(access: &PodAccess, namespace: &str, name: &str) -> Reply {
     let namespace_uid = namespace_uid(&access.cluster, namespace).await?;
     let members = access.cluster.roster.all();
     let lists = join_all(members.iter().map(|member| of_member(access, member, &namespace_uid, name))).await;
-    let mut all = DeletedPods::default();
+
+    let mut response = DeletedPods::default();
     for (member, pods) in members.iter().zip(lists) {
         match pods {
-            Some(pods) => {
-                all.pods.extend(pods.into_iter().map(|pod| DeletedPod { node: member.name.clone(), ..pod }))
-            }
-            None => all.unreachable_nodes.push(member.name.clone()),
+            Some(pods) => response
+                .pods
+                .extend(pods.into_iter().map(|pod| DeletedPod { node: member.name.clone(), ..pod })),
+            None => response.unreachable_nodes.push(member.name.clone()),
         }
     }
 
-    all.pods.sort_by(|one, other| other.removed.cmp(&one.removed));
-    http::reply(200, &all)
+    response.pods.sort_by(|a, b| b.removed.cmp(&a.removed));
+    http::reply(200, &response)
 }
 
 /// `GET /skein/v1/deleted-pods/NS/NAME/log?node=&uid=&container=`, with the parameters of a pod's log.
@@ -54,8 +55,8 @@ pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query)
         return Err(ApiError::BadRequest(format!("the release on {node} keeps no logs of deleted pods")));
     }
 
-    let place = super::Place { uid: uid.into(), container: container.into(), node: node.into() };
-    logs::stream(access, place, Source::Deleted { namespace_uid, name: name.into() }, query).await
+    let location = super::Place { uid: uid.into(), container: container.into(), node: node.into() };
+    logs::stream(access, location, Source::Deleted { namespace_uid, name: name.into() }, query).await
 }
 
 /// Uses the local state if there is no quorum.

@@ -33,7 +33,6 @@ pub(crate) async fn exec_or_attach(
 ) -> Reply {
     let query = Query::parse(request.uri().query());
     let stdin = query.is_true("stdin");
-
     let tty = query.is_true("tty");
     let streams = [
         (Channel::Stdin, stdin),
@@ -43,15 +42,16 @@ pub(crate) async fn exec_or_attach(
     ];
 
     let mut channels: Vec<Channel> =
-        streams.into_iter().filter(|(_, wanted)| *wanted).map(|(channel, _)| channel).collect();
+        streams.into_iter().filter(|(_, is_requested)| *is_requested).map(|(channel, _)| channel).collect();
     if channels.is_empty() {
         return Err(ApiError::BadRequest("you must specify at least 1 of stdin, stdout, stderr".into()));
     }
 
     channels.push(Channel::Error);
+
     let args: Vec<String> = query.all("command").map(String::from).collect();
-    let attaches = resource.subresource.as_deref() == Some("attach");
-    let mode = if attaches {
+    let is_attach = resource.subresource.as_deref() == Some("attach");
+    let mode = if is_attach {
         SessionMode::Attach { stdin }
     } else if args.is_empty() {
         return Err(ApiError::BadRequest("you must specify a command for the container".into()));
@@ -61,28 +61,28 @@ pub(crate) async fn exec_or_attach(
 
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    let location = place(&access.objects, namespace, name, query.get("container")).await?;
     let negotiated = Negotiated::of(&request, &WEBSOCKET, &SPDY)?;
-    let session = sessions::begin(access, place, mode).await?;
+    let session = sessions::begin(access, location, mode).await?;
 
     let version = negotiated.protocol.strip_suffix("channel.k8s.io").unwrap_or("");
     if tty && !matches!(version, "" | "v2.") {
         channels.push(Channel::Resize);
     }
 
-    let documents = matches!(version, "v4." | "v5.");
+    let exit_as_status = matches!(version, "v4." | "v5.");
     let channels = match negotiated.framing() {
-        Framing::Channels => Channels::numbered(channels, documents),
-        Framing::Spdy => Channels::awaited(channels, documents),
+        Framing::Channels => Channels::numbered(channels, exit_as_status),
+        Framing::Spdy => Channels::awaited(channels, exit_as_status),
     };
 
-    Ok(negotiated.begin(request, move |client| carry(client, channels, session, attaches)))
+    Ok(negotiated.begin(request, move |client| carry(client, channels, session, is_attach)))
 }
 
 /// Runs until the process's exit has been reported, or the client has disconnected and its input is passed on.
-async fn carry(mut client: Client, mut channels: Channels, session: Session, attached: bool) {
+async fn carry(mut client: Client, mut channels: Channels, session: Session, is_attach: bool) {
     let Session { input, output } = session;
-    let outlet = client.outlet();
+    let sender = client.outlet();
 
     while !channels.complete() {
         let Ok(Some(event)) = tokio::time::timeout(OPENING, client.next()).await else { return };
@@ -102,8 +102,8 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, att
 
     let sending = async {
         tokio::select! {
-            () = send_output(output, &opened, &outlet, attached) => OutputEnd::SessionOver,
-            () = outlet.closed() => OutputEnd::Closed,
+            () = send_output(output, &opened, &sender, is_attach) => OutputEnd::SessionOver,
+            () = sender.closed() => OutputEnd::Closed,
         }
     };
 
@@ -113,12 +113,12 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, att
 async fn send_output(
     mut output: mpsc::Receiver<ExecFrame>,
     channels: &Channels,
-    outlet: &Outlet,
-    attached: bool,
+    sender: &Outlet,
+    is_attach: bool,
 ) {
     // Some clients treat the first message as the start of the session.
     if let Some(first) = channels.first_output() {
-        outlet.send(first, b"").await;
+        sender.send(first, b"").await;
     }
     tokio::time::sleep(SETTLING).await;
 
@@ -128,17 +128,17 @@ async fn send_output(
         let lost = || ExecFrame::Failed("lost the connection to the container's node".into());
         let frame = match output.recv().await.unwrap_or_else(lost) {
             // A container's exit is reported in its pod's status.
-            ExecFrame::Exit(_) if attached => ExecFrame::Exit(0),
+            ExecFrame::Exit(_) if is_attach => ExecFrame::Exit(0),
             frame => frame,
         };
 
         ended = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
         if let Some((stream, bytes)) = channels.output_for(frame) {
-            outlet.send(stream, &bytes).await;
+            sender.send(stream, &bytes).await;
         }
     }
 
     for stream in channels.streams() {
-        outlet.end(stream).await;
+        sender.end(stream).await;
     }
 }

@@ -43,14 +43,14 @@ pub(crate) async fn begin(
     path: &str,
     mut action: FileAction,
 ) -> Result<Session, ApiError> {
-    let (pod, place) = find(&access.objects, namespace, name).await?;
-    let place = Place { container: choose(&pod, container)?, ..place };
+    let (pod, location) = find(&access.objects, namespace, name).await?;
+    let location = Place { container: choose(&pod, container)?, ..location };
 
     let is_first =
-        Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == place.container);
+        Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == location.container);
     if !containers::is(&pod, containers::CONTAINER)
         || !is_first
-        || !sessions::has_container_modes(access, &place)
+        || !sessions::has_container_modes(access, &location)
     {
         return Err(ApiError::NoSuchPath);
     }
@@ -71,12 +71,12 @@ pub(crate) async fn begin(
         let is_limited = Pod::of(&pod)
             .spec()
             .containers()
-            .any(|one| one.resources().limits().quantity("memory").is_some());
+            .any(|container| container.resources().limits().quantity("memory").is_some());
         *allows_tmpfs = !is_limited || level == Level::Privileged;
     }
 
     drop(view);
-    sessions::begin(access, place, SessionMode::Files { path: path.into(), action }).await
+    sessions::begin(access, location, SessionMode::Files { path: path.into(), action }).await
 }
 
 /// An action on the open files of a container on this node.
@@ -169,9 +169,10 @@ impl Transfer {
 
 async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, String> {
     let no_files = || FileSystemError::NoFiles.to_string();
-    let known = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
-    let key = keys::object(Pod::KIND, &known.namespace, &known.name);
+    let pod_spec = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
+    let key = keys::object(Pod::KIND, &pod_spec.namespace, &pod_spec.name);
     let stored = access.cluster.store.view().get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+
     let pod = stored.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
     let pod = claims::located(&access.objects, &access.runtime, &pod).await?;
     let spec = spec::stopped_container(&pod).map_err(|error| error.to_string())?;

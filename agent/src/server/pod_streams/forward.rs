@@ -36,7 +36,7 @@ pub(crate) async fn forward(
 ) -> Reply {
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let (_, place) = find(&access.objects, namespace, name).await?;
+    let (_, location) = find(&access.objects, namespace, name).await?;
     let negotiated = Negotiated::of(
         &request,
         &["SPDY/3.1+portforward.k8s.io", "v4.channel.k8s.io"],
@@ -47,7 +47,7 @@ pub(crate) async fn forward(
         Framing::Channels => wanted_ports(&Query::parse(request.uri().query()))?,
         Framing::Spdy => Vec::new(),
     };
-    let pod = Arc::new(Pod { access: access.clone(), place, name: name.into() });
+    let pod = Arc::new(Pod { access: access.clone(), place: location, name: name.into() });
 
     Ok(negotiated.begin(request, |client| carry(client, pod, ports)))
 }
@@ -143,16 +143,16 @@ impl Drop for Handle {
     }
 }
 
-/// Runs until the client disconnects. It is asked to once the pod has ended all connections to `ports`.
+/// Runs until the client disconnects, which it is asked to do once the pod has ended all connections to `ports`.
 async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
-    let outlet = client.outlet();
+    let sender = client.outlet();
     let mut connections = BTreeMap::new();
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
         let pair = Pair { port, data, error: data + 1 };
         for stream in [pair.data, pair.error] {
-            outlet.send(stream, &port.to_le_bytes()).await;
+            sender.send(stream, &port.to_le_bytes()).await;
         }
-        connections.insert(pair.data, connect(pod.clone(), pair, outlet.clone()));
+        connections.insert(pair.data, connect(pod.clone(), pair, sender.clone()));
     }
 
     if connections.is_empty() {
@@ -165,7 +165,7 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
             until(progress, |progress| progress.has_output_ended).await;
         }
 
-        outlet.close().await;
+        sender.close().await;
         OutputEnd::Closed
     };
 
@@ -174,19 +174,19 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
 
 /// Passes the client's events to its connections, which are indexed by their data streams.
 async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u32, Handle>) {
-    let outlet = client.outlet();
-    let mut halves = Halves::default();
+    let sender = client.outlet();
+    let mut unpaired = Halves::default();
 
     while let Some(event) = client.next().await {
         match event {
             Event::Opened { stream, headers } => {
                 connections.retain(|_, handle| handle.is_open());
-                match halves.opened(stream, &headers) {
+                match unpaired.opened(stream, &headers) {
                     Opened::Connection(pair) if connections.len() < CONNECTIONS_MAX => {
-                        connections.insert(pair.data, connect(pod.clone(), pair, outlet.clone()));
+                        connections.insert(pair.data, connect(pod.clone(), pair, sender.clone()));
                     }
                     Opened::Errors => {}
-                    _ => outlet.refuse(stream).await,
+                    _ => sender.refuse(stream).await,
                 }
             }
             Event::Data { stream, bytes } => {
@@ -200,30 +200,32 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
                     handle.input = None;
                 }
             }
-            Event::Reset(stream) => drop(connections.remove(&stream)),
+            Event::Reset(stream) => {
+                connections.remove(&stream);
+            }
             Event::Answer(_) => {}
         }
     }
 }
 
-fn connect(pod: Arc<Pod>, pair: Pair, outlet: Outlet) -> Handle {
-    let (sender, input) = mpsc::channel(WAITING);
+fn connect(pod: Arc<Pod>, pair: Pair, sender: Outlet) -> Handle {
+    let (to_pod, input) = mpsc::channel(WAITING);
     let progress = watch::Sender::new(Progress::default());
-    let handle = Handle { input: Some(sender), progress: progress.clone() };
+    let handle = Handle { input: Some(to_pod), progress: progress.clone() };
 
     spawn(async move {
         let Connection { read, write } = match ports::dial(&pod.access, &pod.place, pair.port).await {
             Ok(connection) => connection,
             Err(error) => {
                 let why = format!("error forwarding port {} to pod {}: {error}", pair.port, pod.name);
-                outlet.send(pair.error, why.as_bytes()).await;
+                sender.send(pair.error, why.as_bytes()).await;
                 progress.send_modify(|progress| progress.has_input_ended = true);
-                return end_output(pair, outlet, &progress).await;
+                return end_output(pair, sender, &progress).await;
             }
         };
 
         let copying =
-            async { tokio::join!(upload(input, write, &progress), download(read, pair, outlet, &progress)) };
+            async { tokio::join!(upload(input, write, &progress), download(read, pair, sender, &progress)) };
         let expired = async {
             until(&progress, |progress| progress.is_abandoned && progress.has_input_ended).await;
             sleep(FORWARD_LINGER).await;
@@ -268,13 +270,13 @@ async fn upload(
 async fn download(
     mut pod: impl AsyncRead + Unpin,
     pair: Pair,
-    outlet: Outlet,
+    sender: Outlet,
     progress: &watch::Sender<Progress>,
 ) {
     let sending = async {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = pod.read(&mut buffer).await {
-            if !outlet.send(pair.data, &buffer[..count]).await {
+            if !sender.send(pair.data, &buffer[..count]).await {
                 return;
             }
         }
@@ -284,13 +286,13 @@ async fn download(
         () = until(progress, |progress| progress.is_abandoned) => {}
     }
 
-    end_output(pair, outlet, progress).await;
+    end_output(pair, sender, progress).await;
     ending::discard(pod).await;
 }
 
-async fn end_output(pair: Pair, outlet: Outlet, progress: &watch::Sender<Progress>) {
-    outlet.end(pair.error).await;
-    outlet.end(pair.data).await;
+async fn end_output(pair: Pair, sender: Outlet, progress: &watch::Sender<Progress>) {
+    sender.end(pair.error).await;
+    sender.end(pair.data).await;
     progress.send_modify(|progress| progress.has_output_ended = true);
 }
 
@@ -300,11 +302,11 @@ mod tests {
 
     #[test]
     fn a_connection_is_an_error_stream_and_the_data_stream_after_it() {
-        let mut halves = Halves::default();
+        let mut unpaired = Halves::default();
         let mut opened = |stream, kind: &str, port: &str, id: &str| {
             let headers = [("streamtype", kind), ("port", port), ("requestid", id)];
             let headers = headers.map(|(name, value)| (name.to_string(), value.to_string())).into();
-            halves.opened(stream, &headers)
+            unpaired.opened(stream, &headers)
         };
         assert_eq!(opened(1, "error", "80", "0"), Opened::Errors);
         assert_eq!(opened(3, "error", "81", "1"), Opened::Errors);

@@ -47,12 +47,12 @@ pub(crate) async fn exec(
         [cwd, user] => SessionMode::ExecWith { args, stdin, tty, env, cwd, user },
     };
 
-    let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    let location = place(&access.objects, namespace, name, query.get("container")).await?;
     if query.get("user").is_some() {
         crate::objects::guards::pod_security::check_exec_user(&access.cluster.store.view(), namespace, name)?;
     }
 
-    let session = sessions::begin(access, place, mode).await?;
+    let session = sessions::begin(access, location, mode).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 
@@ -64,9 +64,9 @@ pub(crate) async fn attach(
     request: Request<Incoming>,
 ) -> Reply {
     let query = Query::parse(request.uri().query());
-    let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    let location = place(&access.objects, namespace, name, query.get("container")).await?;
     let session =
-        sessions::begin(access, place, SessionMode::Attach { stdin: query.is_true("stdin") }).await?;
+        sessions::begin(access, location, SessionMode::Attach { stdin: query.is_true("stdin") }).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 
@@ -82,18 +82,10 @@ pub(crate) async fn log(
     let until =
         until.map_err(|_| ApiError::BadRequest("untilTime must be a time in RFC 3339 format".into()))?;
     let freshness = local_pods::freshness(&query);
+    let selection = logs::selection(&query)?;
 
-    let session = logs::begin(
-        access,
-        namespace,
-        name,
-        query.get("container"),
-        logs::selection(&query)?,
-        until,
-        freshness,
-    )
-    .await?;
-
+    let container = query.get("container");
+    let session = logs::begin(access, namespace, name, container, selection, until, freshness).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 
@@ -134,8 +126,8 @@ pub(crate) async fn forward(
     let port = query.number("port")?.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
     let port =
         port.ok_or_else(|| ApiError::BadRequest("port-forward needs a port from 1 to 65535".into()))?;
-    let (_, place) = find(&access.objects, namespace, name).await?;
-    let Connection { read, write } = ports::dial(access, &place, port).await?;
+    let (_, location) = find(&access.objects, namespace, name).await?;
+    let Connection { read, write } = ports::dial(access, &location, port).await?;
 
     Ok(upgrade(request, "skein-port", |stream| {
         ending::splice(stream, tokio::io::join(read, write), std::future::pending::<()>())
@@ -155,11 +147,11 @@ fn upgrade<F: Future<Output = ()> + Send>(
         }
     });
 
-    let mut answer = http::plain(101, "");
-    answer.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
-    answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    let mut response = http::plain(101, "");
+    response.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
 
-    answer
+    response
 }
 
 /// Relays between a connection and its session. A client that has no more input sends `StdinEnd` and stays connected.

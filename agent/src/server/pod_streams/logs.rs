@@ -40,27 +40,27 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let query = Query::parse(request.uri().query());
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let (pod, place) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
-    let place = Place { container: choose(&pod, query.get("container"))?, ..place };
+    let (pod, location) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
+    let location = Place { container: choose(&pod, query.get("container"))?, ..location };
 
     let is_websocket =
         request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
-    let answer = stream(access, place, Source::Live, &query).await?;
+    let response = stream(access, location, Source::Live, &query).await?;
 
     Ok(match negotiated {
-        Some(negotiated) => negotiated.begin(request, |client| send_messages(answer, client)),
-        None => answer,
+        Some(negotiated) => negotiated.begin(request, |client| send_messages(response, client)),
+        None => response,
     })
 }
 
 /// Sends a log as binary WebSocket messages, until it ends or the client disconnects.
 async fn send_messages(log: Answer, mut client: Client) {
     let mut body = log.into_body();
-    let outlet = client.outlet();
+    let sender = client.outlet();
     let sending = async {
         while let Some(Ok(frame)) = body.frame().await {
-            outlet.send_message(frame.into_data().unwrap_or_default()).await;
+            sender.send_message(frame.into_data().unwrap_or_default()).await;
         }
     };
 
@@ -70,18 +70,18 @@ async fn send_messages(log: Answer, mut client: Client) {
     }
 }
 
-/// Cuts a chunk to what is `left` of `limitBytes`, which also counts timestamps.
-fn within(left: &mut u64, mut chunk: Bytes) -> Bytes {
-    chunk.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-    *left -= chunk.len() as u64;
+/// Cuts a chunk to what remains of `limitBytes`, which also counts timestamps.
+fn within(remaining: &mut u64, mut chunk: Bytes) -> Bytes {
+    chunk.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
+    *remaining -= chunk.len() as u64;
     chunk
 }
 
 /// The lines that the parameters of a pod's log select.
 pub(super) fn selection(query: &Query) -> Result<LogSelection, ApiError> {
     let since = query.number("sinceSeconds")?.map(|seconds| {
-        let back = crate::clock::wall().as_second() - i64::try_from(seconds).unwrap_or(i64::MAX / 2);
-        jiff::Timestamp::from_second(back).map(|time| time.to_string()).unwrap_or_default()
+        let since_s = crate::clock::wall().as_second() - i64::try_from(seconds).unwrap_or(i64::MAX / 2);
+        jiff::Timestamp::from_second(since_s).map(|time| time.to_string()).unwrap_or_default()
     });
     Ok(LogSelection {
         follow: query.is_true("follow"),
@@ -104,15 +104,19 @@ pub(crate) async fn begin(
     until: Option<jiff::Timestamp>,
     freshness: Freshness,
 ) -> Result<Session, ApiError> {
-    let (pod, place) = find_in(&access.objects, namespace, name, freshness).await?;
-    if !sessions::has_container_modes(access, &place) {
+    let (pod, location) = find_in(&access.objects, namespace, name, freshness).await?;
+    if !sessions::has_container_modes(access, &location) {
         return Err(ApiError::NoSuchPath);
     }
 
     let all_runs = containers::is(&pod, containers::CONTAINER) && !selection.previous;
     let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
-    sessions::begin(access, Place { container: choose(&pod, container)?, ..place }, SessionMode::Log(request))
-        .await
+    sessions::begin(
+        access,
+        Place { container: choose(&pod, container)?, ..location },
+        SessionMode::Log(request),
+    )
+    .await
 }
 
 /// The open log of a container on this node.
@@ -171,19 +175,19 @@ impl Lines {
 }
 
 /// Streams a log from the node that has it.
-pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, query: &Query) -> Reply {
+pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, query: &Query) -> Reply {
     let cluster = &access.cluster;
-    let mode = selection(query)?;
+    let selected = selection(query)?;
     let (sender, body) = http::chunks(16);
 
-    let mut left = mode.limit_bytes.unwrap_or(u64::MAX);
-    if place.node == cluster.name() {
-        let mut lines = open_log(&access.runtime, source, &place.uid, &place.container, &mode)
+    let mut remaining = selected.limit_bytes.unwrap_or(u64::MAX);
+    if location.node == cluster.name() {
+        let mut lines = open_log(&access.runtime, source, &location.uid, &location.container, &selected)
             .map_err(ApiError::BadRequest)?;
         spawn(async move {
             let sending = async {
-                while let Some(bytes) = next_lines(&mut lines, mode.timestamps).await {
-                    let _ = sender.send(within(&mut left, bytes.into())).await;
+                while let Some(bytes) = next_lines(&mut lines, selected.timestamps).await {
+                    let _ = sender.send(within(&mut remaining, bytes.into())).await;
                 }
             };
 
@@ -193,25 +197,25 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
             }
         });
     } else {
-        let member = node_of(&cluster.roster, &place)?;
-        let Place { uid, container, .. } = place;
-        let wanted = match source {
-            Source::Live => wire::Request::Logs { uid, container, options: mode },
+        let member = node_of(&cluster.roster, &location)?;
+        let Place { uid, container, .. } = location;
+        let request = match source {
+            Source::Live => wire::Request::Logs { uid, container, options: selected },
             Source::Deleted { namespace_uid, name } => {
-                wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: mode }
+                wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: selected }
             }
         };
 
-        let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
+        let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
         let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         check(&mut receive).await?;
 
-        let break_off = body.breaker();
+        let abort = body.breaker();
         spawn(async move {
             let sending = async {
                 while let Some(chunk) = receive.read_chunk(64 << 10, true).await.transpose() {
-                    let Ok(chunk) = chunk else { return break_off() };
-                    let _ = sender.send(within(&mut left, chunk.bytes)).await;
+                    let Ok(chunk) = chunk else { return abort() };
+                    let _ = sender.send(within(&mut remaining, chunk.bytes)).await;
                 }
             };
 
@@ -231,14 +235,14 @@ fn time(text: Option<&str>) -> Option<runtime::clock::Timestamp> {
     Some(runtime::clock::Timestamp::from_nanos(i64::try_from(nanos).unwrap_or(limit)))
 }
 
-fn options(mode: &LogSelection) -> LogOptions {
+fn options(selected: &LogSelection) -> LogOptions {
     LogOptions {
-        follow: mode.follow,
-        tail: mode.tail.and_then(|tail| usize::try_from(tail).ok()),
-        since: time(mode.since.as_deref()),
-        previous: mode.previous,
-        timestamps: mode.timestamps,
-        limit_bytes: mode.limit_bytes,
+        follow: selected.follow,
+        tail: selected.tail.and_then(|tail| usize::try_from(tail).ok()),
+        since: time(selected.since.as_deref()),
+        previous: selected.previous,
+        timestamps: selected.timestamps,
+        limit_bytes: selected.limit_bytes,
         ..LogOptions::default()
     }
 }
@@ -248,17 +252,18 @@ fn open_log(
     source: Source,
     uid: &str,
     container: &str,
-    mode: &LogSelection,
+    selected: &LogSelection,
 ) -> Result<LogReceiver, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container_id = ContainerName::new(container).map_err(|error| error.to_string())?;
-    let options = options(mode);
+    let options = options(selected);
     let opened = match source {
         Source::Live => runtime.logs(&uid, &container_id, options),
         Source::Deleted { namespace_uid, name } => {
-            let kept = runtime
+            let deleted = runtime
                 .deleted_pods(|pod| pod.uid == uid && pod.namespace_uid == namespace_uid && pod.name == name);
-            kept.first()
+            deleted
+                .first()
                 .map_or(Err(LogError::NotKept), |pod| runtime.deleted_logs(pod, &container_id, options))
         }
     };
@@ -284,10 +289,10 @@ pub async fn serve_log(
     source: Source,
     uid: &str,
     container: &str,
-    mode: LogSelection,
+    selected: LogSelection,
     mut send: SendStream,
 ) {
-    match open_log(runtime, source, uid, container, &mode) {
+    match open_log(runtime, source, uid, container, &selected) {
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;
         }
@@ -298,7 +303,7 @@ pub async fn serve_log(
 
             loop {
                 tokio::select! {
-                    bytes = next_lines(&mut lines, mode.timestamps) => match bytes {
+                    bytes = next_lines(&mut lines, selected.timestamps) => match bytes {
                         Some(bytes) => if send.write_all(&bytes).await.is_err() { return },
                         None => break,
                     },

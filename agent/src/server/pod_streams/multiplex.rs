@@ -59,11 +59,14 @@ mod tests {
 
     #[test]
     fn a_message_names_its_channel_and_version_five_closes_one() {
-        let heard = |message: &'static [u8], closes| channel_message(Bytes::from_static(message), closes);
-        assert_eq!(heard(b"\x00hello", false), [Event::Data { stream: 0, bytes: "hello".into() }]);
-        assert_eq!(heard(b"\xff\x00", true), [Event::Ended(0)]);
-        assert_eq!(heard(b"\xff\x00", false), [Event::Data { stream: 255, bytes: b"\0"[..].into() }]);
-        assert_eq!((heard(b"", true), heard(b"\x00", true), heard(b"\xff", true)), (vec![], vec![], vec![]));
+        let decode = |message: &'static [u8], closes| channel_message(Bytes::from_static(message), closes);
+        assert_eq!(decode(b"\x00hello", false), [Event::Data { stream: 0, bytes: "hello".into() }]);
+        assert_eq!(decode(b"\xff\x00", true), [Event::Ended(0)]);
+        assert_eq!(decode(b"\xff\x00", false), [Event::Data { stream: 255, bytes: b"\0"[..].into() }]);
+        assert_eq!(
+            (decode(b"", true), decode(b"\x00", true), decode(b"\xff", true)),
+            (vec![], vec![], vec![])
+        );
         assert_eq!(channel_data(1, b"out"), b"\x01out"[..]);
     }
 

@@ -20,10 +20,10 @@ pub(crate) struct Connection {
 }
 
 /// Connects to a port that a process of the pod listens at, if only on localhost.
-pub(crate) async fn dial(access: &PodAccess, place: &Place, port: u16) -> Result<Connection, ApiError> {
+pub(crate) async fn dial(access: &PodAccess, location: &Place, port: u16) -> Result<Connection, ApiError> {
     let cluster = &access.cluster;
-    if place.node == cluster.name() {
-        let stream = connect(&access.runtime, &place.uid, port).await.map_err(ApiError::BadRequest)?;
+    if location.node == cluster.name() {
+        let stream = connect(&access.runtime, &location.uid, port).await.map_err(ApiError::BadRequest)?;
         let (read, write) = stream.into_split();
         return Ok(Connection { read: Box::new(read), write: Box::new(write) });
     }
@@ -31,12 +31,12 @@ pub(crate) async fn dial(access: &PodAccess, place: &Place, port: u16) -> Result
     if cluster.store.view().version() < features::SESSIONS {
         return Err(ApiError::Unavailable(format!(
             "the pod is on {}, and not all nodes run this release of skein yet: connect to that node's agent, or upgrade the other nodes",
-            place.node
+            location.node
         )));
     }
 
-    let wanted = wire::Request::Dial { uid: place.uid.clone(), port };
-    let opened = cluster.mesh.open(node_of(&cluster.roster, place)?, Class::Bulk, &wanted).await;
+    let request = wire::Request::Dial { uid: location.uid.clone(), port };
+    let opened = cluster.mesh.open(node_of(&cluster.roster, location)?, Class::Bulk, &request).await;
     let (write, mut read) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     check(&mut read).await?;
 

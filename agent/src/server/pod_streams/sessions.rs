@@ -29,7 +29,7 @@ pub(crate) struct Session {
     pub output: mpsc::Receiver<ExecFrame>,
 }
 
-/// The far ends of a client's session.
+/// The ends of a session's channels on the side of the process.
 pub(super) struct Far {
     pub input: mpsc::Receiver<ExecFrame>,
     pub output: mpsc::Sender<ExecFrame>,
@@ -42,29 +42,33 @@ fn session() -> (Session, Far) {
 }
 
 /// Whether the pod's node can be asked for [`SessionMode::Log`] and [`SessionMode::Files`].
-pub(super) fn has_container_modes(access: &PodAccess, place: &Place) -> bool {
-    place.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
+pub(super) fn has_container_modes(access: &PodAccess, location: &Place) -> bool {
+    location.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
 }
 
 /// Starts the requested session on the container's node.
-pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -> Result<Session, ApiError> {
+pub(crate) async fn begin(
+    access: &PodAccess,
+    location: Place,
+    mode: SessionMode,
+) -> Result<Session, ApiError> {
     let cluster = &access.cluster;
-    let (session, far) = session();
+    let (session, process_ends) = session();
 
-    if place.node == cluster.name() {
+    if location.node == cluster.name() {
         let started =
-            start(access, &place.uid, &place.container, mode).await.map_err(ApiError::BadRequest)?;
-        spawn(started.run(far));
+            start(access, &location.uid, &location.container, mode).await.map_err(ApiError::BadRequest)?;
+        spawn(started.run(process_ends));
         return Ok(session);
     }
 
-    let member = node_of(&cluster.roster, &place)?;
-    let Place { uid, container, node } = place;
+    let member = node_of(&cluster.roster, &location)?;
+    let Place { uid, container, node } = location;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
     let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
     let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
 
-    let wanted = match mode {
+    let request = match mode {
         mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },
         SessionMode::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
         _ => {
@@ -76,7 +80,7 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
 
     let mut tries_left = u8::from(may_repeat);
     let (send, receive) = loop {
-        let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
+        let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
         let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         match check(&mut receive).await {
             // The connection may have led to an agent that has since restarted.
@@ -85,7 +89,7 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
         }
     };
 
-    spawn(relay(send, receive, far.input, far.output));
+    spawn(relay(send, receive, process_ends.input, process_ends.output));
     Ok(session)
 }
 
@@ -136,13 +140,15 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
 
 impl Started {
     /// Runs until the process has exited and its output is sent.
-    async fn run(self, far: Far) {
-        let Far { input, output } = far;
+    async fn run(self, process_ends: Far) {
+        let Far { input, output } = process_ends;
         match self {
             Started::Process(process) => process.run(input, output).await,
             Started::Log(lines) => lines.send(output).await,
             Started::Files(transfer) => transfer.run(Far { input, output }).await,
-            Started::Detached => drop(output.send(ExecFrame::Exit(0)).await),
+            Started::Detached => {
+                let _ = output.send(ExecFrame::Exit(0)).await;
+            }
             Started::CannotRun { code, message } => {
                 let _ = output.send(ExecFrame::Stderr(format!("{message}\n").into())).await;
                 let _ = output.send(ExecFrame::Exit(code)).await;
@@ -218,7 +224,7 @@ pub(crate) async fn serve(
         return;
     }
 
-    let (Session { input, output }, far) = session();
-    spawn(started.run(far));
+    let (Session { input, output }, process_ends) = session();
+    spawn(started.run(process_ends));
     relay(send, receive, output, input).await;
 }

@@ -53,19 +53,19 @@ impl Decoder {
         self.unread.extend_from_slice(bytes);
         let mut events = Vec::new();
         loop {
-            if let Some((stream, left, last)) = self.data {
-                let bytes = self.unread.split_to(left.min(self.unread.len())).freeze();
-                let left = left - bytes.len();
+            if let Some((stream, remaining, is_last)) = self.data {
+                let bytes = self.unread.split_to(remaining.min(self.unread.len())).freeze();
+                let remaining = remaining - bytes.len();
 
                 if !bytes.is_empty() {
                     events.push(Event::Data { stream, bytes });
                 }
 
-                self.data = (left > 0).then_some((stream, left, last));
-                if left > 0 {
+                self.data = (remaining > 0).then_some((stream, remaining, is_last));
+                if remaining > 0 {
                     return Ok(events);
                 }
-                if last {
+                if is_last {
                     events.push(Event::Ended(stream));
                 }
             }
@@ -127,8 +127,10 @@ impl Decoder {
                     events.push(Event::Ended(number));
                 }
             }
-            // They are one compressed stream with the others.
-            SYN_REPLY | HEADERS => drop(self.headers.read(&body)?),
+            // Their headers are unused, but must be decompressed, because all blocks form one compressed stream.
+            SYN_REPLY | HEADERS => {
+                self.headers.read(&body)?;
+            }
             RST_STREAM => events.push(Event::Reset(number)),
             _ if number % 2 == 1 => events.push(Event::Answer(control(PING, &number.to_be_bytes()))),
             _ => {}
@@ -199,13 +201,13 @@ mod tests {
             events.extend(decoder.feed(&[*byte]).unwrap());
         }
 
-        let answers = events.extract_if(.., |event| matches!(event, Event::Answer(_)));
-        assert_eq!(answers.count(), 2, "each stream is replied to");
+        let replies = events.extract_if(.., |event| matches!(event, Event::Answer(_)));
+        assert_eq!(replies.count(), 2, "each stream is replied to");
 
         let data = |text: &str| Event::Data { stream: 3, bytes: text.to_string().into() };
-        let heard =
+        let expected =
             [opened(1, "error"), Event::Ended(1), opened(3, "data"), data("h"), data("i"), Event::Ended(3)];
-        assert_eq!(events, heard);
+        assert_eq!(events, expected);
     }
 
     #[test]

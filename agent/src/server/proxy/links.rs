@@ -55,7 +55,8 @@ impl Links {
 
     fn end_tag(&mut self, out: &mut Vec<u8>) {
         let tag = std::mem::take(&mut self.tag);
-        let is = |start: &[u8]| tag.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+        let starts_with =
+            |start: &[u8]| tag.get(..start.len()).is_some_and(|head| head.eq_ignore_ascii_case(start));
 
         for (at, &byte) in tag.iter().enumerate() {
             if byte == b'/' && !self.in_script && starts_link(&tag[..at]) && self.is_local(&tag[at..]) {
@@ -64,7 +65,7 @@ impl Links {
             out.push(byte);
         }
 
-        self.in_script = if self.in_script { !is(b"</script") } else { is(b"<script") };
+        self.in_script = if self.in_script { !starts_with(b"</script") } else { starts_with(b"<script") };
     }
 
     /// `//host/path` names another server.

@@ -36,20 +36,20 @@ pub(super) fn put_range(headers: &mut HeaderMap, size: u64) {
 }
 
 fn upload_status(status: StatusCode, repository: &str, id: &str, size: u64) -> crate::server::http::Answer {
-    let mut answer = empty(status);
-    let headers = answer.headers_mut();
+    let mut response = empty(status);
+    let headers = response.headers_mut();
     headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/uploads/{id}")));
     headers.insert(HeaderName::from_static("docker-upload-uuid"), header(id));
     put_range(headers, size);
-    answer
+    response
 }
 
 fn created(repository: &str, digest: &Digest) -> crate::server::http::Answer {
-    let mut answer = empty(StatusCode::CREATED);
-    let headers = answer.headers_mut();
+    let mut response = empty(StatusCode::CREATED);
+    let headers = response.headers_mut();
     headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/{digest}")));
     headers.insert(DIGEST, header(&digest.to_string()));
-    answer
+    response
 }
 
 impl RegistryRequest<'_> {
@@ -69,13 +69,9 @@ impl RegistryRequest<'_> {
                 }
 
                 let id = clock::uuid();
-                let user = self.user.as_ref().filter(|_| self.images.cluster.config.limits_clients);
-                uploads.begin(
-                    id.clone(),
-                    &repository,
-                    user.map(|user| user.name.as_str()),
-                    clock::millis(),
-                )?;
+                let user = if self.images.cluster.config.limits_clients { self.user.as_ref() } else { None };
+                let owner = user.map(|user| user.name.as_str());
+                uploads.begin(id.clone(), &repository, owner, clock::millis())?;
 
                 match whole {
                     Some(digest) => self.finish(&repository, &id, &digest, request).await,
@@ -147,7 +143,7 @@ impl RegistryRequest<'_> {
         let (first, last) = range.unwrap_or((0, size.saturating_sub(1)));
 
         let length = if size == 0 { 0 } else { last - first + 1 };
-        let mut answer = if verb == Verb::Head {
+        let mut response = if verb == Verb::Head {
             if !images.is_held(digest).await {
                 return Err(missing());
             }
@@ -165,13 +161,15 @@ impl RegistryRequest<'_> {
             let digest = *digest;
             clock::spawn(async move {
                 let mut file = tokio::fs::File::from_std(file);
-                let got = send(&mut file, first, length, &sender).await;
-                match got {
+                let actual = send(&mut file, first, length, &sender).await;
+                match actual {
                     // Without the last chunk the client retries, and gets another node's copy.
-                    Some((got, _)) if is_whole && got != digest => {
+                    Some((actual, _)) if is_whole && actual != digest => {
                         let _ = clock::blocking(move || images_store.verify(&digest)).await;
                     }
-                    Some((_, last)) => drop(sender.send(last).await),
+                    Some((_, last)) => {
+                        let _ = sender.send(last).await;
+                    }
                     None => {}
                 }
             });
@@ -179,7 +177,7 @@ impl RegistryRequest<'_> {
             http::stream("application/octet-stream", chunks.boxed())
         };
 
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_LENGTH, length.into());
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
@@ -187,10 +185,10 @@ impl RegistryRequest<'_> {
 
         if range.is_some() {
             headers.insert(CONTENT_RANGE, header(&format!("bytes {first}-{last}/{size}")));
-            *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
     async fn finish(
@@ -206,8 +204,8 @@ impl RegistryRequest<'_> {
         let uploading = uploads.take(repository, id)?;
         uploads.forget(id);
 
-        let wanted = *digest;
-        let finished = clock::blocking(move || uploading.upload.finish(&wanted)).await;
+        let expected = *digest;
+        let finished = clock::blocking(move || uploading.upload.finish(&expected)).await;
         let size = finished.map_err(|error| Fault::Unavailable(error.to_string()))?;
         let size = size.map_err(|error| match error {
             PutError::WrongDigest { digest, got } => Fault::OtherDigest { said: digest, got },
@@ -225,24 +223,24 @@ async fn send(
     file: &mut tokio::fs::File,
     first: u64,
     length: u64,
-    to: &tokio::sync::mpsc::Sender<Bytes>,
+    sender: &tokio::sync::mpsc::Sender<Bytes>,
 ) -> Option<(Digest, Bytes)> {
     file.seek(SeekFrom::Start(first)).await.ok()?;
     let mut hasher = Sha256::new();
     let mut file = file.take(length);
-    let mut ready = Bytes::new();
+    let mut held_back = Bytes::new();
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
         while buffer.len() < CHUNK_BYTES && file.read_buf(&mut buffer).await.ok()? > 0 {}
 
         if buffer.is_empty() {
-            return Some((Digest::from_bytes(hasher.finalize().into()), ready));
+            return Some((Digest::from_bytes(hasher.finalize().into()), held_back));
         }
 
         hasher.update(&buffer);
-        let before = std::mem::replace(&mut ready, buffer.freeze());
-        if !before.is_empty() {
-            to.send(before).await.ok()?;
+        let previous = std::mem::replace(&mut held_back, buffer.freeze());
+        if !previous.is_empty() {
+            sender.send(previous).await.ok()?;
         }
     }
 }
@@ -273,7 +271,7 @@ async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) 
     let id = uploading.id.clone();
     let mut writing = clock::blocking(move || Ok(uploading));
     let mut is_over = false;
-    let mut broke = false;
+    let mut is_interrupted = false;
     while !is_over {
         let mut chunk = BytesMut::new();
         while chunk.len() < CHUNK_BYTES && !is_over {
@@ -284,7 +282,10 @@ async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) 
                     }
                 }
                 Ok(None) => is_over = true,
-                Ok(Some(Err(_))) | Err(_) => (is_over, broke) = (true, true),
+                Ok(Some(Err(_))) | Err(_) => {
+                    is_over = true;
+                    is_interrupted = true;
+                }
             }
         }
 
@@ -310,5 +311,5 @@ async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) 
     })?;
     let size = uploading.upload.size();
     uploads.put_back(uploading, clock::millis());
-    if broke { Err(Fault::Size) } else { Ok(size) }
+    if is_interrupted { Err(Fault::Size) } else { Ok(size) }
 }

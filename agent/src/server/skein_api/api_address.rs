@@ -28,8 +28,9 @@ fn service_key() -> String {
 pub fn status(view: &View) -> ApiAddress {
     let Setting { address, names } = setting(view);
     let service = view.get(service_key().as_bytes()).and_then(shared_object);
-    let given = service.as_deref().and_then(balancer::given).filter(|(given, _)| Some(*given) == address);
-    ApiAddress { address, holder: given.map(|(_, holder)| holder.into()), names }
+    let assigned =
+        service.as_deref().and_then(balancer::given).filter(|(assigned, _)| Some(*assigned) == address);
+    ApiAddress { address, holder: assigned.map(|(_, holder)| holder.into()), names }
 }
 
 pub async fn get(cluster: &Cluster) -> Reply {
@@ -76,9 +77,10 @@ fn changed(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Result<S
 
     for text in &change.remove_names {
         let name = parse_name(text)?;
-        let index = new.names.iter().position(|other| *other == name);
-        new.names
-            .remove(index.ok_or(format!("{name} is not an extra name: see 'skein cluster tls-san ls'"))?);
+        let Some(index) = new.names.iter().position(|other| *other == name) else {
+            return Err(format!("{name} is not an extra name: see 'skein cluster tls-san ls'"));
+        };
+        new.names.remove(index);
     }
 
     for text in &change.add_names {
@@ -105,9 +107,10 @@ fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), S
         ));
     }
 
-    let own = cluster.network().stable_api_address().to_string();
+    let api_service_ip = cluster.network().stable_api_address().to_string();
     for entry in view.prefix(keys::prefix(Service::KIND, None).as_bytes(), None) {
-        let service = shared_object(entry).filter(|service| Service::of(service).spec().cluster_ip() != own);
+        let service =
+            shared_object(entry).filter(|service| Service::of(service).spec().cluster_ip() != api_service_ip);
         let Some(service) = service else { continue };
         let title = || format!("Service {}/{}", service.namespace(), service.name());
 
@@ -115,7 +118,7 @@ fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), S
             return Err(format!("the API address needs the name of {}: delete or rename it", title()));
         }
 
-        if balancer::given(&service).is_some_and(|(given, _)| given == address) {
+        if balancer::given(&service).is_some_and(|(assigned, _)| assigned == address) {
             return Err(format!(
                 "{address} belongs to {}: choose one that 'skein address-pool ls' does not show in use",
                 title()

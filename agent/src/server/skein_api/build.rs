@@ -30,7 +30,7 @@ use crate::server::pod_streams::{Place, node_of, place};
 /// Progress lines buffered for the client.
 const LINES: usize = 64;
 
-pub fn check_tag(tag: &String) -> Result<(), ApiError> {
+pub fn check_tag(tag: &str) -> Result<(), ApiError> {
     match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
         Some(_) => Err(ApiError::BadRequest(format!(
             "{tag}: the name of a new image must be NAME:TAG, without a digest"
@@ -40,14 +40,18 @@ pub fn check_tag(tag: &String) -> Result<(), ApiError> {
 }
 
 fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
-    result
-        .map_or_else(|LineError { line, why }| BuildOutcome::Failed { error: why, line }, BuildOutcome::Done)
+    match result {
+        Ok(value) => BuildOutcome::Done(value),
+        Err(LineError { line, why }) => BuildOutcome::Failed { error: why, line },
+    }
 }
 
 /// Checks a build without running it, and lists the images that it needs.
 pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
     let BuildRequest { options, tags, .. } = read(request).await?;
-    tags.iter().try_for_each(check_tag)?;
+    for tag in &tags {
+        check_tag(tag)?;
+    }
 
     if std::fs::metadata(&options.context).ok().map(|context| context.ino()) != query.number("inode")? {
         let why = "the agent cannot access the build context at the same path: run the build on the agent's node, outside any container";
@@ -85,7 +89,9 @@ pub async fn prune(builder: &Builder) -> Reply {
 
 pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request: CommitRequest) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    request.tag.iter().try_for_each(check_tag)?;
+    if let Some(tag) = &request.tag {
+        check_tag(tag)?;
+    }
 
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
     let place = place(&images.objects, namespace, name, container).await?;
@@ -104,15 +110,18 @@ pub async fn changes(builder: &Builder, namespace: &str, name: &str, container: 
     call_node(&images.cluster, &place, request, commit::changes(runtime, &place.uid, &place.container)).await
 }
 
-/// Sends the request to the container's node, or awaits `here` if that is this node.
+/// Sends the request to the container's node, or awaits `local` if that is this node.
 async fn call_node(
     cluster: &Cluster,
-    place: &Place,
+    location: &Place,
     request: Request,
-    here: impl Future<Output = Response>,
+    local: impl Future<Output = Response>,
 ) -> Reply {
-    let node = node_of(&cluster.roster, place)?;
-    match if node == cluster.me() { Ok(here.await) } else { cluster.mesh.request_bulk(node, request).await } {
+    let node = node_of(&cluster.roster, location)?;
+    let response =
+        if node == cluster.me() { Ok(local.await) } else { cluster.mesh.request_bulk(node, request).await };
+
+    match response {
         Ok(Response::Committed(id)) => http::reply(201, &ImageId { id }),
         Ok(Response::Differences(changes)) => http::reply(200, &FileChanges { changes }),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),

@@ -47,14 +47,14 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
         submit(&access.objects, Target { kind: pods(), namespace, name }, Some(&uid), Action::Signal(signal))
             .await;
 
-    let told = if node == cluster.me() {
+    let response = if node == cluster.me() {
         here(&access.runtime, &uid, &container, signal).await
     } else {
-        let asked = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
+        let result = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
+        result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
 
-    match told {
+    match response {
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
         _ => Ok(()),
     }
@@ -79,14 +79,14 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
 
     let uid = place.uid;
     let container = place.container;
-    let told = if node == cluster.me() {
+    let response = if node == cluster.me() {
         usage_here(&access.runtime, &uid, &container).await
     } else {
-        let asked = cluster.mesh.request(node, Request::Usage { uid, container }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
+        let result = cluster.mesh.request(node, Request::Usage { uid, container }).await;
+        result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
 
-    match told {
+    match response {
         Response::Usage(usage) => Ok(http::text(200, "application/json", usage)),
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
         _ => Err(ApiError::Internal("invalid response from the pod's node".into())),

@@ -64,13 +64,13 @@ pub async fn create(
     user: Option<&str>,
     request: Request<Incoming>,
 ) -> Reply {
-    let wanted: NewCredential = read(request).await?;
-    check(user, &wanted).map_err(ApiError::BadRequest)?;
+    let credential: NewCredential = read(request).await?;
+    check(user, &credential).map_err(ApiError::BadRequest)?;
 
-    for group in &wanted.groups {
+    for group in &credential.groups {
         caller.authorizer.require(&caller.user, &permissions::credential_group(group)).await?;
     }
-    issue(server, caller, user, wanted).await
+    issue(server, caller, user, credential).await
 }
 
 fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
@@ -95,22 +95,22 @@ fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredenti
     }
 }
 
-async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, wanted: NewCredential) -> Reply {
+async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credential: NewCredential) -> Reply {
     let view = state(&server.objects).await?;
     let (name, user_uid, groups) = match user {
         None => (ADMIN, String::new(), vec![MASTERS.into()]),
         Some(name) => {
             let missing = format!("user {name:?} not found: add it with 'skein user add {name}'");
-            (name, credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing))?, wanted.groups)
+            (name, credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing))?, credential.groups)
         }
     };
 
-    let lifetime_s = wanted.ttl_seconds.unwrap_or(YEAR_S);
+    let lifetime_s = credential.ttl_seconds.unwrap_or(YEAR_S);
     let request = wire::Request::SignCredential { user: name.into(), lifetime_s };
     let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
     let invalid = |error: pki::PkiError| ApiError::Internal(error.to_string());
     let der = pki::certificate_der(&signed.certificate).map_err(invalid)?;
-    let (from, expires) = pki::validity(&der).map_err(invalid)?;
+    let (not_before, expires) = pki::validity(&der).map_err(invalid)?;
 
     let certificate = Certificate { fingerprint: pki::fingerprint(&der), subject: User::default() };
     let info = CredentialInfo {
@@ -118,7 +118,7 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, wanted: 
         user: name.into(),
         groups,
         issued_by: caller.user.name.clone(),
-        created: from + pki::BACKDATED_S,
+        created: not_before + pki::BACKDATED_S,
         expires,
     };
 

@@ -12,9 +12,9 @@ use crate::objects::Target;
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
 
-fn filters(query: &Query, known: &[&str]) -> Result<Filters, ApiError> {
+fn filters(query: &Query, supported: &[&str]) -> Result<Filters, ApiError> {
     let texts: Vec<String> = query.all("filter").map(String::from).collect();
-    Filters::parse(&texts, known).map_err(ApiError::BadRequest)
+    Filters::parse(&texts, supported).map_err(ApiError::BadRequest)
 }
 
 pub async fn list_volumes(cx: Context<'_>, query: &Query) -> Reply {

@@ -18,11 +18,11 @@ fn annotate(caller: &Caller, detail: String) {
 pub async fn start(drills: &Arc<Drills>, caller: &Caller, request: Request<Incoming>) -> Reply {
     let request: DrillRequest = read(request).await?;
     let DrillRequest { kind, node, seconds, force, dry_run } = &request;
-    let flags =
-        [(force, " --force"), (dry_run, " (dry run)")].map(|(is_set, text)| if *is_set { text } else { "" });
+    let force_flag = if *force { " --force" } else { "" };
+    let dry_run_note = if *dry_run { " (dry run)" } else { "" };
 
     // No node has a longer name.
-    annotate(caller, format!("{kind} {node:.253} --for {seconds}s{}", flags.concat()));
+    annotate(caller, format!("{kind} {node:.253} --for {seconds}s{force_flag}{dry_run_note}"));
 
     let code = if *dry_run { 200 } else { 201 };
     http::reply(code, &drills.start(request, &caller.user.name).await?)

@@ -74,10 +74,10 @@ pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<Str
         return Vec::new();
     }
 
-    let asked = in_view(&view).into_iter().map(async |member| {
+    let checks = in_view(&view).into_iter().map(async |member| {
         let follows = draining::follows(cluster, fabric, member.node_id(), view.revision());
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), follows).await.is_err().then_some(member.name)
     });
 
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(checks).await.into_iter().flatten().collect()
 }

@@ -127,14 +127,14 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
         return Err(image_error(why));
     }
 
-    let needed = || ApiError::BadRequest("a user name and a password are required".into());
-    let key = keys.first().ok_or_else(needed)?;
+    let missing_credentials = || ApiError::BadRequest("a user name and a password are required".into());
+    let key = keys.first().ok_or_else(missing_credentials)?;
     let checked = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
         let view = newest(objects).await?;
-        let value = HeaderValue::from_str(&key.basic()).map_err(|_| needed())?;
-        let known = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
-        known.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
+        let value = HeaderValue::from_str(&key.basic()).map_err(|_| missing_credentials())?;
+        let user = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
+        user.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
     } else {
         Registry::check_user(registry, Path::new(PLACES), key).await
     };
@@ -148,13 +148,14 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
     let pull_request =
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
 
-    let known = images::find(&images.cluster.store.view(), reference);
+    let existing = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let images = images.clone();
         let pull_request = pull_request.clone();
         async move {
             let image = images.pull(&pull_request).await.map_err(image_error)?;
-            let is_new = known.is_none_or(|known| known.text("/spec/digest") != image.text("/spec/digest"));
+            let is_new =
+                existing.is_none_or(|existing| existing.text("/spec/digest") != image.text("/spec/digest"));
             Ok(json!(PulledImage { image: image.0, is_new }))
         }
     };
@@ -213,21 +214,21 @@ where
         let mut work = std::pin::pin!(work);
         let mut last = Value::Null;
         let line = |value: &Value| Bytes::from(format!("{value}\n"));
-        let ended = loop {
-            let now = tokio::select! {
-                ended = &mut work => break ended,
-                now = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => now,
+        let result = loop {
+            let current = tokio::select! {
+                result = &mut work => break result,
+                current = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => current,
             };
 
-            let event = || json!(TransferEvent { layers: Some(now.clone()), error: None });
-            if now != last && sender.send(line(&event())).await.is_err() {
+            let event = || json!(TransferEvent { layers: Some(current.clone()), error: None });
+            if current != last && sender.send(line(&event())).await.is_err() {
                 return;
             }
 
-            last = now;
+            last = current;
         };
 
-        let end = ended
+        let end = result
             .unwrap_or_else(|error| json!(TransferEvent { layers: None, error: Some(error.to_status()) }));
 
         // The client may have disconnected.
@@ -244,38 +245,38 @@ pub async fn save(images: &Images, names: &str) -> Reply {
     for name in names.split(',') {
         let found = images::meant(&view, name).map_err(image_error)?;
         let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
-        let named = saved.entry(digest).or_default();
+        let image_names = saved.entry(digest).or_default();
 
         // By its id an image is saved without a name, as docker does.
         if images::find(&view, name).is_some() {
             let full = found[0].text("/spec/reference").to_string();
-            if !full.contains('@') && !named.contains(&full) {
-                named.push(full);
+            if !full.contains('@') && !image_names.contains(&full) {
+                image_names.push(full);
             }
         }
     }
 
     let saved: Vec<Saved> = saved.into_iter().map(|(manifest, names)| Saved { manifest, names }).collect();
     let store = images.store.clone();
-    let saving = clock::blocking(move || store.save(&saved)).await;
-    let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
-    let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
-    let length = saving.length();
+    let archive = clock::blocking(move || store.save(&saved)).await;
+    let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
+    let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
+    let length = archive.length();
 
     let store = images.store.clone();
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
-        let written = clock::blocking(move || saving.write(&store, ChunkWriter(sender)));
+        let written = clock::blocking(move || archive.write(&store, ChunkWriter(sender)));
         if let Ok(Err(error)) = written.await {
             debug!(%error, "an image archive download was interrupted");
         }
     });
 
-    let mut answer = http::stream("application/x-tar", body.boxed());
+    let mut response = http::stream("application/x-tar", body.boxed());
     // Lets the client detect a truncated response.
-    answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
 
-    Ok(answer)
+    Ok(response)
 }
 
 /// A blocking writer of a response body.

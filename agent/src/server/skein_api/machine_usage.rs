@@ -10,10 +10,11 @@ use crate::mesh::wire::{Request, Response};
 use crate::server::http::{self, Reply};
 
 pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
-    let member = cluster.roster.by_name(name);
-    let node = member
-        .ok_or_else(|| ApiError::BadRequest(format!("{name} is not a member of the cluster")))?
-        .node_id();
+    let Some(member) = cluster.roster.by_name(name) else {
+        return Err(ApiError::BadRequest(format!("{name} is not a member of the cluster")));
+    };
+
+    let node = member.node_id();
     if node == cluster.me() {
         return Ok(http::text(200, "application/json", here()));
     }

@@ -1,5 +1,5 @@
 //! API handlers for cluster maintenance: the number of voters ([`crate::members::voters`]), recovery
-//! ([`crate::recovery`]) and backups ([`crate::recovery::backup`]).
+//! ([`crate::recovery`]) and snapshots ([`crate::recovery::backup`]).
 
 use api::errors::ApiError;
 use api::skein_v1::{RecoverRequest, RecoveryKey, VoterCount};
@@ -33,8 +33,10 @@ const BUFFERED_CHUNKS: usize = 2;
 async fn fields<T: DeserializeOwned + Default>(request: Request<Incoming>) -> Result<T, ApiError> {
     let body: Value = serde_json::from_slice(&http::body(request).await?)
         .map_err(|error| ApiError::BadRequest(format!("the body is not JSON: {error}")))?;
-    let body = Some(body).filter(Value::is_object);
-    Ok(body.and_then(|body| serde_json::from_value(body).ok()).unwrap_or_default())
+    if !body.is_object() {
+        return Ok(T::default());
+    }
+    Ok(serde_json::from_value(body).unwrap_or_default())
 }
 
 /// Sets the number of voters, or makes it automatic again.
@@ -86,18 +88,18 @@ pub async fn download(cluster: &Cluster) -> Reply {
     clock::spawn(async move {
         for chunk in backup {
             // The backup pins its snapshot, whose memory grows with every later write.
-            let taken = tokio::time::timeout(timing::CLIENT_STALL, sender.send(chunk.into())).await;
-            if !matches!(taken, Ok(Ok(()))) {
+            let sent = tokio::time::timeout(timing::CLIENT_STALL, sender.send(chunk.into())).await;
+            if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
         }
     });
 
-    let mut answer = http::stream("application/octet-stream", body.boxed());
+    let mut response = http::stream("application/octet-stream", body.boxed());
     // Lets the client detect a truncated response.
-    answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
 
-    Ok(answer)
+    Ok(response)
 }
 
 /// How often backups are made and how many are kept.

@@ -27,12 +27,9 @@ pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
         let differences = if member.node_id() == cluster.me() {
             here(&cluster.store, fabric, revision).await
         } else {
-            match cluster
-                .mesh
-                .request_for(member.node_id(), Request::CheckNetwork { revision }, timing::NETWORK_CHECK)
-                .await
-            {
-                Ok(Response::Differences(found)) => found,
+            let request = Request::CheckNetwork { revision };
+            match cluster.mesh.request_for(member.node_id(), request, timing::NETWORK_CHECK).await {
+                Ok(Response::Differences(differences)) => differences,
                 _ => vec!["not checked: its agent is unreachable or too old (see 'skein node ls')".into()],
             }
         };
@@ -51,11 +48,13 @@ pub async fn here(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<St
         ];
     }
 
-    let mut found = fabric.check().await;
-    let more = found.split_off(found.len().min(MAX_DIFFERENCES)).len();
-    found.extend((more > 0).then(|| format!("and {more} more")));
+    let mut differences = fabric.check().await;
+    let more = differences.split_off(differences.len().min(MAX_DIFFERENCES)).len();
+    if more > 0 {
+        differences.push(format!("and {more} more"));
+    }
 
-    found
+    differences
 }
 
 /// The subnets of this node's interfaces.

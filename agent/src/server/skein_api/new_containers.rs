@@ -1,4 +1,4 @@
-//! Creates, inspects and renames Docker-style containers. The crate `container` translates; this supplies what it needs
+//! Creates, inspects and renames Docker-style containers. [`docker_compat`] translates; this supplies what it needs
 //! to know of the cluster, as far as the caller may see it, and stores the result.
 
 use std::cell::RefCell;
@@ -98,15 +98,14 @@ impl ContainerApi<'_> {
     pub async fn create(&self, request: Value, options: &Options<'_>) -> Result<Written, ApiError> {
         let view = self.server.objects.view(Freshness::Linearizable).await?;
         let reference = request["Image"].as_str().unwrap_or("").to_string();
-        let image = match options.node_pulls || reference.is_empty() || !self.may_see_images() {
-            true if request["HostConfig"]["PublishAllPorts"] == true => {
-                let why = "--publish-all needs the permission to inspect images: specify the ports with -p";
-                return Err(ApiError::BadRequest(why.into()));
-            }
-            true => None,
-            false => Some(details(&self.server.images, &view, &reference).await?),
-        };
+        let can_inspect = !options.node_pulls && !reference.is_empty() && self.may_see_images();
+        if !can_inspect && request["HostConfig"]["PublishAllPorts"] == true {
+            let why = "--publish-all needs the permission to inspect images: specify the ports with -p";
+            return Err(ApiError::BadRequest(why.into()));
+        }
 
+        let image =
+            if can_inspect { Some(details(&self.server.images, &view, &reference).await?) } else { None };
         let config = image.as_ref().map_or(&Value::Null, |image| &image.config["config"]);
         let mut new = self.translate(&view, request, config, options).await.map_err(ApiError::BadRequest)?;
         if let Some(digest) = image.as_ref().and_then(|image| image.image["spec"]["digest"].as_str()) {
@@ -160,26 +159,27 @@ impl ContainerApi<'_> {
         is_missing: &dyn Fn(&str) -> bool,
     ) -> Result<Translation, String> {
         let generated = create::generated_name(request["Image"].as_str().unwrap_or(""), clock::random_u64());
-        let is_here = self.caller.user.local && options.node == Some(self.server.cluster.name());
+        let is_local = self.caller.user.local && options.node == Some(self.server.cluster.name());
         let context = create::Context {
             name: options.name.map_or(generated.as_str(), |name| name.strip_prefix('/').unwrap_or(name)),
             node: options.node,
             image,
             reschedule: options.reschedule,
-            container: &|word| self.container(view, word),
-            network: &|word| self.network(view, word),
-            is_missing: &|path| is_here && !DOCKERS.contains(&path) && is_missing(path),
+            container: &|name_or_id| self.container(view, name_or_id),
+            network: &|name_or_id| self.network(view, name_or_id),
+            is_missing: &|path| is_local && !DOCKERS.contains(&path) && is_missing(path),
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
 
         let mut new = create::translate(request, &context)?;
+
         // A container that mounts Docker's socket gets skein's, unless a `skein` command finds another daemon there.
         let has_daemon = || Path::new(DOCKERS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
         let volumes = new.pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten();
         for path in volumes.filter_map(|volume| volume.pointer_mut("/hostPath/path")) {
             if DOCKERS.iter().any(|docker| path == docker)
-                && is_here
+                && is_local
                 && (options.is_from_socket || !has_daemon())
             {
                 *path = json!(self.server.cluster.config.docker_socket());
@@ -211,27 +211,27 @@ impl ContainerApi<'_> {
         Ok(new)
     }
 
-    fn container(&self, view: &View, word: &str) -> Result<Object, String> {
+    fn container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
         let pods = all(view, Pod::KIND, Some(self.namespace));
-        let found = lookup::find(pods.iter().map(|pod| &pod.0), word)?.map(|pod| Object(pod.clone()));
+        let found = lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
         let found = found.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
-        found.ok_or_else(|| format!("no such container: {word}; 'skein ps -a' lists containers"))
+        found.ok_or_else(|| format!("no such container: {name_or_id}; 'skein ps -a' lists containers"))
     }
 
     /// The name of the network with this name or ID. A caller who may not list networks learns of none.
-    fn network(&self, view: &View, word: &str) -> Result<String, String> {
-        if word.is_empty() {
+    fn network(&self, view: &View, name_or_id: &str) -> Result<String, String> {
+        if name_or_id.is_empty() {
             let namespace = stored(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
         }
 
-        if word == network::DEFAULT || !self.context().may("list", Network::KIND, "") {
-            return Ok(word.into());
+        if name_or_id == network::DEFAULT || !self.context().may("list", Network::KIND, "") {
+            return Ok(name_or_id.into());
         }
 
         let networks: Vec<Object> =
-            all(view, Network::KIND, None).iter().map(|one| (**one).clone()).collect();
-        docker_compat::network::find(&networks, word).map(|found| found.name().into())
+            all(view, Network::KIND, None).iter().map(|network_object| (**network_object).clone()).collect();
+        docker_compat::network::find(&networks, name_or_id).map(|found| found.name().into())
     }
 
     async fn store(&self, view: &View, new: &Translation) -> Result<Written, ApiError> {
@@ -326,7 +326,8 @@ impl ContainerApi<'_> {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
             volume: &|claim| self.volume(view, claim),
             network_id: &|name| {
-                stored(view, Network::KIND, "", name).map_or(String::new(), |one| containers::id(&one.0))
+                stored(view, Network::KIND, "", name)
+                    .map_or(String::new(), |network_object| containers::id(&network_object.0))
             },
             now: clock::wall(),
         };
@@ -364,7 +365,7 @@ impl ContainerApi<'_> {
 
 /// Nothing is emulated, so a platform selects the node.
 fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(), String> {
-    let wanted = match platform.to_lowercase().trim_start_matches("linux/") {
+    let architecture = match platform.to_lowercase().trim_start_matches("linux/") {
         "linux" => return Ok(()),
         "amd64" | "x86_64" | "amd64/v1" => "amd64",
         "arm64" | "aarch64" | "arm64/v8" => "arm64",
@@ -373,11 +374,11 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
 
     let node = stored(view, Node::KIND, "", Pod::of(pod).spec().node_name());
     match node.as_ref().and_then(|node| node.label(ARCHITECTURE)) {
-        Some(own) if own != wanted => Err(format!(
-            "--platform {platform}: the node is linux/{own}, and skein does not emulate; choose another with '--node any'"
+        Some(actual) if actual != architecture => Err(format!(
+            "--platform {platform}: the node is linux/{actual}, and skein does not emulate; choose another with '--node any'"
         )),
         _ => {
-            pod.set(&["spec", "nodeSelector", ARCHITECTURE], json!(wanted));
+            pod.set(&["spec", "nodeSelector", ARCHITECTURE], json!(architecture));
             Ok(())
         }
     }

@@ -21,8 +21,8 @@ use crate::store::{Store, TransactError, TransactionBuilder};
 /// The data that only this node has. Works from the local state, so also without a quorum.
 pub async fn last_copies(images: &Images, name: &str) -> Reply {
     let cluster = &images.cluster;
-    let current = cluster.store.leader().is_some();
-    let view = if current { cluster.store.linearizable().await } else { None };
+    let has_leader = cluster.store.leader().is_some();
+    let view = if has_leader { cluster.store.linearizable().await } else { None };
     let is_current = view.is_some();
     let view = view.unwrap_or_else(|| cluster.store.view());
     check_member(&view, name)?;

@@ -28,21 +28,21 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         cluster.store.status().await.ok_or_else(|| ApiError::Internal("the store has stopped".into()))?;
     let view = cluster.store.view();
     let suspects = cluster.suspects();
-    let in_health = |wanted| nodes_with_health(&view, |health| health == wanted);
+    let in_health = |expected| nodes_with_health(&view, |health| health == expected);
     let dead = in_health(Health::Dead);
-    let away = in_health(Health::AgentDown);
+    let agent_down = in_health(Health::AgentDown);
 
-    let listed = in_view(&view);
-    let full = cluster.store.full_disks();
+    let roster = in_view(&view);
+    let full_disk_nodes = cluster.store.full_disks();
     let name_of = |id: NodeId| {
-        let member = listed.iter().find(|member| member.node_id() == id);
+        let member = roster.iter().find(|member| member.node_id() == id);
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
 
     let state_of = |member: &Member| {
         if dead.contains(&member.name) {
             MemberState::Dead
-        } else if away.contains(&member.name) {
+        } else if agent_down.contains(&member.name) {
             MemberState::AgentAway
         } else if suspects.contains(&member.node_id()) {
             MemberState::Suspected
@@ -51,7 +51,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     };
 
-    let members = listed.iter().map(|member| {
+    let members = roster.iter().map(|member| {
         let id = member.node_id();
         let role = if replica.leader == Some(id) {
             MemberRole::Leader
@@ -74,7 +74,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             role,
             no_voter: member.no_voter,
             versions: member.versions,
-            disk_full: full.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
+            disk_full: full_disk_nodes.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
             network_blocked: node.as_ref().is_some_and(crate::node::is_blocked),
             peers_unreachable: node.as_ref().is_some_and(crate::node::has_unreachable_peers),
             clock_problem: node.as_ref().and_then(crate::node::clock_problem),
@@ -82,10 +82,10 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     });
 
-    let alive = listed.iter().filter(|member| state_of(member) == MemberState::Alive);
+    let alive = roster.iter().filter(|member| state_of(member) == MemberState::Alive);
     let alive: BTreeSet<_> = alive.map(Member::node_id).collect();
 
-    let is_listed = |id| listed.iter().any(|member| member.node_id() == id);
+    let is_listed = |id| roster.iter().any(|member| member.node_id() == id);
     let voters = view.members().voters.iter().chain(&view.members().voters_outgoing).copied();
     let gone = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
     let advice = match replica.leader {

@@ -35,12 +35,11 @@ pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest(format!("invalid user name {name:?}: {why}")));
     }
 
-    let hash = match no_password {
-        true if password.is_empty() => NO_PASSWORD.into(),
-        true => return Err(ApiError::BadRequest("noPassword excludes a password: omit one".into())),
-        false => hashed(password).await?,
-    };
+    if no_password && !password.is_empty() {
+        return Err(ApiError::BadRequest("noPassword excludes a password: omit one".into()));
+    }
 
+    let hash = if no_password { NO_PASSWORD.into() } else { hashed(password).await? };
     let spec = json!({"passwordHash": hash, "administrator": administrator});
     let key = keys::object(kind, "", &name);
 

@@ -27,11 +27,11 @@ pub struct Question {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Ask {
-    /// Do this exactly once.
+    /// Commits a transaction exactly once.
     Transact(Transaction),
-    /// What does the key hold?
+    /// Reads one key.
     Get { key: Key, read: Read },
-    /// Entries with `start <= key < end`, at most so many.
+    /// Reads at most `limit` entries with `start <= key < end`.
     Range { start: Key, end: Key, limit: u32, read: Read },
 }
 
@@ -130,14 +130,14 @@ mod tests {
 
     #[test]
     fn a_frame_is_taken_whole_or_not_at_all_and_rubbish_is_refused() {
-        let ask = Ask::Get { key: Key::from("stream/a"), read: Read::Linearizable };
-        let question = Question { id: 7, ask };
+        let operation = Ask::Get { key: Key::from("stream/a"), read: Read::Linearizable };
+        let request = Question { id: 7, ask: operation };
         let mut bytes = Vec::new();
-        put_frame(&question, &mut bytes);
+        put_frame(&request, &mut bytes);
 
         let whole = bytes.len();
         bytes.extend_from_slice(&[0, 0]);
-        assert_eq!(take_frame::<Question>(&bytes).unwrap(), Some((question, whole)));
+        assert_eq!(take_frame::<Question>(&bytes).unwrap(), Some((request, whole)));
 
         for cut in 0..whole {
             assert_eq!(take_frame::<Question>(&bytes[..cut]).unwrap(), None);

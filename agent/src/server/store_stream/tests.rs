@@ -14,14 +14,14 @@ struct Client {
 }
 
 fn client(store: &Store) -> Client {
-    let (here, there) = tokio::io::duplex(1 << 20);
-    clock::spawn(serve(there, store.clone()));
-    Client { stream: here, input: Vec::new() }
+    let (client_end, server_end) = tokio::io::duplex(1 << 20);
+    clock::spawn(serve(server_end, store.clone()));
+    Client { stream: client_end, input: Vec::new() }
 }
 
 impl Client {
-    async fn send(&mut self, asks: &[Ask]) {
-        let bytes = frames(asks);
+    async fn send(&mut self, operations: &[Ask]) {
+        let bytes = frames(operations);
         self.stream.write_all(&bytes).await.unwrap();
     }
 
@@ -37,16 +37,16 @@ impl Client {
         }
     }
 
-    async fn ask(&mut self, ask: Ask) -> Answer {
-        self.send(&[ask]).await;
+    async fn ask(&mut self, operation: Ask) -> Answer {
+        self.send(&[operation]).await;
         self.answer().await
     }
 }
 
-fn frames(asks: &[Ask]) -> Vec<u8> {
+fn frames(operations: &[Ask]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for (id, ask) in (0..).zip(asks) {
-        protocol::put_frame(&Question { id, ask: ask.clone() }, &mut bytes);
+    for (id, operation) in (0..).zip(operations) {
+        protocol::put_frame(&Question { id, ask: operation.clone() }, &mut bytes);
     }
     bytes
 }
@@ -81,9 +81,9 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
 
     let mut connection = idle(&alone.store);
     for id in 0..100 {
-        let found = Found::Look(range());
+        let completion = Found::Look(range());
         connection.weight += 10;
-        connection.ready.push_back(Ready { id, weight: 10, found });
+        connection.ready.push_back(Ready { id, weight: 10, found: completion });
     }
 
     let mut answered = 0;
@@ -116,7 +116,7 @@ async fn requests_in_flight_are_bounded_by_their_size() {
     let mut connection = idle(&alone.store);
     connection.input = frames(&vec![put("stream/a", 6 << 20); 5]);
     assert!(connection.take().unwrap());
-    assert_eq!(connection.in_flight.len(), 3, "the third is over");
+    assert_eq!(connection.in_flight.len(), 3, "the third exceeds the limit");
     assert!(!connection.may_begin() && !connection.input.is_empty());
 
     connection.weight = 0;
@@ -146,16 +146,16 @@ async fn requests_before_a_half_close_are_answered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_that_reads_nothing_is_disconnected() {
     let alone = alone("stream-stall").await;
-    let (mut here, there) = tokio::io::duplex(1 << 10);
-    let mut connection = Connection::new(there, alone.store.clone());
+    let (mut client_end, server_end) = tokio::io::duplex(1 << 10);
+    let mut connection = Connection::new(server_end, alone.store.clone());
     connection.stall = Duration::from_millis(50);
     connection.output = vec![7; 3 << 10];
 
     let reads = async {
         // A slow client stays connected as long as it reads something.
         let mut bytes = [0; 1 << 10];
-        here.read_exact(&mut bytes).await.unwrap();
-        here
+        client_end.read_exact(&mut bytes).await.unwrap();
+        client_end
     };
 
     let (sent, _here) = tokio::join!(connection.send(), reads);
@@ -166,14 +166,14 @@ async fn a_client_that_reads_nothing_is_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_that_reads_too_slowly_is_disconnected() {
     let alone = alone("stream-trickle").await;
-    let (mut here, there) = tokio::io::duplex(16);
-    let mut connection = Connection::new(there, alone.store.clone());
+    let (mut client_end, server_end) = tokio::io::duplex(16);
+    let mut connection = Connection::new(server_end, alone.store.clone());
     connection.stall = Duration::from_millis(300);
     connection.slowest = 1e6;
     connection.output = vec![7; 3 << 10];
 
     let trickles = async {
-        while here.read_u8().await.is_ok() {
+        while client_end.read_u8().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -190,11 +190,11 @@ async fn a_client_that_reads_too_slowly_is_disconnected() {
 async fn a_queued_response_pins_no_old_state() {
     let alone = alone("stream-newest").await;
     let mut connection = idle(&alone.store);
-    let found = read(&alone.store, get("stream/a")).await;
+    let completion = read(&alone.store, get("stream/a")).await;
     let mut client = client(&alone.store);
     assert!(matches!(client.ask(put("stream/a", 1)).await, Answer::Done { .. }));
 
-    connection.ready.push_back(Ready { id: 1, weight: 0, found });
+    connection.ready.push_back(Ready { id: 1, weight: 0, found: completion });
     assert!(connection.encode());
 
     let (reply, _) = protocol::take_frame::<Reply>(&connection.output).unwrap().unwrap();

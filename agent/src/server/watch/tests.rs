@@ -2,7 +2,6 @@
 
 use api::kinds::Kind;
 use api::selector::{FieldSelector, LabelSelector};
-
 use tokio::sync::watch;
 
 use super::*;
@@ -56,7 +55,7 @@ async fn a_watch_without_events_ends_when_its_client_goes() {
     drop(body);
     assert!(
         timeout_at(deadline(std::time::Duration::from_secs(10)), running).await.is_ok(),
-        "still followed"
+        "the watch is still running"
     );
 }
 
@@ -85,9 +84,12 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
 
         newer.send_replace(after.clone());
         let (events, ()) = tokio::join!(rest(body), running);
-        let (last, told) = events.split_last().unwrap();
+        let (last, added) = events.split_last().unwrap();
         assert_eq!((&last["type"], &last["object"]["code"]), (&json!("ERROR"), &json!(410)), "{last}");
-        assert!(!told.is_empty() && told.len() < maps.len(), "{} of {}", told.len(), maps.len());
-        assert!(told.iter().all(|event| event["type"] == "ADDED"), "a bookmark would say that all was told");
+        assert!(!added.is_empty() && added.len() < maps.len(), "{} of {}", added.len(), maps.len());
+        assert!(
+            added.iter().all(|event| event["type"] == "ADDED"),
+            "a bookmark would claim that the list is complete"
+        );
     }
 }

@@ -53,32 +53,32 @@ impl Headers {
     }
 
     /// The next block's names and values.
-    pub fn read(&mut self, mut packed: &[u8]) -> Result<BTreeMap<String, String>, Broken> {
+    pub fn read(&mut self, mut compressed: &[u8]) -> Result<BTreeMap<String, String>, Broken> {
         if !self.begun {
             // The flags vary with the client's compression level.
-            let blocks = packed.get(2..).and_then(|rest| rest.strip_prefix(&START[2..]));
-            packed = blocks.ok_or(Broken::Headers)?;
+            let blocks = compressed.get(2..).and_then(|rest| rest.strip_prefix(&START[2..]));
+            compressed = blocks.ok_or(Broken::Headers)?;
             self.begun = true;
         }
 
-        let unpacked = self.unpack(packed)?;
-        pairs(&unpacked).ok_or(Broken::Headers)
+        let block = self.unpack(compressed)?;
+        pairs(&block).ok_or(Broken::Headers)
     }
 
-    fn unpack(&mut self, mut packed: &[u8]) -> Result<Vec<u8>, Broken> {
-        let mut unpacked = Vec::new();
+    fn unpack(&mut self, mut compressed: &[u8]) -> Result<Vec<u8>, Broken> {
+        let mut block = Vec::new();
         loop {
             let more = inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
             let (status, read, written) =
-                decompress(&mut self.inflate, packed, &mut self.window, self.position, more);
-            unpacked.extend_from_slice(&self.window[self.position..self.position + written]);
+                decompress(&mut self.inflate, compressed, &mut self.window, self.position, more);
+            block.extend_from_slice(&self.window[self.position..self.position + written]);
             self.position = (self.position + written) % self.window.len();
-            packed = &packed[read..];
+            compressed = &compressed[read..];
 
             match status {
-                _ if unpacked.len() > UNPACKED_MAX => return Err(Broken::TooLong),
+                _ if block.len() > UNPACKED_MAX => return Err(Broken::TooLong),
                 TINFLStatus::HasMoreOutput => {}
-                TINFLStatus::NeedsMoreInput if packed.is_empty() => return Ok(unpacked),
+                TINFLStatus::NeedsMoreInput if compressed.is_empty() => return Ok(block),
                 _ => return Err(Broken::Headers),
             }
         }

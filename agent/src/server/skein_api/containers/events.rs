@@ -42,8 +42,8 @@ impl History {
         while self.bytes > HISTORY_BYTES
             && let Some(oldest) = self.events.pop_front()
         {
-            self.bytes = self.bytes - size(&oldest);
-            self.dropped = self.dropped + 1;
+            self.bytes -= size(&oldest);
+            self.dropped += 1;
         }
 
         self.bytes += events.iter().map(size).sum::<usize>();
@@ -83,9 +83,9 @@ impl ContainerEvents {
             let view = changes.view();
             for change in view.changes(seen).into_iter().flatten() {
                 if change.key().starts_with(prefix.as_bytes()) {
-                    let [before, after] =
-                        [&change.before, &change.after].map(|entry| entry.as_ref().and_then(shared_object));
-                    self.add(between(before.as_ref().map(Arc::as_ref), after.as_deref(), clock::wall()));
+                    let before = change.before.as_ref().and_then(shared_object);
+                    let after = change.after.as_ref().and_then(shared_object);
+                    self.add(between(before.as_deref(), after.as_deref(), clock::wall()));
                 }
             }
 
@@ -130,9 +130,9 @@ impl Reader {
                 }
             }
 
-            let left = self.selection.until.map(|until| until.duration_since(clock::wall()));
-            let left = left.map_or(Ok(Duration::MAX), Duration::try_from).ok()?;
-            tokio::time::timeout(left, self.history.changed()).await.ok()?.ok()?;
+            let remaining = self.selection.until.map(|until| until.duration_since(clock::wall()));
+            let remaining = remaining.map_or(Ok(Duration::MAX), Duration::try_from).ok()?;
+            tokio::time::timeout(remaining, self.history.changed()).await.ok()?.ok()?;
         }
     }
 }

@@ -89,7 +89,7 @@ pub(crate) struct ApiServer {
 }
 
 /// Handles one request. `user` is that of the connection.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: Arc<ApiServer>,
     user: Option<User>,
     mut request: Request<Incoming>,
@@ -118,7 +118,7 @@ pub(crate) async fn answer(
 
     let reply = match admit(&server, user, &info, target, &mut request, &mut entry).await {
         Ok((caller, target)) => {
-            let reply = route(&server, &caller, target, request).await;
+            let reply = dispatch(&server, &caller, target, request).await;
             let warnings = std::mem::take(&mut caller.notes().warnings);
             let reply = match reply {
                 Err(denial @ ApiError::Webhook { .. }) => Ok(http::status(&denial)),
@@ -261,7 +261,12 @@ pub(crate) async fn serve_store_stream<S>(
     }
 }
 
-async fn route(server: &ApiServer, caller: &Arc<Caller>, target: Route, request: Request<Incoming>) -> Reply {
+async fn dispatch(
+    server: &ApiServer,
+    caller: &Arc<Caller>,
+    target: Route,
+    request: Request<Incoming>,
+) -> Reply {
     let accept = http::Accept::of(&request);
     let objects = &server.objects.on_behalf_of(caller);
 
@@ -347,7 +352,7 @@ async fn dispatch_resource(
 }
 
 /// Parses `includeObject` of a table request.
-pub fn include(text: Option<&str>) -> tables::Include {
+pub fn parse_include_object(text: Option<&str>) -> tables::Include {
     match text {
         Some("None") => tables::Include::None,
         Some("Object") => tables::Include::Object,

@@ -269,7 +269,7 @@ fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -
         let requests = requests.clone();
         Box::pin(async move {
             match state.get() {
-                Phase::Member(server) => server::answer(server, user, request).await,
+                Phase::Member(server) => server::handle(server, user, request).await,
                 Phase::Unjoined => answer_unjoined(config, requests, user, request).await,
                 Phase::Starting if user.is_none() => http::status(&ApiError::Unauthorized),
                 Phase::Starting => http::refuse(request, ApiError::Starting)
@@ -292,7 +292,7 @@ fn docker_handler(state: State) -> Handler {
         };
 
         let is_copy = request.method() == Method::PUT && request.uri().path().ends_with("/archive");
-        let answer = docker_api::answer(server, sessions.clone(), user, request);
+        let answer = docker_api::handle(server, sessions.clone(), user, request);
         if !is_copy {
             return Box::pin(answer);
         }

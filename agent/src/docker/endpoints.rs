@@ -25,14 +25,14 @@ pub async fn connect(
     settings: Value,
 ) -> Result<Vec<String>, ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
-    let network = name_of(&view, name_or_id)?;
+    let network = network_name(&view, name_or_id)?;
     let default_network = networks::of_namespace(&view, pod.namespace);
 
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
     let changed = change(objects, pod, |object| {
         // The write is repeated if the network is removed before it commits.
-        name_of(&objects.store.view(), &network).map_err(|error| error.to_string())?;
+        network_name(&objects.store.view(), &network).map_err(|error| error.to_string())?;
 
         // The node decides. This check spares a running container the attempt.
         if let Some(address) = endpoint.address
@@ -48,7 +48,7 @@ pub async fn connect(
     let is_settled = |report: &Report| {
         report.in_network(&network).is_some() || report.failure.is_some() && report.failure != old_failure
     };
-    let report = reported(objects, pod, &changed, is_settled).await?;
+    let report = wait_for_report(objects, pod, &changed, is_settled).await?;
     let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != old_failure.as_ref())
     else {
         return Ok(warnings);
@@ -57,7 +57,7 @@ pub async fn connect(
     let undone =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
             .await?;
-    reported(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
+    wait_for_report(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
 
     Err(ApiError::BadRequest(why))
 }
@@ -65,16 +65,16 @@ pub async fn connect(
 pub async fn disconnect(objects: &Objects, pod: Target<'_>, name_or_id: &str) -> Result<(), ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
     // A pod can name a network that does not exist.
-    let network = name_of(&view, name_or_id).unwrap_or_else(|_| name_or_id.into());
+    let network = network_name(&view, name_or_id).unwrap_or_else(|_| name_or_id.into());
     let default_network = networks::of_namespace(&view, pod.namespace);
     let changed =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
             .await?;
 
-    reported(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
+    wait_for_report(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
 }
 
-fn name_of(view: &View, name_or_id: &str) -> Result<String, ApiError> {
+fn network_name(view: &View, name_or_id: &str) -> Result<String, ApiError> {
     if matches!(name_or_id, "host" | "none") {
         return Err(ApiError::BadRequest(format!(
             "{name_or_id} is not a network to connect to: use 'skein run --network {name_or_id}'"
@@ -105,7 +105,7 @@ fn is_attached(pod: &Object) -> bool {
 }
 
 /// Waits until the pod's node reports what is expected. `None` if the pod does not run.
-async fn reported(
+async fn wait_for_report(
     objects: &Objects,
     target: Target<'_>,
     pod: &Object,

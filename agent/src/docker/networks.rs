@@ -20,13 +20,13 @@ use crate::store::all;
 /// The fields by which a list of networks can be filtered.
 pub const FILTERS: [&str; 5] = ["name", "label", "id", "driver", "type"];
 
-fn copies(view: &View, kind: &Kind) -> Vec<Object> {
+fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
     all(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
 }
 
 /// The network with this name or ID.
 pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
-    let networks = copies(view, Network::KIND);
+    let networks = all_cloned(view, Network::KIND);
     let found = docker_compat::network::find(&networks, name_or_id).cloned();
     found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
 }
@@ -61,7 +61,7 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
 }
 
 pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
-    Ok(describe(scope, &find(view, name_or_id)?, &copies(view, Pod::KIND)))
+    Ok(describe(scope, &find(view, name_or_id)?, &all_cloned(view, Pod::KIND)))
 }
 
 /// Handles Docker's create request.

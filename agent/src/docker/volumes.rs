@@ -146,7 +146,7 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError>
         cx.require("get", Target::of(CLAIM, &existing)).await?;
     }
 
-    provide(cx, &view, &volume).await?;
+    ensure(cx, &view, &volume).await?;
     Ok(volume.name)
 }
 
@@ -155,7 +155,7 @@ fn pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (S
 }
 
 /// Creates a volume unless it exists. An existing one must have the same options, and not be on another node.
-pub async fn provide(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Result<(), ApiError> {
+pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Result<(), ApiError> {
     if let Ok(existing) = find(cx, view, &volume.name) {
         let is_gone = existing.is_deleting() && wait_until_gone(cx, &existing).await;
         if !is_gone {

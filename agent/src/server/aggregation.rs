@@ -89,10 +89,10 @@ pub fn route(objects: &Objects, path: &str) -> Option<Remote> {
     let view = objects.store.view();
     // Most clusters have no APIService, and then no path needs parsing.
     view.prefix(keys::prefix(APIService::KIND, None).as_bytes(), None).next()?;
-    Remote::parse(path).filter(|remote| find(objects, &view, remote).is_some())
+    Remote::parse(path).filter(|remote| find_service(objects, &view, remote).is_some())
 }
 
-fn find(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
+fn find_service(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
     let key = keys::object(APIService::KIND, "", &format!("{}.{}", remote.version, remote.group));
     let has_group = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
     shared_object(view.get(key.as_bytes())?)
@@ -126,7 +126,7 @@ pub async fn answer(
     mut request: Request<Incoming>,
 ) -> Reply {
     let view = objects.store.view();
-    let Some(service) = find(objects, &view, remote) else {
+    let Some(service) = find_service(objects, &view, remote) else {
         return http::refuse(request, ApiError::NoSuchPath).await;
     };
 
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_what_is_authorized_and_ambiguous_ones_are_not_forwarded() {
+    fn ambiguous_paths_are_not_forwarded() {
         let parts = |path| {
             Remote::parse(path)
                 .map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","))

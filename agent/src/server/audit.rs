@@ -17,13 +17,13 @@ use crate::clock;
 pub use files::AuditLog;
 
 /// The query parameters that are logged. Others, such as a command's arguments, may hold secrets.
-const PARAMETERS: [&str; 10] =
+const LOGGED_PARAMETERS: [&str; 10] =
     ["container", "digest", "dryRun", "force", "from", "labelSelector", "name", "names", "ports", "signal"];
 /// Longest text that a client can put in one field.
-const LONGEST: usize = 512;
+const MAX_FIELD_BYTES: usize = 512;
 
-fn short(text: &str) -> &str {
-    &text[..text.floor_char_boundary(LONGEST)]
+fn truncate(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_FIELD_BYTES)]
 }
 
 /// Whether an allowed request is logged.
@@ -93,18 +93,19 @@ impl Entry {
         ];
 
         let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
-        self.described = Some((short(verb).into(), fields.map(|(key, value)| (key, short(value))).collect()));
+        self.described =
+            Some((truncate(verb).into(), fields.map(|(key, value)| (key, truncate(value))).collect()));
     }
 
     fn request_uri(&self, is_proxy: bool) -> String {
         let path = self.uri.path();
         if is_proxy {
             // The rest belongs to the proxied server.
-            return super::proxy::split(path).0.into();
+            return super::proxy::split_path(path).0.into();
         }
 
         let query = Query::parse(self.uri.query());
-        let logged = PARAMETERS
+        let logged = LOGGED_PARAMETERS
             .iter()
             .chain(&["command"])
             .filter_map(|name| Some(format!("{name}={}", query.get(name)?)));
@@ -114,15 +115,17 @@ impl Entry {
         format!("{path}?{}", logged.collect::<Vec<_>>().join("&")).trim_end_matches('?').into()
     }
 
-    fn event(&mut self) -> Value {
-        let (verb, mut object) =
-            self.described.take().unwrap_or_else(|| (short(self.method.as_str()).to_lowercase(), json!({})));
+    fn build_event(&mut self) -> Value {
+        let (verb, mut object) = self
+            .described
+            .take()
+            .unwrap_or_else(|| (truncate(self.method.as_str()).to_lowercase(), json!({})));
 
         let is_proxy = object["subresource"] == "proxy" || self.uri.path().contains("/proxy/");
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": clock::uuid(),
             "stage": if self.code.is_some() { "ResponseComplete" } else { "RequestReceived" },
-            "requestURI": short(&self.request_uri(is_proxy)), "verb": verb,
+            "requestURI": truncate(&self.request_uri(is_proxy)), "verb": verb,
             "user": self.user.as_ref().map_or(json!({}), User::info),
             "requestReceivedTimestamp": format!("{:.6}", self.received), "stageTimestamp": format!("{:.6}", clock::wall()),
         });
@@ -136,7 +139,7 @@ impl Entry {
         }
 
         let agent =
-            self.user_agent.as_ref().map(|agent| json!(short(&String::from_utf8_lossy(agent.as_bytes()))));
+            self.user_agent.as_ref().map(|agent| json!(truncate(&String::from_utf8_lossy(agent.as_bytes()))));
         for (field, value) in [
             ("objectRef", (!object["resource"].is_null()).then_some(object)),
             ("impersonatedUser", self.impersonated.as_ref().map(User::info)),
@@ -163,7 +166,7 @@ impl Drop for Entry {
         let is_failed_login = self.code == Some(401) && self.has_credentials;
         let is_denied = is_failed_login || (self.code == Some(403) && self.caller.is_none());
         if is_denied || (self.described.is_some() && self.code != Some(401)) {
-            let event = self.event();
+            let event = self.build_event();
             self.log.write(is_denied, event);
         }
 
@@ -174,7 +177,7 @@ impl Drop for Entry {
             );
             self.code = deletion.code;
 
-            let event = self.event();
+            let event = self.build_event();
             self.log.write(deletion.is_denied, event);
         }
     }
@@ -197,7 +200,7 @@ mod tests {
             ("/api/v1/namespaces/a/pods/p/proxy/hunter2?name=hunter2", "/api/v1/namespaces/a/pods/p/proxy"),
         ] {
             let request = Request::get(uri).header(AUTHORIZATION, "Bearer hunter2").body(()).unwrap();
-            let event = Entry::begin(&log, &request).event();
+            let event = Entry::begin(&log, &request).build_event();
             assert_eq!(
                 (&event["requestURI"], &event["stage"]),
                 (&json!(expected), &json!("RequestReceived"))

@@ -33,7 +33,7 @@ pub struct Certificates(Arc<dyn ClientCertVerifier>);
 pub struct Authenticated {
     pub user: User,
     /// The certificate's last second, Unix time.
-    pub until_s: i64,
+    pub not_after_s: i64,
     certificate: Certificate,
     is_revoked: Arc<AtomicBool>,
 }
@@ -44,20 +44,20 @@ impl Authenticated {
     }
 
     /// Completes the user from the credential's record. `None` if the credential is revoked.
-    pub async fn confirmed(self, store: &Store) -> Option<Authenticated> {
+    pub async fn confirm(self, store: &Store) -> Option<Authenticated> {
         Some(Authenticated { user: self.certificate.confirmed_user(store).await?, ..self })
     }
 
     /// The user, unless the certificate has expired or [`Authenticated::until_invalid`] has returned.
     pub fn current_user(&self) -> Option<User> {
-        let is_valid = !self.is_revoked.load(Relaxed) && clock::agreed().as_second() <= self.until_s;
+        let is_valid = !self.is_revoked.load(Relaxed) && clock::agreed().as_second() <= self.not_after_s;
         is_valid.then(|| self.user.clone())
     }
 
     /// Returns once the certificate has expired or is revoked.
     pub async fn until_invalid(&self, store: &Store) {
         let expired = async {
-            while let remaining_s @ 0.. = self.until_s - clock::agreed().as_second() {
+            while let remaining_s @ 0.. = self.not_after_s - clock::agreed().as_second() {
                 tokio::time::sleep(Duration::from_secs(remaining_s.clamp(1, CLOCK_CHECK_S).unsigned_abs()))
                     .await;
             }
@@ -89,7 +89,7 @@ impl Certificates {
     }
 
     /// The subject of a chain whose key the peer proved in its handshake. Also checks resumed sessions, which no verifier sees.
-    pub fn prove(&self, chain: &[CertificateDer<'_>], now: jiff::Timestamp) -> Option<Authenticated> {
+    pub fn authenticate(&self, chain: &[CertificateDer<'_>], now: jiff::Timestamp) -> Option<Authenticated> {
         let (leaf, intermediates) = chain.split_first()?;
         let unix_seconds = u64::try_from(now.as_second()).ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
@@ -100,7 +100,7 @@ impl Certificates {
         let user = User { name, groups, ..User::default() };
         let certificate = Certificate { fingerprint: pki::fingerprint(leaf), subject: user.clone() };
 
-        Some(Authenticated { user, until_s, certificate, is_revoked: Arc::default() })
+        Some(Authenticated { user, not_after_s: until_s, certificate, is_revoked: Arc::default() })
     }
 }
 

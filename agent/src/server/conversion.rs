@@ -43,7 +43,7 @@ pub async fn answer(
             apply(write?, requested_kind, &resource, name, request).await?
         }
         (Some(name), Method::PUT | Method::PATCH) => {
-            (200, change(write?, requested_kind, &resource, name, request).await?)
+            (200, update(write?, requested_kind, &resource, name, request).await?)
         }
         (Some(name), Method::GET) if !accept.table && !accept.metadata_only => {
             let query = Query::parse(request.uri().query());
@@ -86,7 +86,7 @@ async fn apply(
     Ok((if is_new { 201 } else { 200 }, written))
 }
 
-async fn change(
+async fn update(
     Write { objects, options, .. }: Write,
     requested_kind: &'static Kind,
     resource: &Resource,

@@ -45,7 +45,7 @@ pub fn needs_newest_definitions(method: &Method, path: &str, route: &Result<Rout
     }
 }
 
-async fn newest(objects: &Objects) -> View {
+async fn newest_view(objects: &Objects) -> View {
     if objects.store.leader().is_some()
         && let Ok(Ok(view)) =
             tokio::time::timeout(LEADER_TIMEOUT, objects.view(Freshness::Linearizable)).await
@@ -59,7 +59,7 @@ async fn newest(objects: &Objects) -> View {
 pub async fn answer(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
-    let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest(objects).await) };
+    let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest_view(objects).await) };
     let served = Discovery::with(definitions.iter().flat_map(|definition| definition.kinds.iter().copied()));
 
     let document = match route {

@@ -40,7 +40,7 @@ const NAMESPACE: &str = "default";
 const VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
 const VERSION: &str = "1.44";
 /// The first path segments of Docker's features that skein lacks.
-const ABSENT: [&str; 10] = [
+const UNSUPPORTED_PREFIXES: [&str; 10] = [
     "swarm",
     "nodes",
     "services",
@@ -126,7 +126,7 @@ impl Call {
         }
     }
 
-    fn objects(&self, kind: &'static Kind) -> Objects {
+    fn writer(&self, kind: &'static Kind) -> Objects {
         self.context().writer(kind)
     }
 
@@ -138,34 +138,34 @@ impl Call {
         }
     }
 
-    fn text(&self, name: &str) -> Option<&str> {
+    fn parameter(&self, name: &str) -> Option<&str> {
         self.query.get(name).filter(|text| !text.is_empty())
     }
 
     fn is_set(&self, name: &str) -> bool {
-        self.text(name)
+        self.parameter(name)
             .is_some_and(|text| !matches!(text.to_lowercase().as_str(), "0" | "no" | "false" | "none"))
     }
 
     /// A parameter in JSON, or null.
-    fn document(&self, name: &str) -> Outcome<Value> {
-        let parsed = self.text(name).map(serde_json::from_str).transpose();
+    fn json_parameter(&self, name: &str) -> Outcome<Value> {
+        let parsed = self.parameter(name).map(serde_json::from_str).transpose();
         parsed
             .map(Option::unwrap_or_default)
             .map_err(|error| invalid(format!("invalid parameter {name}: {error}")))
     }
 
     fn filters(&self, supported: &[&str]) -> Outcome<Filters> {
-        Filters::of_request(&self.document("filters")?, supported).map_err(invalid)
+        Filters::of_request(&self.json_parameter("filters")?, supported).map_err(invalid)
     }
 
     /// A parameter in Unix seconds, with an optional fraction. Zero is none.
-    fn time(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
+    fn time_parameter(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
         let parse = |text| {
             docker_compat::filters::time(text, crate::clock::wall())
                 .ok_or_else(|| invalid(format!("invalid {name} {text:?}: use Unix seconds")))
         };
-        Ok(self.text(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
+        Ok(self.parameter(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
     }
 
     /// This node's containers.
@@ -188,7 +188,7 @@ fn target<'a>(kind: &'static Kind, object: &'a Object) -> Target<'a> {
 }
 
 /// A JSON body. An empty one is an empty object.
-async fn body(request: Request<Incoming>) -> Outcome<Value> {
+async fn read_json(request: Request<Incoming>) -> Outcome<Value> {
     let bytes = http::body(request).await?;
     match serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }) {
         Ok(fields @ Value::Object(_)) => Ok(fields),
@@ -198,7 +198,7 @@ async fn body(request: Request<Incoming>) -> Outcome<Value> {
 }
 
 /// Handles one request. Without a server, the error says why there is none.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     server: Result<Arc<ApiServer>, ApiError>,
     sessions: Arc<Sessions>,
     user: Option<User>,
@@ -268,12 +268,12 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         ("GET", ["info"]) => system::info(call).await,
         ("GET", ["events"]) => system::events(call),
         ("GET", ["system", "df"]) => system::disk_usage(call).await,
-        ("POST", ["auth"]) => images::login(call, body(request).await?).await,
+        ("POST", ["auth"]) => images::login(call, read_json(request).await?).await,
         ("POST", ["build"]) => build::run(call, request).await,
         ("POST", ["build", "prune"]) => build::prune(call).await,
-        ("POST", ["commit"]) => build::commit(call, body(request).await?).await,
+        ("POST", ["commit"]) => build::commit(call, read_json(request).await?).await,
         ("GET", ["containers", "json"]) => ok(&json!(containers::list(call).await?)),
-        ("POST", ["containers", "create"]) => lifecycle::create(call, body(request).await?).await,
+        ("POST", ["containers", "create"]) => lifecycle::create(call, read_json(request).await?).await,
         ("POST", ["containers", "prune"]) => lifecycle::prune(call).await,
         (method, ["containers", name_or_id, verb @ ..]) => {
             route_container(call, method, &call.container(name_or_id).await?, verb, request).await
@@ -284,7 +284,7 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         (method, ["images", rest @ ..]) => images::route(call, method, rest, request).await,
         (method, ["networks", rest @ ..]) => networks::route(call, method, rest, request).await,
         (method, ["volumes", rest @ ..]) => volumes::route(call, method, rest, request).await,
-        (_, [first, ..]) if ABSENT.contains(first) => Err(unsupported(&format!("/{first}"))),
+        (_, [first, ..]) if UNSUPPORTED_PREFIXES.contains(first) => Err(unsupported(&format!("/{first}"))),
         _ => Err(no_route()),
     }
 }
@@ -308,12 +308,12 @@ async fn route_container(
         ("GET", ["logs"]) => streams::logs(call, pod).await,
         ("POST", ["attach"]) => streams::attach(call, pod, request),
         ("POST", ["resize"]) => streams::resize(call, &api::containers::id(&pod.0)),
-        ("POST", ["exec"]) => exec::create(call, pod, body(request).await?),
+        ("POST", ["exec"]) => exec::create(call, pod, read_json(request).await?),
         ("GET" | "HEAD", ["archive"]) => archive::read(call, pod, method == "GET").await,
         ("PUT", ["archive"]) => archive::write(call, pod, request).await,
         ("POST", ["wait"]) => lifecycle::wait(call, pod),
         ("POST", ["rename"]) => {
-            call.container_api().rename(pod.name(), call.text("name").unwrap_or("")).await?;
+            call.container_api().rename(pod.name(), call.parameter("name").unwrap_or("")).await?;
             empty(204)
         }
         ("POST", [verb @ ("start" | "stop" | "restart" | "kill" | "pause" | "unpause")]) => {

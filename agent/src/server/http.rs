@@ -25,13 +25,13 @@ pub type Answer = Response<BoxBody<Bytes, io::Error>>;
 pub type Reply = Result<Answer, ApiError>;
 
 /// Longest body of a write. Kubernetes' own limit is 3 MiB.
-pub const BODY_LIMIT: usize = 3 << 20;
+pub const MAX_BODY_BYTES: usize = 3 << 20;
 /// Idle timeout of a request body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a rejected body is drained, so that its sender receives the response.
-const DRAIN_TIME: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the response waits for the drain, and the drain's idle timeout after that.
-const SOON: Duration = Duration::from_secs(1);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const OPENAPI_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
@@ -44,7 +44,7 @@ pub struct Accept {
     /// What kubectl wants of `/openapi/v2`.
     pub openapi_protobuf: bool,
     /// None of the accepted formats can be served.
-    pub impossible: bool,
+    pub is_unacceptable: bool,
 }
 
 impl Accept {
@@ -78,7 +78,7 @@ impl Accept {
             return accept;
         }
 
-        accept.impossible = !text.contains("text/plain");
+        accept.is_unacceptable = !text.contains("text/plain");
         accept
     }
 }
@@ -87,7 +87,7 @@ pub fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-fn with_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
+fn with_content_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
     let mut response = Response::new(body);
     *response.status_mut() =
         hyper::StatusCode::from_u16(code).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
@@ -101,7 +101,7 @@ pub fn json(code: u16, value: &Value) -> Answer {
     // A `Value` has string keys only, so serialising it cannot fail.
     let _ = serde_json::to_writer(&mut text, value);
     text.push(b'\n');
-    with_type(code, "application/json", full(text))
+    with_content_type(code, "application/json", full(text))
 }
 
 /// A struct as a JSON document. Its keys are sorted, as in every other response.
@@ -113,12 +113,12 @@ pub fn reply(code: u16, body: &impl serde::Serialize) -> Reply {
 /// The OpenAPI document of version 2 as kubectl reads it.
 pub fn openapi_v2(bytes: &'static [u8]) -> Answer {
     // As in Kubernetes: with the '@' of the requested type, the media type would be invalid.
-    with_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full(bytes))
+    with_content_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full(bytes))
 }
 
 /// An aggregated discovery document, whose content type says so.
 pub fn discovery(value: &Value) -> Answer {
-    with_type(
+    with_content_type(
         200,
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         full(value.to_string()),
@@ -127,7 +127,7 @@ pub fn discovery(value: &Value) -> Answer {
 
 /// Plain text.
 pub fn plain(code: u16, text: &str) -> Answer {
-    with_type(code, "text/plain; charset=utf-8", full(text.to_string()))
+    with_content_type(code, "text/plain; charset=utf-8", full(text.to_string()))
 }
 
 /// The `Status` document of an error.
@@ -150,24 +150,24 @@ pub fn set_reason(response: &mut Answer, reason: Reason) {
 
 /// A response with a complete body.
 pub fn text(code: u16, content_type: &'static str, text: Vec<u8>) -> Answer {
-    with_type(code, content_type, full(text))
+    with_content_type(code, content_type, full(text))
 }
 
 /// A response with a streamed body.
 pub fn stream(content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
-    with_type(200, content_type, body)
+    with_content_type(200, content_type, body)
 }
 
 /// A body that is produced as the client reads it.
 pub struct Chunks {
     queue: mpsc::Receiver<Bytes>,
-    is_broken: Arc<AtomicBool>,
+    is_aborted: Arc<AtomicBool>,
 }
 
 impl Chunks {
     /// Returns a function that makes the response end with an error, so that no client takes it for complete.
-    pub fn breaker(&self) -> impl Fn() + use<> {
-        let is_aborted = self.is_broken.clone();
+    pub fn abort_handle(&self) -> impl Fn() + use<> {
+        let is_aborted = self.is_aborted.clone();
         move || is_aborted.store(true, Ordering::Relaxed)
     }
 }
@@ -175,7 +175,7 @@ impl Chunks {
 /// A body with a bounded queue of chunks. Its sender notices a disconnect at once, even while it is idle.
 pub fn chunks(capacity: usize) -> (mpsc::Sender<Bytes>, Chunks) {
     let (sender, queue) = mpsc::channel(capacity);
-    (sender, Chunks { queue, is_broken: Arc::default() })
+    (sender, Chunks { queue, is_aborted: Arc::default() })
 }
 
 impl Body for Chunks {
@@ -187,7 +187,7 @@ impl Body for Chunks {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         self.queue.poll_recv(context).map(|chunk| match chunk {
-            None if self.is_broken.load(Ordering::Relaxed) => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+            None if self.is_aborted.load(Ordering::Relaxed) => Some(Err(io::ErrorKind::UnexpectedEof.into())),
             chunk => chunk.map(|chunk| Ok(Frame::data(chunk))),
         })
     }
@@ -207,17 +207,17 @@ pub fn with_warnings(mut response: Answer, warnings: &[String]) -> Answer {
 
 /// Reads the whole body. Fails if it exceeds the limit or stalls.
 pub async fn body(request: Request<Incoming>) -> Result<Bytes, ApiError> {
-    body_without(IDLE_TIMEOUT, request).await
+    body_with_idle_timeout(IDLE_TIMEOUT, request).await
 }
 
-pub(super) async fn body_without(
+pub(super) async fn body_with_idle_timeout(
     idle_timeout: Duration,
     request: Request<Incoming>,
 ) -> Result<Bytes, ApiError> {
     let expects_continue = request.headers().contains_key(EXPECT);
     let mut body = request.into_body();
     let mut bytes = Vec::new();
-    while bytes.len() as u64 + body.size_hint().lower() <= BODY_LIMIT as u64 {
+    while bytes.len() as u64 + body.size_hint().lower() <= MAX_BODY_BYTES as u64 {
         match tokio::time::timeout(idle_timeout, body.frame()).await {
             Ok(None) => return Ok(bytes.into()),
             Ok(Some(Ok(frame))) => {
@@ -243,7 +243,7 @@ pub(super) async fn body_without(
         drain(body).await;
     }
 
-    Err(ApiError::TooLarge { limit: BODY_LIMIT })
+    Err(ApiError::TooLarge { limit: MAX_BODY_BYTES })
 }
 
 /// Rejects a request without using its body.
@@ -255,7 +255,7 @@ pub async fn refuse(request: Request<Incoming>, error: ApiError) -> Reply {
 /// Discards the rest of a body. A short one is drained before the response, which keeps the connection usable.
 pub async fn drain(mut body: Incoming) {
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-    if tokio::time::timeout(SOON, rest).await.is_err() {
+    if tokio::time::timeout(DRAIN_IDLE_TIMEOUT, rest).await.is_err() {
         drain_in_background(body);
     }
 }
@@ -264,8 +264,10 @@ pub async fn drain(mut body: Incoming) {
 /// body early resets the stream.
 fn drain_in_background(mut body: Incoming) {
     spawn(async move {
-        let rest = async { while let Ok(Some(Ok(_))) = tokio::time::timeout(SOON, body.frame()).await {} };
-        let _ = tokio::time::timeout(DRAIN_TIME, rest).await;
+        let rest = async {
+            while let Ok(Some(Ok(_))) = tokio::time::timeout(DRAIN_IDLE_TIMEOUT, body.frame()).await {}
+        };
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
     });
 }
 
@@ -290,7 +292,7 @@ mod tests {
 
         let describe = "application/vnd.kubernetes.protobuf,application/json";
         assert_eq!(Accept::parse(describe), Accept::default());
-        assert!(Accept::parse("application/vnd.kubernetes.protobuf").impossible);
+        assert!(Accept::parse("application/vnd.kubernetes.protobuf").is_unacceptable);
 
         let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
         assert!(Accept::parse(discovery).aggregated);

@@ -82,7 +82,7 @@ pub fn completed(mut user: User) -> User {
 mod tests {
     use super::*;
 
-    fn taken(headers: &[(&str, &str)]) -> Result<Option<User>, ApiError> {
+    fn take_from(headers: &[(&str, &str)]) -> Result<Option<User>, ApiError> {
         let pairs = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let mut headers: HeaderMap = pairs.collect();
         take(&mut headers).inspect(|_| assert!(headers.is_empty()))
@@ -98,7 +98,7 @@ mod tests {
             ("impersonate-extra-a%2fb", "c"),
         ];
 
-        let user = taken(&headers).unwrap().unwrap();
+        let user = take_from(&headers).unwrap().unwrap();
         let needed = permissions(&user).into_iter().map(|permission| {
             format!("{} {} {}", permission.full_resource(), permission.namespace, permission.name)
         });
@@ -106,14 +106,14 @@ mod tests {
             ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
         assert_eq!(needed.collect::<Vec<_>>(), expected);
 
-        let groups = completed(taken(&headers[..1]).unwrap().unwrap()).groups;
+        let groups = completed(take_from(&headers[..1]).unwrap().unwrap()).groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED]);
     }
 
     #[test]
     fn an_incomplete_identity_is_rejected() {
-        assert_eq!(taken(&[]), Ok(None));
-        assert!(taken(&[("impersonate-group", "system:masters")]).is_err());
-        assert!(taken(&[("impersonate-user", "a"), ("impersonate-user", "b")]).is_err());
+        assert_eq!(take_from(&[]), Ok(None));
+        assert!(take_from(&[("impersonate-group", "system:masters")]).is_err());
+        assert!(take_from(&[("impersonate-user", "a"), ("impersonate-user", "b")]).is_err());
     }
 }

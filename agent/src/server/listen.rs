@@ -36,25 +36,25 @@ use crate::store::Store;
 use closable::Closable;
 
 /// Timeout of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number and the lifetime of unauthenticated connections. None of their requests takes long.
 const MAX_UNAUTHENTICATED: usize = 1024;
 const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
 /// The same for the registry, whose clients present no certificates.
-const REGISTRY_CLIENTS: usize = 2048;
-const LONGEST_TRANSFER: Duration = Duration::from_secs(24 * 3600);
+const MAX_REGISTRY_CLIENTS: usize = 2048;
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How long a connection may stay open without a request in flight. (Go's clients give up theirs after 90 s.)
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Idle time before a keep-alive probe, and the time allowed for its response.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a connection outlives its credential, so that a request that revokes it gets its response.
-const LAST_RESPONSES: Duration = Duration::from_secs(1);
+const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 /// Delay after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Attempts to claim the socket, and the delay between them. An agent that was just stopped takes a moment to exit.
-const CLAIMS: u32 = 40;
-const CLAIM_PAUSE: Duration = Duration::from_millis(50);
+const CLAIM_ATTEMPTS: u32 = 40;
+const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Listening failed.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +86,10 @@ pub struct ListenerOptions {
     /// Holds the records of client certificates.
     credentials: Store,
     /// If set, store streams are served too.
-    store: Option<Arc<ApiServer>>,
+    store_server: Option<Arc<ApiServer>>,
     /// The number and the lifetime of connections without a client certificate.
     max_unauthenticated: usize,
-    stranger_time: Duration,
+    unauthenticated_lifetime: Duration,
 }
 
 impl ListenerOptions {
@@ -97,9 +97,9 @@ impl ListenerOptions {
         ListenerOptions {
             handler,
             credentials: store.cluster.store.clone(),
-            store: Some(store),
+            store_server: Some(store),
             max_unauthenticated: MAX_UNAUTHENTICATED,
-            stranger_time: UNAUTHENTICATED_LIFETIME,
+            unauthenticated_lifetime: UNAUTHENTICATED_LIFETIME,
         }
     }
 
@@ -108,9 +108,9 @@ impl ListenerOptions {
         ListenerOptions {
             handler,
             credentials,
-            store: None,
-            max_unauthenticated: REGISTRY_CLIENTS,
-            stranger_time: LONGEST_TRANSFER,
+            store_server: None,
+            max_unauthenticated: MAX_REGISTRY_CLIENTS,
+            unauthenticated_lifetime: MAX_TRANSFER_TIME,
         }
     }
 }
@@ -147,9 +147,9 @@ struct Session {
     slot: Option<Box<dyn Send>>,
     requests: Requests,
     /// How long it may have no request in flight.
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// How long its client may leave a response unread.
-    unread: Option<Duration>,
+    unread_timeout: Option<Duration>,
 }
 
 impl Default for Session {
@@ -159,8 +159,8 @@ impl Default for Session {
             connection: Connection::default(),
             slot: None,
             requests: Requests::default(),
-            idle: are_limited().then_some(IDLE),
-            unread: None,
+            idle_timeout: are_limited().then_some(IDLE_TIMEOUT),
+            unread_timeout: None,
         }
     }
 }
@@ -180,7 +180,8 @@ pub fn https(
     let failed = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
     let certificates = Certificates::of(ca_certificate).map_err(|error| failed(&error))?;
     let acceptor = TlsAcceptor::from(Arc::new(
-        tls(&certificates, credential, options.store.is_some()).map_err(|error| failed(&error))?,
+        tls_config(&certificates, credential, options.store_server.is_some())
+            .map_err(|error| failed(&error))?,
     ));
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
@@ -190,14 +191,14 @@ pub fn https(
         loop {
             let Ok((stream, peer)) = listener.accept().await else {
                 // Out of descriptors: others must end first.
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
 
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
 
-            let unread = (options.store.is_none() && are_limited()).then_some(UNREAD);
+            let unread = (options.store_server.is_none() && are_limited()).then_some(UNREAD);
             if let Some(unread) = unread {
                 let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread.as_millis() as u32));
             }
@@ -210,20 +211,21 @@ pub fn https(
             }
 
             let (stream, entry) = clients.track(stream, peer.ip());
-            let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
+            let mut session =
+                Session { requests: stream.requests(), unread_timeout: unread, ..Session::default() };
 
             let slots = slots.clone();
             let acceptor = acceptor.clone();
             let certificates = certificates.clone();
             let options = options.clone();
             spawn(async move {
-                let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
+                let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
-                        let mut identity = proved(&stream, &certificates);
+                        let mut identity = authenticate_peer(&stream, &certificates);
                         if let Some(unconfirmed) = identity.take() {
                             let subject = unconfirmed.subject();
-                            identity = unconfirmed.confirmed(&options.credentials).await;
+                            identity = unconfirmed.confirm(&options.credentials).await;
                             let connection = &mut session.connection;
                             connection.rejected = identity.is_none().then(|| Arc::new(subject));
                             connection.is_unconfirmed =
@@ -243,18 +245,21 @@ pub fn https(
                         session.connection.has_certificate = tls.peer_certificates().is_some();
 
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
-                        let stream = Closable::until(stream, lapse(identity.clone(), options.credentials));
-                        match options.store {
+                        let stream = Closable::until(
+                            stream,
+                            until_credential_lapses(identity.clone(), options.credentials),
+                        );
+                        match options.store_server {
                             Some(server) if is_store_stream => {
                                 let user = identity.map(|identity| identity.user);
                                 serve_store_stream(&server, user, session.connection, stream).await
                             }
                             _ => {
-                                serve_proved(
+                                serve_tls(
                                     stream,
                                     identity,
                                     options.handler,
-                                    options.stranger_time,
+                                    options.unauthenticated_lifetime,
                                     session,
                                 )
                                 .await
@@ -280,20 +285,20 @@ fn enable_keep_alive(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::TcpKeepCount, &4);
 }
 
-fn proved<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
+fn authenticate_peer<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
     let chain = stream.get_ref().1.peer_certificates()?;
-    certificates.prove(chain, clock::agreed())
+    certificates.authenticate(chain, clock::agreed())
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
-async fn lapse(identity: Option<Authenticated>, credentials: Store) {
+async fn until_credential_lapses(identity: Option<Authenticated>, credentials: Store) {
     let Some(identity) = identity else { return std::future::pending().await };
     identity.until_invalid(&credentials).await;
-    tokio::time::sleep(LAST_RESPONSES).await;
+    tokio::time::sleep(REVOCATION_GRACE).await;
     debug!(user = identity.user.name, "closed a connection because its certificate expired or was revoked");
 }
 
-fn tls(
+fn tls_config(
     certificates: &Certificates,
     credential: &Credential,
     with_store: bool,
@@ -316,10 +321,10 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
     let path = socket.with_extension("lock");
     let failed = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
-    for _ in 0..CLAIMS {
+    for _ in 0..CLAIM_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
-            Err(TryLockError::WouldBlock) => tokio::time::sleep(CLAIM_PAUSE).await,
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(CLAIM_RETRY_DELAY).await,
             Err(TryLockError::Error(cause)) => return Err(failed(cause)),
         }
     }
@@ -337,7 +342,7 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
     spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
 
@@ -350,7 +355,7 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
 }
 
 /// Serves authenticated clients without a time limit, and others for a limited time.
-async fn serve_proved<S>(
+async fn serve_tls<S>(
     stream: S,
     identity: Option<Authenticated>,
     handler: Handler,
@@ -382,7 +387,7 @@ async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Session { connection, requests, idle, unread, .. } = session;
+    let Session { connection, requests, idle_timeout: idle, unread_timeout: unread, .. } = session;
     let is_authenticated = user().is_some();
     let mut is_closing = false;
     let mut seen = 0;
@@ -397,7 +402,7 @@ where
     });
 
     let mut builder = Builder::new(Streams { unread });
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -28,17 +28,17 @@ pub enum Form {
 }
 
 /// A list that is being written.
-struct Writing {
+struct ListWriter {
     form: Form,
-    reading: PageReader,
+    reader: PageReader,
     /// What is written before the next item.
-    before: String,
+    prefix: String,
 }
 
 /// Responds with a list: at once if it is short, and in chunks otherwise.
 pub async fn answer(form: Form, reader: PageReader) -> Reply {
     let prefix = form.head(reader.model());
-    let mut writer = Writing { form, reading: reader, before: prefix };
+    let mut writer = ListWriter { form, reader, prefix };
 
     let (mut next_chunk, mut has_more) = writer.next_chunk().await?;
     if !has_more {
@@ -63,31 +63,31 @@ pub async fn answer(form: Form, reader: PageReader) -> Reply {
     Ok(http::stream("application/json", body.boxed()))
 }
 
-impl Writing {
+impl ListWriter {
     /// The next chunk of the document, and whether another follows.
     async fn next_chunk(&mut self) -> Result<(Vec<u8>, bool), ApiError> {
         let mut text = Vec::with_capacity(list::CHUNK_BYTES / 16);
-        let copied = matches!(self.form, Form::Whole).then(|| self.reading.next_verbatim(&mut text));
+        let copied = matches!(self.form, Form::Whole).then(|| self.reader.next_verbatim(&mut text));
         let has_more = match copied.flatten() {
             Some(has_more) => has_more?,
             None => {
-                let (objects, has_more) = self.reading.next().await?;
+                let (objects, has_more) = self.reader.next().await?;
                 for object in objects {
                     text.push(b',');
-                    let _ = serde_json::to_writer(&mut text, &self.form.of(self.reading.model(), object));
+                    let _ = serde_json::to_writer(&mut text, &self.form.render(self.reader.model(), object));
                 }
                 has_more
             }
         };
 
         // Each item starts with a comma. In the first one, the document's head replaces it.
-        if !text.is_empty() && self.before != "," {
-            text.splice(..1, std::mem::replace(&mut self.before, ",".into()).into_bytes());
+        if !text.is_empty() && self.prefix != "," {
+            text.splice(..1, std::mem::replace(&mut self.prefix, ",".into()).into_bytes());
         }
 
         if !has_more {
-            let begin = if self.before == "," { "" } else { &self.before };
-            let end = format!("{begin}],\"metadata\":{}}}\n", self.reading.metadata()?);
+            let begin = if self.prefix == "," { "" } else { &self.prefix };
+            let end = format!("{begin}],\"metadata\":{}}}\n", self.reader.metadata()?);
             text.extend(end.into_bytes());
         }
 
@@ -112,7 +112,7 @@ impl Form {
         format!("{{\"kind\":{},\"apiVersion\":\"{version}\",{items}:[", json!(name))
     }
 
-    fn of(&self, model: &Model, object: Object) -> Value {
+    fn render(&self, model: &Model, object: Object) -> Value {
         match self {
             Form::Whole => list::item(model.kind, api::older::in_version_of(model.kind, object)),
             Form::Metadata => partial(&object),
@@ -135,7 +135,7 @@ mod tests {
     use crate::objects::list::{CHUNK_BYTES, Selection};
 
     /// The document of a list of `count` ConfigMaps, joined from its chunks, and the length of the longest chunk.
-    async fn written(
+    async fn write_list(
         count: usize,
         form: Form,
         labels: &str,
@@ -162,7 +162,7 @@ mod tests {
 
         let reader = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
         let prefix = form.head(reader.model());
-        let mut writer = Writing { form, reading: reader, before: prefix };
+        let mut writer = ListWriter { form, reader, prefix };
 
         let mut text = Vec::new();
         let mut longest = 0;
@@ -179,7 +179,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_list_is_sent_in_short_chunks_that_form_one_document() {
-        let (list, longest) = written(4_000, Form::Whole, "", 0, None).await;
+        let (list, longest) = write_list(4_000, Form::Whole, "", 0, None).await;
         assert_eq!((list["kind"].as_str(), list["apiVersion"].as_str()), (Some("ConfigMapList"), Some("v1")));
 
         let items = list["items"].as_array().unwrap();
@@ -188,28 +188,28 @@ mod tests {
         assert!(longest < 2 * CHUNK_BYTES, "{longest}");
 
         let table = || Form::Table { now: Timestamp::UNIX_EPOCH, include: tables::Include::None };
-        assert_eq!(written(3, table(), "", 0, None).await.0["rows"].as_array().map(Vec::len), Some(3));
+        assert_eq!(write_list(3, table(), "", 0, None).await.0["rows"].as_array().map(Vec::len), Some(3));
 
         // More objects are scanned than one chunk allows.
         assert_eq!(
-            written(4_000, Form::Metadata, "n=3999", 0, None).await.0["items"].as_array().map(Vec::len),
+            write_list(4_000, Form::Metadata, "n=3999", 0, None).await.0["items"].as_array().map(Vec::len),
             Some(1)
         );
-        assert_eq!(written(4_000, Form::Whole, "n=x", 0, None).await.0["items"], json!([]));
+        assert_eq!(write_list(4_000, Form::Whole, "n=x", 0, None).await.0["items"], json!([]));
     }
 
     #[tokio::test]
     async fn pages_are_consecutive_and_report_the_remaining_count() {
-        let (first, _) = written(300, Form::Whole, "", 200, None).await;
+        let (first, _) = write_list(300, Form::Whole, "", 200, None).await;
         assert_eq!(first["metadata"]["remainingItemCount"], 100);
 
         let token = first["metadata"]["continue"].as_str();
-        let (last, _) = written(300, Form::Whole, "", 200, token).await;
+        let (last, _) = write_list(300, Form::Whole, "", 200, token).await;
         assert_eq!(
             (last["items"].as_array().unwrap().len(), &last["items"][0]["metadata"]["name"]),
             (100, &json!("m00200"))
         );
         assert!(last["metadata"]["continue"].is_null());
-        assert!(written(200, Form::Whole, "", 200, None).await.0["metadata"]["continue"].is_null());
+        assert!(write_list(200, Form::Whole, "", 200, None).await.0["metadata"]["continue"].is_null());
     }
 }

@@ -36,7 +36,7 @@ pub async fn answer(access: &PodAccess, resource: &Resource, query: Query) -> Re
     let objects = &access.objects;
     if let Some(name) = &resource.name {
         let pod = objects.get(resources::target(resource, name), Freshness::Any).await?;
-        return Ok(http::json(200, &corrected(access, pod).await.0));
+        return Ok(http::json(200, &with_local_status(access, pod).await.0));
     }
 
     let selection = resources::selection(objects, resource, &query).await?;
@@ -45,12 +45,12 @@ pub async fn answer(access: &PodAccess, resource: &Resource, query: Query) -> Re
 
     let mut items = Vec::new();
     for pod in pods {
-        items.push(corrected(access, pod).await.0);
+        items.push(with_local_status(access, pod).await.0);
     }
     Ok(http::json(200, &json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": items})))
 }
 
-async fn corrected(access: &PodAccess, pod: Object) -> Object {
+async fn with_local_status(access: &PodAccess, pod: Object) -> Object {
     if Pod::of(&pod).spec().node_name() != access.cluster.name() {
         return pod;
     }

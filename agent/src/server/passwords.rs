@@ -22,10 +22,10 @@ use crate::clock;
 use crate::store::decode_object;
 
 /// Concurrent checks: each takes about 20 MB and tens of milliseconds.
-const CONCURRENT_CHECKS: usize = 2;
+const MAX_CONCURRENT_CHECKS: usize = 2;
 /// How long a verified password is cached.
-const TRUSTED_MS: u64 = 300_000;
-pub const LONGEST_PASSWORD: usize = 1024;
+const CACHE_TTL_MS: u64 = 300_000;
+pub const MAX_PASSWORD_BYTES: usize = 1024;
 /// Stored instead of a hash. No password matches it.
 pub const NO_PASSWORD: &str = "!";
 /// The group that `spec.administrator` adds, on the registry's port only.
@@ -36,14 +36,14 @@ static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_defaul
 
 /// Recently verified passwords.
 pub struct Passwords {
-    checking: Semaphore,
+    check_slots: Semaphore,
     /// When each entry expires, by a hash of name, password and stored hash. A changed password thus has no entry.
-    right: Mutex<BTreeMap<[u8; 32], u64>>,
+    verified: Mutex<BTreeMap<[u8; 32], u64>>,
 }
 
 impl Default for Passwords {
     fn default() -> Passwords {
-        Passwords { checking: Semaphore::new(CONCURRENT_CHECKS), right: Mutex::default() }
+        Passwords { check_slots: Semaphore::new(MAX_CONCURRENT_CHECKS), verified: Mutex::default() }
     }
 }
 
@@ -53,13 +53,13 @@ pub fn hash(password: &str) -> Result<String, String> {
     hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
-fn is_right(password: &str, hash: &str) -> bool {
+fn verify(password: &str, hash: &str) -> bool {
     let hash = phc::PasswordHash::new(hash);
     hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
 }
 
 /// The name and password of a request. An empty name, which some clients send, counts as none.
-fn given(headers: &HeaderMap) -> Option<(String, String)> {
+fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let text = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, rest) = text.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
@@ -75,8 +75,8 @@ fn given(headers: &HeaderMap) -> Option<(String, String)> {
 
 /// The user that a failed login names, for the audit log. An unknown name may be a mistyped password.
 pub fn claimed_user(view: &View, headers: &HeaderMap) -> Option<User> {
-    let (name, _) = given(headers)?;
-    Some(User::remote(find(view, &name)?.name(), false))
+    let (name, _) = basic_credentials(headers)?;
+    Some(User::remote(find_user(view, &name)?.name(), false))
 }
 
 /// The user name or password is wrong.
@@ -86,40 +86,40 @@ pub struct BadCredentials;
 impl Passwords {
     /// Authenticates a request by name and password. `None` if it has neither.
     pub async fn user(&self, view: &View, headers: &HeaderMap) -> Result<Option<User>, BadCredentials> {
-        let Some((name, password)) = given(headers) else { return Ok(None) };
-        let stored = find(view, &name);
+        let Some((name, password)) = basic_credentials(headers) else { return Ok(None) };
+        let stored = find_user(view, &name);
 
         let hash = stored.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
         let key: [u8; 32] = Sha256::digest(format!("{name}\0{password}\0{hash}")).into();
-        if !self.was_right(&key) {
-            let _slot = self.checking.acquire().await;
-            if password.len() > LONGEST_PASSWORD {
+        if !self.is_cached(&key) {
+            let _slot = self.check_slots.acquire().await;
+            if password.len() > MAX_PASSWORD_BYTES {
                 return Err(BadCredentials);
             }
 
             let check = clock::blocking(move || {
                 let has_password = !matches!(hash.as_str(), "" | NO_PASSWORD);
-                is_right(&password, if has_password { &hash } else { &DUMMY_HASH }) && has_password
+                verify(&password, if has_password { &hash } else { &DUMMY_HASH }) && has_password
             });
             if !check.await.unwrap_or(false) {
                 return Err(BadCredentials);
             }
 
-            let mut verified = self.right.lock();
+            let mut verified = self.verified.lock();
             verified.retain(|_, until| *until > clock::millis());
-            verified.insert(key, clock::millis() + TRUSTED_MS);
+            verified.insert(key, clock::millis() + CACHE_TTL_MS);
         }
 
         Ok(Some(with_role(User::remote(&name, false), stored)))
     }
 
-    fn was_right(&self, key: &[u8; 32]) -> bool {
-        let verified = self.right.lock();
+    fn is_cached(&self, key: &[u8; 32]) -> bool {
+        let verified = self.verified.lock();
         verified.get(key).is_some_and(|until| *until > clock::millis())
     }
 }
 
-fn find(view: &View, name: &str) -> Option<Object> {
+fn find_user(view: &View, name: &str) -> Option<Object> {
     let kind = typed::User::KIND;
     decode_object(view.get(keys::object(kind, "", name).as_bytes())?).ok()
 }
@@ -133,13 +133,13 @@ fn with_role(user: User, stored: Option<Object>) -> User {
 }
 
 /// The user of a client certificate, with the rights that their password would give them.
-pub fn in_registry(view: &View, user: User) -> User {
-    let stored = find(view, &user.name);
+pub fn with_registry_role(view: &View, user: User) -> User {
+    let stored = find_user(view, &user.name);
     with_role(user, stored)
 }
 
 /// Whether a user has full access to the registry.
-pub fn administers(user: &User) -> bool {
+pub fn is_registry_admin(user: &User) -> bool {
     user.is_admin() || user.is_in(REGISTRY_ADMINISTRATORS)
 }
 
@@ -157,11 +157,16 @@ pub fn record_name(repository: &str) -> String {
 
 /// Whether it belongs to this user: `jane/app` is jane's.
 pub fn owns(user: &User, repository: &str) -> bool {
-    administers(user) || repository.split_once('/').is_some_and(|(owner, _)| owner == user.name)
+    is_registry_admin(user) || repository.split_once('/').is_some_and(|(owner, _)| owner == user.name)
 }
 
 /// `record` holds the owner's sharing settings.
-fn may(user: Option<&User>, repository: &str, record: Option<&Object>, permission: Permission) -> bool {
+fn is_allowed(
+    user: Option<&User>,
+    repository: &str,
+    record: Option<&Object>,
+    permission: Permission,
+) -> bool {
     let is_listed = |list: &str| {
         let names = record.map(|record| record.list(list)).unwrap_or_default();
         user.is_some_and(|user| names.iter().any(|name| name == user.name.as_str()))
@@ -177,7 +182,7 @@ fn may(user: Option<&User>, repository: &str, record: Option<&Object>, permissio
 pub fn allows(view: &View, user: Option<&User>, repository: &str, permission: Permission) -> bool {
     let kind = typed::Repository::KIND;
     let entry = view.get(keys::object(kind, "", &record_name(repository)).as_bytes());
-    may(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), permission)
+    is_allowed(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), permission)
 }
 
 #[cfg(test)]
@@ -191,11 +196,11 @@ mod tests {
     fn a_hash_matches_only_its_password_and_does_not_reveal_it() {
         let stored = hash("open sesame").unwrap();
         assert!(stored.starts_with("$argon2id$") && !stored.contains("sesame"));
-        assert!(is_right("open sesame", &stored) && !is_right("open", &stored) && !is_right("", ""));
+        assert!(verify("open sesame", &stored) && !verify("open", &stored) && !verify("", ""));
     }
 
     #[tokio::test]
-    async fn a_password_never_makes_a_cluster_administrator_and_a_missing_one_matches_nothing() {
+    async fn password_grants_no_cluster_admin_and_must_be_set() {
         let log_in = async |hash: &str, password: &str| {
             let user = json!({"kind": "User", "spec": {"passwordHash": hash, "administrator": true}});
             let view =
@@ -218,7 +223,7 @@ mod tests {
         let header = |text: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::from_str(text).unwrap());
-            given(&headers)
+            basic_credentials(&headers)
         };
         assert_eq!(header("Basic Og=="), None);
         assert_eq!(header("basic amFuZTphOmI="), Some(("jane".into(), "a:b".into())));
@@ -226,10 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_is_accessible_to_its_owner_and_those_it_is_shared_with() {
+    fn repository_access_follows_owner_and_sharing() {
         let user = |name: &str| User::remote(name, false);
         let record = Object(json!({"spec": {"readers": ["bob"], "writers": ["eve"]}}));
-        let can = |name: &str, permission| may(Some(&user(name)), "jane/app", Some(&record), permission);
+        let can =
+            |name: &str, permission| is_allowed(Some(&user(name)), "jane/app", Some(&record), permission);
         assert!(
             can("jane", Permission::Write) && can("eve", Permission::Write) && can("eve", Permission::Read)
         );
@@ -240,15 +246,15 @@ mod tests {
         );
 
         let public = Object(json!({"spec": {"public": true}}));
-        assert!(may(None, "jane/app", Some(&public), Permission::Read));
+        assert!(is_allowed(None, "jane/app", Some(&public), Permission::Read));
         assert!(
-            !may(None, "jane/app", Some(&public), Permission::Write)
-                && !may(None, "jane/app", None, Permission::Read)
+            !is_allowed(None, "jane/app", Some(&public), Permission::Write)
+                && !is_allowed(None, "jane/app", None, Permission::Read)
         );
         assert!(
-            !may(Some(&user("jane")), "jane", None, Permission::Write),
+            !is_allowed(Some(&user("jane")), "jane", None, Permission::Write),
             "a name without a prefix has no owner"
         );
-        assert!(may(Some(&User::root()), "nginx", None, Permission::Write));
+        assert!(is_allowed(Some(&User::root()), "nginx", None, Permission::Write));
     }
 }

@@ -65,13 +65,13 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
         ["skein", "v1", rest @ ..] => Ok(Route::Own(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),
-        ["api", version, rest @ ..] => resource("", version, rest, kinds),
-        ["apis", group, version, rest @ ..] => resource(group, version, rest, kinds),
+        ["api", version, rest @ ..] => parse_resource("", version, rest, kinds),
+        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest, kinds),
         _ => Err(ApiError::NoSuchPath),
     }
 }
 
-fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
+fn parse_resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
     let (review_namespace, plural) = match rest {
         ["namespaces", namespace, plural] => (Some(*namespace), *plural),
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     /// Kind, namespace, name and subresource, `-` for what is absent.
-    fn named(path: &str) -> String {
+    fn describe(path: &str) -> String {
         let text = |part: Option<String>| part.unwrap_or_else(|| "-".into());
         match parse(path, &Kind::by_path) {
             Ok(Route::Resource(resource)) => {
@@ -204,12 +204,12 @@ mod tests {
 
     #[test]
     fn paths_name_collections_objects_and_subresources() {
-        assert_eq!(named("/api/v1/pods"), "Pod - - -");
-        assert_eq!(named("/api/v1/namespaces/a/pods/b/log"), "Pod a b log");
-        assert_eq!(named("/api/v1/namespaces/a/pods/b:80/proxy/c/log"), "Pod a b:80 proxy");
-        assert_eq!(named("/api/v1/namespaces/a"), "Namespace - a -");
-        assert_eq!(named("/api/v1/namespaces/a/status"), "Namespace - a status");
-        assert_eq!(named("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
+        assert_eq!(describe("/api/v1/pods"), "Pod - - -");
+        assert_eq!(describe("/api/v1/namespaces/a/pods/b/log"), "Pod a b log");
+        assert_eq!(describe("/api/v1/namespaces/a/pods/b:80/proxy/c/log"), "Pod a b:80 proxy");
+        assert_eq!(describe("/api/v1/namespaces/a"), "Namespace - a -");
+        assert_eq!(describe("/api/v1/namespaces/a/status"), "Namespace - a status");
+        assert_eq!(describe("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
 
         for bad in [
             "/api/v1/namespaces/a/nodes",
@@ -218,7 +218,7 @@ mod tests {
             "/apis/x/v1/things",
             "/",
         ] {
-            assert_eq!(named(bad), "nothing", "{bad}");
+            assert_eq!(describe(bad), "nothing", "{bad}");
         }
     }
 

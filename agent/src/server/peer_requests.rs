@@ -65,7 +65,7 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
                 let span = debug_span!("peer_request", %from, kind = kind_of(&request));
                 let handler = async move {
                     let began = clock::monotonic();
-                    answer(peers, from, request, send, receive).await;
+                    handle(peers, from, request, send, receive).await;
                     drop(serving);
                     debug!(duration = ?(clock::monotonic() - began), "responded");
                 };
@@ -99,7 +99,7 @@ fn delivery_input(peer: NodeId, class: Class, ok: bool) -> Input {
     }
 }
 
-async fn answer(
+async fn handle(
     peers: Arc<PeerServer>,
     from: NodeId,
     request: Request,
@@ -109,7 +109,7 @@ async fn answer(
     let cluster = &peers.cluster;
     let response = match request {
         Request::Propose(bytes) => propose(cluster, from, &bytes).await,
-        Request::Forward => return forwarded(cluster, from, send, receive).await,
+        Request::Forward => return serve_forwarded(cluster, from, send, receive).await,
         Request::Exchange(state) => exchange(&peers.gossip, state).await,
         // The sender distinguishes only alive and dead. A node whose agent is stopped, as during an upgrade,
         // counts as alive.
@@ -161,7 +161,7 @@ async fn answer(
             skein_api::containers::here(&peers.runtime, &uid, &container, signal).await
         }
         Request::Usage { uid, container } => {
-            skein_api::containers::usage_here(&peers.runtime, &uid, &container).await
+            skein_api::containers::local_usage(&peers.runtime, &uid, &container).await
         }
         Request::Report(path) => peers.monitor.handle(&path).await,
         Request::MachineUsage => Response::Usage(skein_api::machine_usage::here()),
@@ -250,7 +250,12 @@ async fn propose(cluster: &Cluster, from: NodeId, bytes: &[u8]) -> Response {
 }
 
 /// Proposes the commands on the stream, and sends each outcome as soon as it is known.
-async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, mut receive: RecvStream) {
+async fn serve_forwarded(
+    cluster: &Arc<Cluster>,
+    from: NodeId,
+    mut send: SendStream,
+    mut receive: RecvStream,
+) {
     let (settled, mut outcomes) = mpsc::unbounded_channel::<Settled>();
     let shared_cluster = cluster.clone();
     let reading = spawn(async move {

@@ -12,12 +12,12 @@ use crate::access::Attributes;
 use crate::monitor::Report;
 use crate::objects::references::USER_KINDS;
 
-const OWN: &str = "skein.dev";
+const SKEIN_GROUP: &str = "skein.dev";
 const CLAIMS: &str = "persistentvolumeclaims";
 
 /// What the store stream requires.
 pub fn store_stream() -> Attributes<'static> {
-    Attributes::resource("create", OWN, "storestreams")
+    Attributes::resource("create", SKEIN_GROUP, "storestreams")
 }
 
 /// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
@@ -40,7 +40,7 @@ pub struct Asked {
     /// Extension servers take any value of `watch` but `false` and `0` as true.
     is_remote_watch: bool,
     /// The only name that a list's field selector admits.
-    selected: String,
+    selected_name: String,
 }
 
 impl Asked {
@@ -57,7 +57,11 @@ impl Asked {
             is_remote_watch: query
                 .all("watch")
                 .any(|value| value != "0" && !value.eq_ignore_ascii_case("false")),
-            selected: selector.as_ref().and_then(|fields| fields.wants("metadata.name")).unwrap_or("").into(),
+            selected_name: selector
+                .as_ref()
+                .and_then(|fields| fields.wants("metadata.name"))
+                .unwrap_or("")
+                .into(),
         }
     }
 
@@ -75,7 +79,7 @@ impl Asked {
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
-            Some(Route::Own(rest)) => self.of_own_route(rest),
+            Some(Route::Own(rest)) => self.of_skein_route(rest),
             Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => vec![self.of_remote(remote)],
             None
             | Some(
@@ -123,8 +127,8 @@ impl Asked {
         let (verb, name) = match (self.verb(), resource.name.as_deref(), subresource) {
             // A WebSocket starts with GET, which must not let a reader run commands.
             ("get", Some(name), "exec" | "attach" | "portforward") => ("create", name),
-            ("get", name, "") if self.is_watch => ("watch", name.unwrap_or(&self.selected)),
-            ("get", None, _) => ("list", self.selected.as_str()),
+            ("get", name, "") if self.is_watch => ("watch", name.unwrap_or(&self.selected_name)),
+            ("get", None, _) => ("list", self.selected_name.as_str()),
             ("delete", None, _) => ("deletecollection", ""),
             (verb, name, _) => (verb, name.unwrap_or("")),
         };
@@ -153,7 +157,7 @@ impl Asked {
     }
 
     /// A request that matches no endpoint requires every permission.
-    fn of_own_route<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
+    fn of_skein_route<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
         // HEAD is authorized as GET, although no endpoint serves it.
         let method = if self.method == Method::HEAD { Method::GET } else { self.method.clone() };
         match Endpoint::parse(&method, route) {
@@ -164,7 +168,7 @@ impl Asked {
 }
 
 fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
-    let skein = |verb, resource| Attributes::resource(verb, OWN, resource);
+    let skein = |verb, resource| Attributes::resource(verb, SKEIN_GROUP, resource);
     let core =
         |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
 

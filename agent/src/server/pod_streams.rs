@@ -44,35 +44,39 @@ pub struct PodAccess {
 }
 
 /// Where a container is.
-pub(crate) struct Place {
+pub(crate) struct ContainerLocation {
     pub uid: String,
     pub container: String,
     node: String,
 }
 
 /// Finds a pod's container: the named one, or the only one.
-pub(crate) async fn place(
+pub(crate) async fn locate_container(
     objects: &Objects,
     namespace: &str,
     name: &str,
     container: Option<&str>,
-) -> Result<Place, ApiError> {
-    let (pod, location) = find(objects, namespace, name).await?;
-    Ok(Place { container: choose(&pod, container)?, ..location })
+) -> Result<ContainerLocation, ApiError> {
+    let (pod, location) = locate_pod(objects, namespace, name).await?;
+    Ok(ContainerLocation { container: choose_container(&pod, container)?, ..location })
 }
 
 /// Finds a pod without selecting a container.
-async fn find(objects: &Objects, namespace: &str, name: &str) -> Result<(Object, Place), ApiError> {
-    find_in(objects, namespace, name, Freshness::Linearizable).await
+async fn locate_pod(
+    objects: &Objects,
+    namespace: &str,
+    name: &str,
+) -> Result<(Object, ContainerLocation), ApiError> {
+    locate_pod_at(objects, namespace, name, Freshness::Linearizable).await
 }
 
-/// Like [`find`], in a state of the given freshness.
-async fn find_in(
+/// Like [`locate_pod`], in a state of the given freshness.
+async fn locate_pod_at(
     objects: &Objects,
     namespace: &str,
     name: &str,
     freshness: Freshness,
-) -> Result<(Object, Place), ApiError> {
+) -> Result<(Object, ContainerLocation), ApiError> {
     let target = Target { kind: pods(), namespace, name };
     let pod = objects.get(target, freshness).await?;
 
@@ -81,11 +85,11 @@ async fn find_in(
         return Err(ApiError::BadRequest(format!("pod {name} does not have a host assigned")));
     }
 
-    let location = Place { uid: pod.uid().into(), container: String::new(), node };
+    let location = ContainerLocation { uid: pod.uid().into(), container: String::new(), node };
     Ok((pod, location))
 }
 
-fn choose(pod: &Object, requested: Option<&str>) -> Result<String, ApiError> {
+fn choose_container(pod: &Object, requested: Option<&str>) -> Result<String, ApiError> {
     let names: Vec<&str> = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
         .iter()
         .flat_map(|list| pod.list(list))
@@ -108,7 +112,7 @@ fn choose(pod: &Object, requested: Option<&str>) -> Result<String, ApiError> {
     }
 }
 
-pub(crate) fn node_of(roster: &Roster, location: &Place) -> Result<raft_store::NodeId, ApiError> {
+pub(crate) fn node_of(roster: &Roster, location: &ContainerLocation) -> Result<raft_store::NodeId, ApiError> {
     let member = roster.by_name(&location.node);
     member.map(|member| member.node_id()).ok_or_else(|| {
         ApiError::Unavailable(format!("node {} is no longer a member of the cluster", location.node))
@@ -116,7 +120,7 @@ pub(crate) fn node_of(roster: &Roster, location: &Place) -> Result<raft_store::N
 }
 
 /// Reads the response with which the pod's node accepts or refuses a stream.
-async fn check(receive: &mut RecvStream) -> Result<(), ApiError> {
+async fn read_acceptance(receive: &mut RecvStream) -> Result<(), ApiError> {
     match wire::read_frame::<Response>(receive).await {
         Ok(Response::Done) => Ok(()),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),

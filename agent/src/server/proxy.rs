@@ -24,7 +24,7 @@ use crate::clock::spawn;
 use crate::objects::{Freshness, Objects, Target};
 use crate::pods::probing::tls;
 use crate::timing::DIAL_TIMEOUT;
-use links::Links;
+use links::LinkRewriter;
 
 /// Both directions of a connection, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -32,14 +32,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The target, written as `[SCHEME:]NAME[:PORT]`.
 #[derive(Debug, PartialEq)]
-struct Wanted<'a> {
+struct ProxyTarget<'a> {
     tls: bool,
     name: &'a str,
     port: &'a str,
 }
 
-impl Wanted<'_> {
-    fn parse(text: &str) -> Option<Wanted<'_>> {
+impl ProxyTarget<'_> {
+    fn parse(text: &str) -> Option<ProxyTarget<'_>> {
         let (scheme, name, port) = match text.split(':').collect::<Vec<_>>()[..] {
             [name] => ("", name, ""),
             [name, port] => ("", name, port),
@@ -47,14 +47,14 @@ impl Wanted<'_> {
             _ => return None,
         };
 
-        matches!(scheme, "" | "http" | "https").then_some(Wanted { tls: scheme == "https", name, port })
+        matches!(scheme, "" | "http" | "https").then_some(ProxyTarget { tls: scheme == "https", name, port })
     }
 }
 
 /// Any method, and everything below `/proxy`.
 pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request<Incoming>) -> Reply {
     let name = resource.name.as_deref().unwrap_or("");
-    let proxy_target = Wanted::parse(name).ok_or_else(|| {
+    let proxy_target = ProxyTarget::parse(name).ok_or_else(|| {
         ApiError::BadRequest(format!("\"{name}\" is not [SCHEME:]NAME[:PORT] with scheme http or https"))
     })?;
     let target = Target {
@@ -64,9 +64,9 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     };
 
     let object = objects.get(target, Freshness::Linearizable).await?;
-    let (host, port) = place(&object, proxy_target.port)?;
+    let (host, port) = address_and_port(&object, proxy_target.port)?;
 
-    if let Some(location) = with_slash(&request) {
+    if let Some(location) = slash_redirect(&request) {
         let mut redirect = http::plain(301, "");
         redirect.headers_mut().insert(LOCATION, location);
         return Ok(redirect);
@@ -83,7 +83,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         Box::new(stream)
     };
 
-    let prefix = below(&mut request, host)?;
+    let prefix = rewrite_request(&mut request, host)?;
     let mut response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
 
     // A redirect within the same server is rewritten to go through the proxy.
@@ -97,13 +97,13 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     let is_page =
         head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
     let is_whole = head.status != StatusCode::PARTIAL_CONTENT && !head.headers.contains_key(CONTENT_ENCODING);
-    let mut links = (is_page && is_whole).then(|| Links::new(prefix));
+    let mut links = (is_page && is_whole).then(|| LinkRewriter::new(prefix));
     if links.is_some() {
         head.headers.remove(CONTENT_LENGTH);
     }
 
     let (sender, chunks) = http::chunks(4);
-    let abort = chunks.breaker();
+    let abort = chunks.abort_handle();
     spawn(async move {
         while let Some(frame) = body.frame().await {
             let Ok(frame) = frame else { return abort() };
@@ -127,10 +127,10 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
 }
 
 /// Where to redirect a read of `.../proxy`, so that the page's relative links stay below the proxy.
-fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
+fn slash_redirect(request: &Request<Incoming>) -> Option<HeaderValue> {
     let path = request.uri().path();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    if !is_read || split(path).0 != path || request.headers().contains_key(UPGRADE) {
+    if !is_read || split_path(path).0 != path || request.headers().contains_key(UPGRADE) {
         return None;
     }
 
@@ -139,9 +139,9 @@ fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
 }
 
 /// Rewrites the request for the target server. Returns the proxy's path to that server.
-fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError> {
+fn rewrite_request(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError> {
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
-    let (prefix, path) = split(request.uri().path());
+    let (prefix, path) = split_path(request.uri().path());
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let uri: Uri = format!("/{path}{query}").parse().map_err(|error| bad(&error))?;
     let prefix = prefix.to_owned();
@@ -169,13 +169,13 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
 }
 
 /// `/api/v1/namespaces/NS/KIND/NAME/proxy`, and what follows its slash.
-pub(super) fn split(path: &str) -> (&str, &str) {
+pub(super) fn split_path(path: &str) -> (&str, &str) {
     let slashes = path.match_indices('/').map(|(at, _)| at).nth(7);
     slashes.map_or((path, ""), |at| (&path[..at], &path[at + 1..]))
 }
 
 /// The address that serves, and its port: a number, the name of one, or the first.
-fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError> {
+fn address_and_port<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError> {
     let is_service = object.0["spec"]["ports"].is_array();
     let ports: Vec<&Value> = if is_service {
         object.list("/spec/ports").iter().collect()
@@ -207,27 +207,27 @@ mod tests {
 
     #[test]
     fn names_and_paths_select_the_target() {
-        let parse = |text| Wanted::parse(text).map(|parse| (parse.tls, parse.name, parse.port));
+        let parse = |text| ProxyTarget::parse(text).map(|parse| (parse.tls, parse.name, parse.port));
         assert_eq!(parse("a"), Some((false, "a", "")));
         assert_eq!(parse("a:web"), Some((false, "a", "web")));
         assert_eq!(parse("https:a:443"), Some((true, "a", "443")));
         assert_eq!((parse("ftp:a:1"), parse("a:b:c:d")), (None, None));
 
         let prefix = "/api/v1/namespaces/n/pods/p/proxy";
-        assert_eq!(split(&format!("{prefix}/a/b")), (prefix, "a/b"));
-        assert_eq!((split(prefix), split(&format!("{prefix}/"))), ((prefix, ""), (prefix, "")));
+        assert_eq!(split_path(&format!("{prefix}/a/b")), (prefix, "a/b"));
+        assert_eq!((split_path(prefix), split_path(&format!("{prefix}/"))), ((prefix, ""), (prefix, "")));
     }
 
     #[test]
-    fn ports_go_by_number_name_or_order() {
+    fn ports_are_chosen_by_number_name_or_order() {
         let service = Object(
             json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.43.0.9", "ports": [{"name": "a", "port": 80}, {"name": "b", "port": 81}]}}),
         );
-        let port = |text| place(&service, text).map(|(_, port)| port).ok();
+        let port = |text| address_and_port(&service, text).map(|(_, port)| port).ok();
         assert_eq!([port(""), port("b"), port("81"), port("c")], [Some(80), Some(81), Some(81), None]);
 
         let pod = Object(json!({"spec": {"containers": [{"name": "c"}]}, "status": {"podIP": "10.42.0.9"}}));
-        assert_eq!(place(&pod, "8080").ok(), Some(("10.42.0.9", 8080)));
-        assert_eq!(place(&pod, "").ok(), Some(("10.42.0.9", 80)));
+        assert_eq!(address_and_port(&pod, "8080").ok(), Some(("10.42.0.9", 8080)));
+        assert_eq!(address_and_port(&pod, "").ok(), Some(("10.42.0.9", 80)));
     }
 }

@@ -11,7 +11,7 @@ use crate::objects::guards::Repositories;
 
 impl Repositories for Passwords {
     fn is_readable(&self, view: &View, user: &User, repository: &str) -> bool {
-        let user = passwords::in_registry(view, user.clone());
+        let user = passwords::with_registry_role(view, user.clone());
         passwords::allows(view, Some(&user), repository, Permission::Read)
     }
 

@@ -41,9 +41,9 @@ use crate::server::passwords::Passwords;
 
 pub const PORT: u16 = 5000;
 /// Interval for retrying a port that is in use.
-const RETRY: Duration = Duration::from_secs(5);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Longest manifest, as the specification has it.
-const MANIFEST_MAX: usize = 4 << 20;
+const MAX_MANIFEST_BYTES: usize = 4 << 20;
 /// How long a client may take to send a manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(120);
 const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
@@ -79,7 +79,7 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
             Err(_) => {}
         }
 
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
     };
 
     let shared = registry.clone();
@@ -99,15 +99,15 @@ pub async fn answer(
 ) -> Answer {
     if registry.lifecycle.is_removed() {
         drain(request).await;
-        return refused("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
+        return error_response("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
     }
 
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &listen::Connection| connection.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
-    let view = newest(&registry.images).await;
+    let view = newest_view(&registry.images).await;
     let user = match certificate_user {
-        Some(user) => Ok(Some(passwords::in_registry(&view, user))),
+        Some(user) => Ok(Some(passwords::with_registry_role(&view, user))),
         None => registry.passwords.user(&view, request.headers()).await,
     };
 
@@ -134,7 +134,7 @@ pub async fn answer(
         Err(Fault::Unauthorized) if is_unconfirmed => Err(Fault::Unavailable(listen::UNCONFIRMED.into())),
         result => result,
     };
-    let mut response = result.unwrap_or_else(|fault| refused(&path, &fault));
+    let mut response = result.unwrap_or_else(|fault| error_response(&path, &fault));
     entry.code = Some(response.status().as_u16());
 
     let labels = [
@@ -153,7 +153,7 @@ pub async fn answer(
 }
 
 /// Without a quorum the registry serves its local state. It waits for a quorum once, not for each blob.
-async fn newest(images: &Images) -> View {
+async fn newest_view(images: &Images) -> View {
     let cluster = &images.cluster;
     let has_no_quorum = &images.catalog.has_no_quorum;
     if has_no_quorum.load(Relaxed) && cluster.store.leader().is_none() {
@@ -169,7 +169,7 @@ async fn drain(request: Request<Incoming>) {
     let _ = http::refuse(request, ApiError::Unauthorized).await;
 }
 
-fn refused(path: &str, fault: &Fault) -> Answer {
+fn error_response(path: &str, fault: &Fault) -> Answer {
     let mut response = http::json(fault.status().as_u16(), &fault.body());
     let headers = response.headers_mut();
     match fault {
@@ -212,7 +212,7 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
 
-    if let Err(fault) = context.allows_call(&call) {
+    if let Err(fault) = context.authorize_call(&call) {
         drain(request).await;
         return Err(fault);
     }
@@ -225,13 +225,13 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
             context.referrers(&repository, &digest, artifact_type.as_deref()).await
         }
         Call::Manifest { verb: Verb::Put, repository, name } => {
-            context.put(&repository, &name, request).await
+            context.put_manifest(&repository, &name, request).await
         }
         Call::Manifest { verb: Verb::Delete, repository, name } => {
             context.images.delete_manifest(&repository, &name).await?;
             Ok(empty(StatusCode::ACCEPTED))
         }
-        Call::Manifest { verb, repository, name } => context.manifest(verb, &repository, &name).await,
+        Call::Manifest { verb, repository, name } => context.get_manifest(verb, &repository, &name).await,
         call => context.blobs(call, request).await,
     }
 }
@@ -248,7 +248,7 @@ fn header(text: &str) -> HeaderValue {
 }
 
 impl RegistryRequest<'_> {
-    fn allows_call(&self, call: &Call) -> Result<(), Fault> {
+    fn authorize_call(&self, call: &Call) -> Result<(), Fault> {
         let (repository, permission) = match call {
             Call::Ping | Call::Repositories(_) => {
                 return if self.user.is_some() { Ok(()) } else { Err(Fault::Unauthorized) };
@@ -266,10 +266,10 @@ impl RegistryRequest<'_> {
             | Call::Cancel { repository, .. } => (repository, Permission::Write),
         };
 
-        self.allows(repository, permission)
+        self.authorize(repository, permission)
     }
 
-    fn allows(&self, repository: &str, permission: Permission) -> Result<(), Fault> {
+    fn authorize(&self, repository: &str, permission: Permission) -> Result<(), Fault> {
         if passwords::allows(&self.view, self.user.as_ref(), repository, permission) {
             return Ok(());
         }
@@ -294,8 +294,8 @@ impl RegistryRequest<'_> {
             Some(Endpoint::ShareRepository(repository)) => {
                 users::share(&self.images.objects, Some(user), repository, request).await
             }
-            Some(Endpoint::SetPassword(name)) if name == user.name || passwords::administers(user) => {
-                users::passwd(&self.images.objects, name, request).await
+            Some(Endpoint::SetPassword(name)) if name == user.name || passwords::is_registry_admin(user) => {
+                users::set_password(&self.images.objects, name, request).await
             }
             _ => http::refuse(request, ApiError::NoSuchPath).await,
         };
@@ -304,7 +304,7 @@ impl RegistryRequest<'_> {
     }
 
     fn repositories(&self, page: &Page) -> Answer {
-        let may_read = |name: &str| self.allows(name, Permission::Read).is_ok();
+        let may_read = |name: &str| self.authorize(name, Permission::Read).is_ok();
         let (names, has_more) =
             self.images.catalog.ask(&self.view, |index| index.repositories(page, may_read));
         let next = next_page("/v2/_catalog", page, &names, has_more);
@@ -322,7 +322,7 @@ impl RegistryRequest<'_> {
         Ok(paged(&json!({"name": repository, "tags": tags}), next))
     }
 
-    async fn manifest(&self, verb: Verb, repository: &str, name: &ManifestName) -> Outcome {
+    async fn get_manifest(&self, verb: Verb, repository: &str, name: &ManifestName) -> Outcome {
         let found = self.images.manifest(&self.view, repository, name).await?;
         let (digest, bytes) = found.ok_or_else(|| Fault::NoManifest {
             repository: repository.into(),
@@ -347,12 +347,17 @@ impl RegistryRequest<'_> {
         Ok(response)
     }
 
-    async fn put(&self, repository: &str, name: &ManifestName, request: Request<Incoming>) -> Outcome {
+    async fn put_manifest(
+        &self,
+        repository: &str,
+        name: &ManifestName,
+        request: Request<Incoming>,
+    ) -> Outcome {
         let media_type = http::content_type(&request);
-        let body = Limited::new(request.into_body(), MANIFEST_MAX).collect();
+        let body = Limited::new(request.into_body(), MAX_MANIFEST_BYTES).collect();
         let limit = if self.images.cluster.config.limits_clients { MANIFEST_TIMEOUT } else { Duration::MAX };
         let body = tokio::time::timeout(limit, body).await.map_err(|_| Fault::Size)?;
-        let bytes = body.map_err(|_| Fault::TooLong(MANIFEST_MAX as u64))?.to_bytes();
+        let bytes = body.map_err(|_| Fault::TooLong(MAX_MANIFEST_BYTES as u64))?.to_bytes();
         let (digest, subject) = self.images.take_manifest(repository, name, &media_type, &bytes).await?;
 
         let mut response = empty(StatusCode::CREATED);

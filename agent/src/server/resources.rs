@@ -14,7 +14,7 @@ use super::http::{self, Accept, Answer, Reply};
 use super::lists::{self, Form, partial};
 use super::path::{Query, Resource};
 use super::write_options::{self, Write};
-use super::{include, watch};
+use super::{parse_include_object, watch};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::list::{self, PageReader, Selection};
@@ -29,7 +29,7 @@ pub async fn answer(
     accept: Accept,
     request: Request<Incoming>,
 ) -> Reply {
-    if accept.impossible {
+    if accept.is_unacceptable {
         return http::refuse(request, ApiError::NotAcceptable).await;
     }
 
@@ -44,7 +44,7 @@ pub async fn answer(
         }
         (None, Method::GET) => {
             let stale_warning = stale_warning(objects, &query).await?;
-            let list = collection(objects, &resource, accept, &query).await?;
+            let list = list_collection(objects, &resource, accept, &query).await?;
             Ok(http::with_warnings(list, stale_warning.as_slice()))
         }
         (None, Method::POST) => create(objects, &resource, request).await,
@@ -103,7 +103,7 @@ pub(super) fn freshness(query: &Query) -> Result<Freshness, ApiError> {
 }
 
 /// The exact revision that is requested, if any.
-fn exactly(query: &Query) -> Result<Option<u64>, ApiError> {
+fn exact_revision(query: &Query) -> Result<Option<u64>, ApiError> {
     match (query.get("resourceVersionMatch"), query.number("resourceVersion")?) {
         (None, Some(1..)) if query.get("continue").is_some() => Err(ApiError::BadRequest(
             "a continue token has its own resourceVersion: omit the parameter".into(),
@@ -135,7 +135,7 @@ pub(super) async fn selection(
     Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
 }
 
-async fn collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
+async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
     let mut view = objects.view(freshness(query)?).await?;
     // The first page may have come from an agent that was ahead of this one.
     if let Some(revision) =
@@ -148,13 +148,13 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
 
     let limit = query.number("limit")?.unwrap_or(0) as usize;
     let selection = selection(objects, resource, query).await?;
-    let reader = match (exactly(query)?, query.get("continue").filter(|token| !token.is_empty())) {
+    let reader = match (exact_revision(query)?, query.get("continue").filter(|token| !token.is_empty())) {
         (Some(revision), None) => PageReader::begin_at(view, selection, limit, revision, None)?,
         (_, token) => PageReader::begin(view, selection, limit, token)?,
     };
 
     let form = if accept.table {
-        Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
+        Form::Table { now: clock::agreed(), include: parse_include_object(query.get("includeObject")) }
     } else if accept.metadata_only {
         Form::Metadata
     } else {
@@ -185,7 +185,7 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
     }
 
     if accept.table {
-        let row = model.row(&object, clock::agreed(), include(query.get("includeObject")));
+        let row = model.row(&object, clock::agreed(), parse_include_object(query.get("includeObject")));
         let metadata = json!({"resourceVersion": object.resource_version()});
         return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }
@@ -211,10 +211,10 @@ async fn create(objects: &Objects, resource: &Resource, request: Request<Incomin
     };
 
     let written = objects.create(kind, &namespace, body, options).await?;
-    Ok(written_answer(201, written))
+    Ok(written_response(201, written))
 }
 
-fn written_answer(code: u16, written: Written) -> Answer {
+fn written_response(code: u16, written: Written) -> Answer {
     http::with_warnings(http::json(code, &written.object.0), &written.warnings)
 }
 
@@ -228,7 +228,7 @@ async fn update(objects: &Objects, resource: &Resource, name: &str, request: Req
         return scale(&write, resource, name, |_| Ok(body.value.clone())).await;
     }
 
-    Ok(written_answer(200, write.objects.update(target(resource, name), body, write.options).await?))
+    Ok(written_response(200, write.objects.update(target(resource, name), body, write.options).await?))
 }
 
 async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
@@ -252,7 +252,10 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
         .await;
     }
 
-    Ok(written_answer(200, write.objects.patch(target(resource, name), format, &patch, write.options).await?))
+    Ok(written_response(
+        200,
+        write.objects.patch(target(resource, name), format, &patch, write.options).await?,
+    ))
 }
 
 async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
@@ -266,7 +269,7 @@ async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<
     let (written, is_new) =
         write.objects.apply(target(resource, name), config, write.force, write.options).await?;
 
-    Ok(written_answer(if is_new { 201 } else { 200 }, written))
+    Ok(written_response(if is_new { 201 } else { 200 }, written))
 }
 
 async fn scale(

@@ -77,7 +77,7 @@ fn status(
 
     match kind.id() {
         SELF_REVIEW => return Ok(json!({"userInfo": user.info()})),
-        RULES_REVIEW => return Ok(rules(policy, user, review.text("/spec/namespace"))),
+        RULES_REVIEW => return Ok(rules_status(policy, user, review.text("/spec/namespace"))),
         _ => {}
     }
 
@@ -88,10 +88,10 @@ fn status(
     }
 
     if kind.id() == SELF_ACCESS_REVIEW {
-        return Ok(if user.is_admin() && !exists(&permission) {
+        return Ok(if user.is_admin() && !is_meaningful(&permission) {
             json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})
         } else {
-            access(policy, user, &permission)
+            access_status(policy, user, &permission)
         });
     }
 
@@ -101,7 +101,7 @@ fn status(
         return Err(invalid("spec.user", "a user or a group is required"));
     }
 
-    Ok(access(policy, &subject, &permission))
+    Ok(access_status(policy, &subject, &permission))
 }
 
 fn attributes(spec: &Value) -> Option<Attributes<'_>> {
@@ -121,7 +121,7 @@ fn attributes(spec: &Value) -> Option<Attributes<'_>> {
 }
 
 /// Whether the permission means anything here. Administrators' scripts ask for that reason.
-fn exists(permission: &Attributes<'_>) -> bool {
+fn is_meaningful(permission: &Attributes<'_>) -> bool {
     let Attributes { verb, group, resource, subresource, path, .. } = *permission;
     path.is_some()
         || group == "skein.dev"
@@ -134,7 +134,7 @@ fn exists(permission: &Attributes<'_>) -> bool {
         || discovery::is_served(group, resource, subresource, verb)
 }
 
-fn access(policy: &Policy, user: &User, permission: &Attributes<'_>) -> Value {
+fn access_status(policy: &Policy, user: &User, permission: &Attributes<'_>) -> Value {
     if user.is_admin() {
         return json!({"allowed": true, "reason": "administrators have full access"});
     }
@@ -148,7 +148,7 @@ fn access(policy: &Policy, user: &User, permission: &Attributes<'_>) -> Value {
     json!({"allowed": true, "reason": format!("allowed by {name} of {} {:?}", binding.role_kind.kind, binding.role_name)})
 }
 
-fn rules(policy: &Policy, user: &User, namespace: &str) -> Value {
+fn rules_status(policy: &Policy, user: &User, namespace: &str) -> Value {
     let of_role = |namespace| policy.rules_of(user, namespace).concat();
     let (in_namespace, cluster_wide) = if user.is_admin() {
         (default_roles::everything(), default_roles::everything())

@@ -177,7 +177,7 @@ async fn dispatch(
         Endpoint::ListCredentials => credentials::list(objects, request.uri().query()).await,
         Endpoint::RevokeCredential(id) => credentials::revoke(objects, id).await,
         Endpoint::AddUser => users::add(objects, request).await,
-        Endpoint::SetPassword(user) => users::passwd(objects, user, request).await,
+        Endpoint::SetPassword(user) => users::set_password(objects, user, request).await,
 
         Endpoint::RegistryInfo => {
             let addresses = cluster.network().dns_addresses().map(|address| address.to_string()).into();
@@ -206,13 +206,13 @@ async fn dispatch(
             images::tag(&server.images, query.get("from").unwrap_or(""), name_parameter).await
         }
         Endpoint::PruneImages => docker::prune_images(context(""), &server.images, &query).await,
-        Endpoint::Build => build::start(&server.builder, read(request).await?, ()).await,
+        Endpoint::Build => build::start(&server.builder, read_json(request).await?, ()).await,
         Endpoint::PlanBuild => build::plan(&query, request).await,
         Endpoint::PruneBuildCache => build::prune(&server.builder).await,
 
         Endpoint::CreateContainer(namespace) => {
             let containers = ContainerApi { server, caller, namespace };
-            let written = containers.create(read(request).await?, &Options::of(&query)).await?;
+            let written = containers.create(read_json(request).await?, &Options::of(&query)).await?;
             Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
         }
         Endpoint::InspectContainer(namespace, pod) => {
@@ -225,7 +225,7 @@ async fn dispatch(
             build::changes(&server.builder, namespace, pod, query.get("container")).await
         }
         Endpoint::CommitContainer(namespace, pod) => {
-            build::commit(&server.builder, namespace, pod, read(request).await?).await
+            build::commit(&server.builder, namespace, pod, read_json(request).await?).await
         }
         Endpoint::RenameContainer(namespace, pod) => {
             let containers = ContainerApi { server, caller, namespace };
@@ -250,10 +250,10 @@ async fn dispatch(
             containers::act(access, namespace, pod, Action::Unpause).await
         }
         Endpoint::ConnectContainer(namespace, pod) => {
-            docker::connect(context(namespace), pod, read(request).await?).await
+            docker::connect(context(namespace), pod, read_json(request).await?).await
         }
         Endpoint::DisconnectContainer(namespace, pod) => {
-            docker::disconnect(context(namespace), pod, read(request).await?).await
+            docker::disconnect(context(namespace), pod, read_json(request).await?).await
         }
         Endpoint::PruneContainers(namespace) => docker::prune_containers(context(namespace), &query).await,
         Endpoint::AllContainerEvents => containers::events::answer(&server.events, None, &query),
@@ -278,18 +278,20 @@ async fn dispatch(
 
         Endpoint::ListVolumes(namespace) => docker::list_volumes(context(namespace), &query).await,
         Endpoint::CreateVolume(namespace) => {
-            docker::create_volume(context(namespace), read(request).await?).await
+            docker::create_volume(context(namespace), read_json(request).await?).await
         }
         Endpoint::InspectVolume(namespace, claim) => docker::inspect_volume(context(namespace), claim).await,
         Endpoint::RemoveVolume(namespace, claim) => docker::remove_volume(context(namespace), claim).await,
         Endpoint::PruneVolumes(namespace) => docker::prune_volumes(context(namespace), &query).await,
         Endpoint::ListVolumeMoves => http::reply(200, &server.mover.list().await?),
-        Endpoint::StartVolumeMove => http::reply(201, &server.mover.start(read(request).await?, None).await?),
+        Endpoint::StartVolumeMove => {
+            http::reply(201, &server.mover.start(read_json(request).await?, None).await?)
+        }
         Endpoint::GetVolumeMove(id) => http::reply(200, &server.mover.status(id).await?),
         Endpoint::CancelVolumeMove(id) => http::reply(200, &server.mover.cancel(id).await?),
 
         Endpoint::ListNetworks => docker::list_networks(context(""), &query).await,
-        Endpoint::CreateNetwork => docker::create_network(context(""), read(request).await?).await,
+        Endpoint::CreateNetwork => docker::create_network(context(""), read_json(request).await?).await,
         Endpoint::RemoveNetwork => docker::remove_network(context(""), &query).await,
         Endpoint::InspectNetwork => docker::inspect_network(context(""), &query).await,
         Endpoint::PruneNetworks => docker::prune_networks(context(""), &query).await,
@@ -297,7 +299,7 @@ async fn dispatch(
 }
 
 /// Reads a JSON request body.
-async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ApiError> {
+async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ApiError> {
     let body = http::body(request).await?;
     serde_json::from_slice(&body).map_err(|error| ApiError::BadRequest(error.to_string()))
 }

@@ -24,17 +24,17 @@ use protocol::{Answer, Ask, ENTRIES, Held, KEYS, Question, Read, Reply};
 /// Requests in flight on one connection. No more are read until some have completed.
 const MAX_IN_FLIGHT: usize = 1024;
 /// Bytes of a buffer that are kept between bursts.
-const KEPT: usize = 256 << 10;
+const RETAINED_BUFFER_BYTES: usize = 256 << 10;
 /// Bytes of keys and values in one range response, unless its first entry is larger. Far below the frame limit.
-const RESPONSE_BYTES: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// No further request is started while this many response bytes are queued.
-const OUTPUT_BYTES: usize = 8 << 20;
+const MAX_OUTPUT_BYTES: usize = 8 << 20;
 /// No further request is started while this many request bytes are in flight.
-const REQUEST_BYTES: usize = 16 << 20;
+const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// A client that reads nothing for this long is disconnected.
-const STALL: Duration = timing::CLIENT_STALL;
+const STALL_TIMEOUT: Duration = timing::CLIENT_STALL;
 /// The minimum read rate in bytes per second. A client gets the same timeout plus its response's duration at this rate.
-const SLOWEST: usize = 64 << 10;
+const MIN_READ_RATE: usize = 64 << 10;
 
 /// Serves one connection until it ends.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store) {
@@ -51,11 +51,11 @@ type InFlight = Pin<Box<dyn Future<Output = Ready> + Send>>;
 struct Ready {
     id: u64,
     /// The size of the request.
-    weight: usize,
-    found: Found,
+    request_bytes: usize,
+    completion: Completion,
 }
 
-enum Found {
+enum Completion {
     Answer(Answer),
     Look(Ask),
 }
@@ -67,14 +67,14 @@ struct Connection<S> {
     /// Not encoded yet.
     ready: VecDeque<Ready>,
     /// The total size of the requests in both queues.
-    weight: usize,
+    request_bytes: usize,
     input: Vec<u8>,
     /// The client has stopped sending. Its pending requests are still answered.
-    ended: bool,
+    has_input_ended: bool,
     /// [`STALL_TIMEOUT`], except in tests.
-    stall: Duration,
+    stall_timeout: Duration,
     /// [`MIN_READ_RATE`], except in tests.
-    slowest: f64,
+    min_read_rate: f64,
     /// What is sent next.
     output: Vec<u8>,
     /// The buffer being sent; empty once it is sent completely.
@@ -94,20 +94,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if self.encode() {
                 continue;
             }
-            if self.ended && self.in_flight.is_empty() && !has_buffered {
+            if self.has_input_ended && self.in_flight.is_empty() && !has_buffered {
                 return Ok(());
             }
 
             tokio::select! {
                 // Buffered requests go before newly arriving ones.
                 () = std::future::ready(()), if has_buffered && self.may_begin() => {}
-                Some(ready) = ready_ones(&mut self.in_flight) => self.ready.extend(ready),
-                read = self.stream.read_buf(&mut self.input), if !self.ended && self.may_begin() => {
-                    self.ended = read.map_err(ended)? == 0;
+                Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
+                read = self.stream.read_buf(&mut self.input), if !self.has_input_ended && self.may_begin() => {
+                    self.has_input_ended = read.map_err(ended)? == 0;
                 }
             }
 
-            has_buffered = self.take()?;
+            has_buffered = self.start_requests()?;
         }
     }
 
@@ -118,16 +118,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
 
         {
-            let total_timeout =
-                self.stall + Duration::from_secs_f64(self.sending.remaining() as f64 / self.slowest);
+            let total_timeout = self.stall_timeout
+                + Duration::from_secs_f64(self.sending.remaining() as f64 / self.min_read_rate);
             let mut sending = std::pin::pin!(tokio::time::timeout(total_timeout, async {
                 while self.sending.has_remaining() {
-                    let written = tokio::time::timeout(self.stall, self.stream.write_buf(&mut self.sending));
+                    let written =
+                        tokio::time::timeout(self.stall_timeout, self.stream.write_buf(&mut self.sending));
                     if written.await.map_err(|_| io::ErrorKind::TimedOut)?? == 0 {
                         return Err(io::ErrorKind::WriteZero.into());
                     }
                 }
-                tokio::time::timeout(self.stall, self.stream.flush())
+                tokio::time::timeout(self.stall_timeout, self.stream.flush())
                     .await
                     .map_err(|_| io::ErrorKind::TimedOut)?
             }));
@@ -139,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         sent.map_err(|_| io::ErrorKind::TimedOut)??;
                         break;
                     }
-                    Some(ready) = ready_ones(&mut self.in_flight) => self.ready.extend(ready),
+                    Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
                 }
             }
         }
@@ -147,7 +148,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.sending.set_position(0);
         let sent = self.sending.get_mut();
         sent.clear();
-        sent.shrink_to(KEPT);
+        sent.shrink_to(RETAINED_BUFFER_BYTES);
 
         Ok(())
     }
@@ -160,11 +161,11 @@ impl<S> Connection<S> {
             stream,
             in_flight: FuturesUnordered::new(),
             ready: VecDeque::new(),
-            weight: 0,
+            request_bytes: 0,
             input: Vec::new(),
-            ended: false,
-            stall: STALL,
-            slowest: SLOWEST as f64,
+            has_input_ended: false,
+            stall_timeout: STALL_TIMEOUT,
+            min_read_rate: MIN_READ_RATE as f64,
             output: Vec::new(),
             sending: io::Cursor::default(),
         }
@@ -176,18 +177,18 @@ impl<S> Connection<S> {
 
     /// Whether another request may be started.
     fn may_begin(&self) -> bool {
-        self.in_flight.len() + self.ready.len() < MAX_IN_FLIGHT && self.weight < REQUEST_BYTES
+        self.in_flight.len() + self.ready.len() < MAX_IN_FLIGHT && self.request_bytes < MAX_REQUEST_BYTES
     }
 
     /// Encodes as many ready responses as fit. Returns whether there were any.
     fn encode(&mut self) -> bool {
-        while self.output.len() < OUTPUT_BYTES
-            && let Some(Ready { id, weight: request_bytes, found: completion }) = self.ready.pop_front()
+        while self.output.len() < MAX_OUTPUT_BYTES
+            && let Some(Ready { id, request_bytes, completion }) = self.ready.pop_front()
         {
-            self.weight -= request_bytes;
+            self.request_bytes -= request_bytes;
             let answer = match completion {
-                Found::Answer(answer) => answer,
-                Found::Look(operation) => look(&self.store.view(), &operation),
+                Completion::Answer(answer) => answer,
+                Completion::Look(operation) => read_from_view(&self.store.view(), &operation),
             };
             protocol::put_frame(&Reply { id, answer }, &mut self.output);
         }
@@ -196,10 +197,10 @@ impl<S> Connection<S> {
     }
 
     /// Starts the completely received requests, until enough responses are queued. Returns whether more may be left.
-    fn take(&mut self) -> Result<bool, FrameError> {
+    fn start_requests(&mut self) -> Result<bool, FrameError> {
         let mut used = 0;
         let more = loop {
-            if self.output.len() >= OUTPUT_BYTES || !self.may_begin() {
+            if self.output.len() >= MAX_OUTPUT_BYTES || !self.may_begin() {
                 break true;
             }
 
@@ -213,14 +214,14 @@ impl<S> Connection<S> {
 
         self.input.drain(..used);
         if self.input.is_empty() {
-            self.input.shrink_to(KEPT);
+            self.input.shrink_to(RETAINED_BUFFER_BYTES);
         }
 
         Ok(more && !self.input.is_empty())
     }
 
     fn begin(&mut self, Question { id, ask: operation }: Question, request_bytes: usize) {
-        if !within_keys(&operation) {
+        if !uses_only_stream_keys(&operation) {
             let text =
                 format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
@@ -228,18 +229,21 @@ impl<S> Connection<S> {
 
         // Local reads are answered at once.
         if let (Some(Read::Local), Some(view)) = (read_of(&operation), self.store.local_now()) {
-            return protocol::put_frame(&Reply { id, answer: look(&view, &operation) }, &mut self.output);
+            return protocol::put_frame(
+                &Reply { id, answer: read_from_view(&view, &operation) },
+                &mut self.output,
+            );
         }
 
         let store = self.store.clone();
-        self.weight += request_bytes;
+        self.request_bytes += request_bytes;
 
         self.in_flight.push(Box::pin(async move {
             let completion = match operation {
-                Ask::Transact(transaction) => Found::Answer(transact(&store, transaction).await),
+                Ask::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
                 operation => read(&store, operation).await,
             };
-            Ready { id, weight: request_bytes, found: completion }
+            Ready { id, request_bytes, completion }
         }));
     }
 }
@@ -249,12 +253,12 @@ fn ended(error: io::Error) -> FrameError {
 }
 
 /// Waits for one response and returns all that are ready; `None` if nothing is in flight.
-async fn ready_ones(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
+async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
     let all = in_flight.len().max(1);
     in_flight.ready_chunks(all).next().await
 }
 
-fn within_keys(operation: &Ask) -> bool {
+fn uses_only_stream_keys(operation: &Ask) -> bool {
     let is_allowed = |key: &Key| key.0.starts_with(KEYS);
     match operation {
         Ask::Transact(Transaction { compares, ops }) => {
@@ -287,7 +291,7 @@ async fn transact(store: &Store, transaction: Transaction) -> Answer {
     }
 }
 
-async fn read(store: &Store, operation: Ask) -> Found {
+async fn read(store: &Store, operation: Ask) -> Completion {
     let view = match read_of(&operation) {
         Some(Read::AtLeast(revision)) => store.at_least(revision).await,
         Some(Read::Local) => store.local().await,
@@ -295,8 +299,8 @@ async fn read(store: &Store, operation: Ask) -> Found {
     };
 
     match view {
-        Some(_) => Found::Look(operation),
-        None => Found::Answer(Answer::NoLeader(
+        Some(_) => Completion::Look(operation),
+        None => Completion::Answer(Answer::NoLeader(
             "timed out after 3 s waiting for up-to-date state; see 'skein cluster status'".into(),
         )),
     }
@@ -306,7 +310,7 @@ fn size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
-fn look(view: &View, operation: &Ask) -> Answer {
+fn read_from_view(view: &View, operation: &Ask) -> Answer {
     let revision = view.revision();
     match operation {
         Ask::Range { start, end, limit, .. } => {
@@ -318,7 +322,7 @@ fn look(view: &View, operation: &Ask) -> Answer {
             // At least one entry, or a paging client would never finish.
             while entries.len() < max_entries
                 && let Some(entry) =
-                    found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= RESPONSE_BYTES)
+                    found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= MAX_RESPONSE_BYTES)
             {
                 bytes += size(entry);
                 entries.push(entry.clone());

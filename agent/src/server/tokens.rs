@@ -79,7 +79,7 @@ fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
     token
 }
 
-async fn read(
+async fn read_object(
     kind: &Kind,
     validation: FieldValidation,
     request: Request<Incoming>,
@@ -91,7 +91,7 @@ async fn read(
 /// Handles a TokenRequest, the `token` subresource of a service account.
 pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let options = super::write_options::Write::of(objects, resource, &request)?.options;
-    let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
+    let (mut body, warnings) = read_object(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
 
     let operation = api::webhooks::Operation::Create;
@@ -136,7 +136,7 @@ fn token_spec(resource: &Resource, body: &Object) -> Result<TokenSpec, ApiError>
     Ok(TokenSpec {
         namespace: target.namespace.into(),
         account: target.name.into(),
-        audiences: or_api(spec.audiences()),
+        audiences: audiences_or_default(spec.audiences()),
         lifetime_s: spec.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S),
         bound_to: Some(spec.bound_object_ref()).filter(|object| object.exists()).map(bound_to).transpose()?,
     })
@@ -155,7 +155,7 @@ fn bound_to(object: BoundObjectReference<'_>) -> Result<(BoundKind, Reference), 
 }
 
 /// The given audiences, or the API's if there are none.
-fn or_api<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
+fn audiences_or_default<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
     let audiences: Vec<String> = audiences.map(String::from).collect();
     if audiences.is_empty() { vec![ISSUER.into()] } else { audiences }
 }
@@ -166,14 +166,14 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
 
-    let (mut review, _) = read(kind, FieldValidation::Ignore, request).await?;
+    let (mut review, _) = read_object(kind, FieldValidation::Ignore, request).await?;
     let spec = TokenReview::of(&review).spec();
     if spec.token().is_empty() {
         return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
     }
 
     let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
-        let mut audiences = or_api(spec.audiences());
+        let mut audiences = audiences_or_default(spec.audiences());
         audiences.retain(|audience| verified.is_for(audience));
         if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified, audiences)) }
     });

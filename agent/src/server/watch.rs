@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::{self, Accept, Reply};
-use super::include;
 use super::lists::partial;
+use super::parse_include_object;
 use super::path::Query;
 use crate::clock::{self, spawn};
 use crate::objects::list::{CHUNK_BYTES, Selection};
@@ -32,13 +32,13 @@ use pacing::Pacing;
 /// Changes or objects scanned before a chunk is sent or the task yields.
 const SCAN_LIMIT: usize = 4_096;
 /// Chunks that wait for a slow client.
-const CHUNKS: usize = 2;
+const QUEUED_CHUNKS: usize = 2;
 
 struct Watch {
     selection: Selection,
     accept: Accept,
     include: tables::Include,
-    with_definitions: bool,
+    needs_column_definitions: bool,
     bookmarks: bool,
     /// Provides newer keys for sealed objects, and newer definitions of custom ones.
     objects: Option<Objects>,
@@ -63,15 +63,15 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
     let watch = Watch {
         selection,
         accept,
-        include: include(query.get("includeObject")),
-        with_definitions: true,
+        include: parse_include_object(query.get("includeObject")),
+        needs_column_definitions: true,
         bookmarks: query.is_true("allowWatchBookmarks"),
         objects: Some(objects.clone()),
     };
 
     let start = if initial || matches!(from, None | Some(0)) { None } else { from.map(Revision) };
-    let (sender, body) = http::chunks(CHUNKS);
-    let out = Out { sender, end: deadline(timeout) };
+    let (sender, body) = http::chunks(QUEUED_CHUNKS);
+    let out = EventSender { sender, deadline: deadline(timeout) };
 
     let mut views = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
@@ -84,22 +84,22 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
 }
 
 /// Sends events to a possibly slow client, until the watch times out.
-struct Out {
+struct EventSender {
     sender: mpsc::Sender<Bytes>,
-    end: Instant,
+    deadline: Instant,
 }
 
-impl Out {
+impl EventSender {
     /// Waits until the client accepts the chunk; an empty one is skipped. Fails on a disconnect or at the deadline.
-    async fn send(&mut self, chunk: Vec<u8>) -> Result<(), Gone> {
+    async fn send(&mut self, chunk: Vec<u8>) -> Result<(), WatchEnd> {
         if chunk.is_empty() {
             tokio::task::yield_now().await;
             return Ok(());
         }
 
-        match timeout_at(self.end, self.sender.send(chunk.into())).await {
+        match timeout_at(self.deadline, self.sender.send(chunk.into())).await {
             Ok(Ok(())) => Ok(()),
-            _ => Err(Gone::Client),
+            _ => Err(WatchEnd::Client),
         }
     }
 }
@@ -110,7 +110,7 @@ async fn run(
     current: Revision,
     start: Option<Revision>,
     initial: bool,
-    mut out: Out,
+    mut out: EventSender,
 ) {
     let mut seen = start.unwrap_or(current);
     let listed = match start {
@@ -125,13 +125,13 @@ async fn run(
         error => error,
     };
 
-    if let Err(Gone::History(floor)) = ended {
+    if let Err(WatchEnd::History(floor)) = ended {
         let mut last =
             if watch.bookmarks && is_list_complete { watch.bookmark(seen, false) } else { Vec::new() };
-        last.extend(line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
+        last.extend(event_line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
         let _ = out.send(last).await;
-    } else if let Err(Gone::Failed(error)) = ended {
-        let _ = out.send(line("ERROR", error.to_status())).await;
+    } else if let Err(WatchEnd::Failed(error)) = ended {
+        let _ = out.send(event_line("ERROR", error.to_status())).await;
     }
 }
 
@@ -143,7 +143,7 @@ fn deadline(after: Duration) -> Instant {
     Instant::now() + after
 }
 
-fn line(kind: &str, object: Value) -> Vec<u8> {
+fn event_line(kind: &str, object: Value) -> Vec<u8> {
     let mut text = serde_json::to_vec(&Value::from_iter([("type", kind.into()), ("object", object)]))
         .unwrap_or_default();
     text.push(b'\n');
@@ -151,7 +151,7 @@ fn line(kind: &str, object: Value) -> Vec<u8> {
 }
 
 /// Why a watch ends early.
-enum Gone {
+enum WatchEnd {
     /// The client disconnected, or read nothing until the deadline.
     Client,
     /// The history begins after what the client has seen.
@@ -174,9 +174,9 @@ fn size(change: &Change) -> usize {
     change.before.iter().chain(&change.after).map(|entry| entry.value().len()).sum()
 }
 
-impl From<Compacted> for Gone {
-    fn from(compacted: Compacted) -> Gone {
-        Gone::History(compacted.floor)
+impl From<Compacted> for WatchEnd {
+    fn from(compacted: Compacted) -> WatchEnd {
+        WatchEnd::History(compacted.floor)
     }
 }
 
@@ -187,8 +187,8 @@ impl Watch {
         views: &mut Subscription,
         at: Revision,
         initial: bool,
-        out: &mut Out,
-    ) -> Result<(), Gone> {
+        out: &mut EventSender,
+    ) -> Result<(), WatchEnd> {
         let mut from: Option<Vec<u8>> = None;
         loop {
             let view = views.view();
@@ -213,8 +213,8 @@ impl Watch {
         &mut self,
         views: &mut Subscription,
         seen: &mut Revision,
-        out: &mut Out,
-    ) -> Result<(), Gone> {
+        out: &mut EventSender,
+    ) -> Result<(), WatchEnd> {
         // Bookmarks are sent on their own schedule, even if changes never stop.
         let mut bookmark = deadline(timing::BOOKMARK);
         loop {
@@ -222,7 +222,7 @@ impl Watch {
             self.renew_keys(&view).await;
 
             let is_served = self.renew_model(&view).await;
-            let (changes, last) = self.pull(&view, *seen)?;
+            let (changes, last) = self.changes_after(&view, *seen)?;
             let is_caught_up = last >= view.revision();
 
             // Holding the view while waiting for the client would pin all of its data.
@@ -237,11 +237,11 @@ impl Watch {
                 return Ok(());
             }
 
-            if deadline(Duration::ZERO) >= bookmark.min(out.end) {
+            if deadline(Duration::ZERO) >= bookmark.min(out.deadline) {
                 if self.bookmarks {
                     out.send(self.bookmark(*seen, false)).await?;
                 }
-                if bookmark >= out.end {
+                if bookmark >= out.deadline {
                     return Ok(());
                 }
 
@@ -262,10 +262,10 @@ impl Watch {
             }
 
             tokio::select! {
-                changed = timeout_at(bookmark.min(out.end), views.changed()) => if let Ok(Err(_)) = changed {
+                changed = timeout_at(bookmark.min(out.deadline), views.changed()) => if let Ok(Err(_)) = changed {
                     return Ok(());
                 },
-                () = out.sender.closed() => return Err(Gone::Client),
+                () = out.sender.closed() => return Err(WatchEnd::Client),
             }
         }
     }
@@ -287,7 +287,7 @@ impl Watch {
         }
 
         let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
-        self.with_definitions |= newer.columns() != self.selection.model.columns();
+        self.needs_column_definitions |= newer.columns() != self.selection.model.columns();
         self.selection.model = newer;
 
         true
@@ -316,7 +316,7 @@ impl Watch {
     }
 
     /// A chunk of the changes after a revision, and its last revision. A revision's changes are never split.
-    fn pull(&self, view: &View, after: Revision) -> Result<(Vec<Change>, Revision), Compacted> {
+    fn changes_after(&self, view: &View, after: Revision) -> Result<(Vec<Change>, Revision), Compacted> {
         let prefix = self.selection.prefix();
         let mut changes = Vec::new();
         let mut bytes = 0;
@@ -336,7 +336,7 @@ impl Watch {
         Ok((changes, after.max(view.revision())))
     }
 
-    async fn events(&mut self, changes: Vec<Change>) -> Result<Vec<u8>, Gone> {
+    async fn events(&mut self, changes: Vec<Change>) -> Result<Vec<u8>, WatchEnd> {
         if let Some(chunk) = self.verbatim_events(&changes) {
             return Ok(chunk);
         }
@@ -350,13 +350,13 @@ impl Watch {
             .model
             .convert(changes.iter_mut().flatten().flatten().collect())
             .await
-            .map_err(Gone::Failed)?;
+            .map_err(WatchEnd::Failed)?;
 
         let mut chunk = Vec::new();
         for change in changes {
             let selected = change.map(|object| object.filter(|object| self.selection.matches(object)));
             if let Some((name, object)) = event(selected) {
-                chunk.extend(line(name, self.shown(object)));
+                chunk.extend(event_line(name, self.render(object)));
             }
         }
 
@@ -385,7 +385,7 @@ impl Watch {
         Some(chunk)
     }
 
-    fn shown(&mut self, object: Object) -> Value {
+    fn render(&mut self, object: Object) -> Value {
         let model = &self.selection.model;
         if self.accept.metadata_only {
             return partial(&object);
@@ -395,7 +395,7 @@ impl Watch {
         }
 
         let definitions =
-            if std::mem::take(&mut self.with_definitions) { model.columns() } else { json!([]) };
+            if std::mem::take(&mut self.needs_column_definitions) { model.columns() } else { json!([]) };
         let metadata = json!({"resourceVersion": object.resource_version()});
 
         tables::table(definitions, vec![model.row(&object, clock::agreed(), self.include)], metadata)
@@ -408,12 +408,12 @@ impl Watch {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         if self.accept.table {
-            return line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
+            return event_line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
         }
 
         let object =
             Object(json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}));
-        line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
+        event_line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
     }
 }
 

@@ -285,7 +285,7 @@ fn serve_clients(
 
     let (server, streams) = (server.clone(), server.clone());
     let handler: Handler =
-        Arc::new(move |user, request| Box::pin(server::answer(server.clone(), user, request)));
+        Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
     let options = ListenerOptions::of_api(handler, streams);
     listen::https(listener, &cluster.identity.ca_certificate, credential, options)?;
 

@@ -22,10 +22,10 @@ use crate::store::{Store, shared_object};
 
 /// Every client starts with discovery, so a slow server must not hold it up for long.
 const TIMEOUT: Duration = Duration::from_secs(2);
-const CACHED_MS: u64 = 10_000;
+const CACHE_TTL_MS: u64 = 10_000;
 
 /// The APIServices that are forwarded, the most preferred first.
-fn forwarded(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
+fn forwarded_services(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
     let prefix = keys::prefix(APIService::KIND, None);
     let services = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
     let mut services: Vec<_> = services.filter(|service| is_forwarded(objects, view, service)).collect();
@@ -53,7 +53,7 @@ pub(super) async fn fetch(
 }
 
 /// The item that has the same value at `pointer` as `new`, which is appended if there is none.
-fn group_in<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mut Value {
+fn find_or_append<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mut Value {
     let index = groups.iter().position(|group| group.pointer(pointer) == new.pointer(pointer));
     let index = index.unwrap_or_else(|| {
         groups.push(new);
@@ -65,10 +65,10 @@ fn group_in<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mu
 /// Completes an `APIGroupList`.
 pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
     let Some(groups) = list["groups"].as_array_mut() else { return list };
-    for service in forwarded(objects, &objects.store.view()) {
+    for service in forwarded_services(objects, &objects.store.view()) {
         let spec = APIService::of(&service).spec();
         let version = json!({"groupVersion": format!("{}/{}", spec.group(), spec.version()), "version": spec.version()});
-        let group = group_in(
+        let group = find_or_append(
             groups,
             "/name",
             json!({"name": spec.group(), "versions": [], "preferredVersion": version}),
@@ -92,10 +92,10 @@ pub fn group(list: &Value, name: &str) -> Option<Value> {
 
 /// Completes an `APIGroupDiscoveryList`. The version of an unavailable server is marked as stale.
 pub async fn add_resources(objects: &Objects, credential: &Credential, mut list: Value) -> Value {
-    let services = forwarded(objects, &objects.store.view());
+    let services = forwarded_services(objects, &objects.store.view());
     let mut calls = Vec::new();
     for service in &services {
-        calls.push(resources(&objects.store, credential, service));
+        calls.push(cached_resources(&objects.store, credential, service));
     }
 
     let found = futures_util::future::join_all(calls).await;
@@ -110,8 +110,11 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
             None => json!({"version": spec.version(), "freshness": "Stale"}),
         };
 
-        let group =
-            group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
+        let group = find_or_append(
+            groups,
+            "/metadata/name",
+            json!({"metadata": {"name": spec.group()}, "versions": []}),
+        );
         if let Some(versions) = group["versions"].as_array_mut() {
             versions.push(version.clone());
         }
@@ -120,7 +123,7 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
     list
 }
 
-async fn resources(store: &Store, credential: &Credential, service: &Object) -> Option<Vec<Value>> {
+async fn cached_resources(store: &Store, credential: &Credential, service: &Object) -> Option<Vec<Value>> {
     /// By the revision of the APIService, with the time of the request.
     type Cache = BTreeMap<String, (u64, Option<Vec<Value>>)>;
     static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
@@ -132,18 +135,19 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     let mut conditions = APIService::of(service).status().conditions();
     conditions.find(|condition| condition.type_() == "Available" && condition.status() == "True")?;
 
-    cache().retain(|_, (since, _)| *since + CACHED_MS > now);
+    cache().retain(|_, (since, _)| *since + CACHE_TTL_MS > now);
     if let Some((_, cached)) = cache().get(&key) {
         return cached.clone();
     }
 
-    let found = fetch(store, credential, service, TIMEOUT).await.ok().map(|list| aggregated(service, &list));
+    let found =
+        fetch(store, credential, service, TIMEOUT).await.ok().map(|list| to_aggregated(service, &list));
     cache().insert(key, (now, found.clone()));
     found
 }
 
 /// Converts an `APIResourceList` to the aggregated form.
-fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
+fn to_aggregated(service: &Object, list: &Value) -> Vec<Value> {
     let spec = APIService::of(service).spec();
     let mut resources = Vec::new();
     for entry in list["resources"].as_array().into_iter().flatten() {
@@ -159,7 +163,7 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
         let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
         let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
-        let resource = group_in(&mut resources, "/resource", empty);
+        let resource = find_or_append(&mut resources, "/resource", empty);
         if subresource.is_empty() {
             resource["responseKind"] = kind;
             resource["singularResource"] = text("singularName", "").into();

@@ -21,8 +21,8 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time until the next check, while all servers are available and while one is not.
-const INTERVAL: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until the store stops.
 pub async fn run(objects: &Objects, credential: &Credential) {
@@ -35,14 +35,14 @@ pub async fn run(objects: &Objects, credential: &Credential) {
         let view = changes.view();
         let mut waits = Vec::new();
         if view.version() >= features::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
-            waits.push(publish(objects, &view, &key).await);
+            waits.push(publish_authentication(objects, &view, &key).await);
 
             let prefix = keys::prefix(APIService::KIND, None);
             let services: Vec<Object> =
                 view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
             let mut checks = Vec::new();
             for service in services {
-                checks.push(check(objects, credential, &view, service));
+                checks.push(check_availability(objects, credential, &view, service));
             }
 
             waits.extend(futures_util::future::join_all(checks).await);
@@ -56,7 +56,7 @@ pub async fn run(objects: &Objects, credential: &Credential) {
 }
 
 /// Writes an object unless it is stored already. Returns when to try again.
-async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Option<Duration> {
+async fn write_if_changed(objects: &Objects, view: &View, key: &str, object: Object) -> Option<Duration> {
     let entry = view.get(key.as_bytes());
     let value = object.without_resource_version().to_vec();
     if entry.is_some_and(|entry| entry.value() == value) {
@@ -64,11 +64,11 @@ async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Opt
     }
 
     let plan = TransactionBuilder::new().expect_unchanged(key, entry).put(key, value);
-    objects.store.transact(plan.build(), None).await.err().map(|_| RETRY)
+    objects.store.transact(plan.build(), None).await.err().map(|_| RETRY_DELAY)
 }
 
 /// There is no `client-ca-file`: an extension server would accept revoked credentials.
-async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> {
+async fn publish_authentication(objects: &Objects, view: &View, key: &str) -> Option<Duration> {
     let name = |key: &[u8]| format!("system:node:{}", String::from_utf8_lossy(&key[MEMBERS.len()..]));
     let nodes: Vec<String> = view.prefix(MEMBERS.as_bytes(), None).map(|entry| name(entry.key())).collect();
 
@@ -95,11 +95,11 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
         edit.data().key(&format!("requestheader-{field}")).set(&values.to_string());
     }
 
-    write(objects, view, key, object).await
+    write_if_changed(objects, view, key, object).await
 }
 
 /// Returns when to check again.
-async fn check(
+async fn check_availability(
     objects: &Objects,
     credential: &Credential,
     view: &View,
@@ -117,7 +117,7 @@ async fn check(
     };
 
     let is_available = matches!(reason, "Local" | "Passed");
-    let interval = if is_available { INTERVAL } else { RETRY };
+    let interval = if is_available { CHECK_INTERVAL } else { RETRY_DELAY };
     let wait = APIService::of(&service).spec().service().exists().then_some(interval);
 
     let status = if is_available { "True" } else { "False" };
@@ -141,5 +141,5 @@ async fn check(
         .push(condition);
 
     let key = keys::object(APIService::KIND, "", service.name());
-    write(objects, view, &key, service).await.or(wait)
+    write_if_changed(objects, view, &key, service).await.or(wait)
 }

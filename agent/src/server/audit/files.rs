@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 /// The size at which a file is rotated, and the number of older files that are kept.
-const FILE_BYTES: u64 = 20 << 20;
-const KEPT: u32 = 4;
+const MAX_FILE_BYTES: u64 = 20 << 20;
+const MAX_ROTATED_FILES: u32 = 4;
 /// Bytes that may wait for the disk. Further entries are dropped and counted.
-const QUEUE_BYTES: usize = 8 << 20;
+const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// After a write, entries are collected for this long, so that a busy API does not wake the thread for each.
-const BATCH: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// The annotation with the number of entries that were lost before this one.
-const LOST: &str = "skein.dev/entries-lost";
+const LOST_ANNOTATION: &str = "skein.dev/entries-lost";
 
 #[derive(Default)]
 struct Backlog {
@@ -56,7 +56,7 @@ impl AuditLog {
         let thread = std::thread::Builder::new().name("audit".into());
         let started = thread.spawn(move || {
             let mut files =
-                ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), FILE_BYTES));
+                ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), MAX_FILE_BYTES));
             while let Ok(first) = queue.recv() {
                 let batch: Vec<Line> = std::iter::once(first).chain(queue.try_iter()).collect();
                 for (index, file) in files.iter_mut().enumerate() {
@@ -66,7 +66,7 @@ impl AuditLog {
                     );
                 }
 
-                std::thread::sleep(BATCH);
+                std::thread::sleep(BATCH_DELAY);
             }
         });
 
@@ -79,14 +79,14 @@ impl AuditLog {
 
     pub(super) fn write(&self, is_denied: bool, mut event: Value) {
         let backlog = &self.backlogs[usize::from(is_denied)];
-        if backlog.bytes.load(Relaxed) > QUEUE_BYTES {
+        if backlog.bytes.load(Relaxed) > MAX_QUEUED_BYTES {
             backlog.lost.fetch_add(1, Relaxed);
             return;
         }
 
         let lost = backlog.lost.swap(0, Relaxed);
         if lost > 0 {
-            event["annotations"][LOST] = json!(lost.to_string());
+            event["annotations"][LOST_ANNOTATION] = json!(lost.to_string());
         }
 
         let mut line = serde_json::to_string(&event).unwrap_or_default();
@@ -131,7 +131,7 @@ impl LogFile {
     fn append(&self, text: &str) -> io::Result<()> {
         if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
             let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
-            for number in (1..KEPT).rev() {
+            for number in (1..MAX_ROTATED_FILES).rev() {
                 let _ = std::fs::rename(numbered(number), numbered(number + 1));
             }
             std::fs::rename(&self.path, numbered(1))?;
@@ -184,6 +184,9 @@ mod tests {
         }
 
         log.write(false, json!({}));
-        assert_eq!(queue.recv().unwrap().text, format!("{}\n", json!({"annotations": {LOST: "2"}})));
+        assert_eq!(
+            queue.recv().unwrap().text,
+            format!("{}\n", json!({"annotations": {LOST_ANNOTATION: "2"}}))
+        );
     }
 }

@@ -18,11 +18,16 @@ use crate::server::pod_streams::files;
 use crate::server::pod_streams::sessions::Session;
 
 fn path(call: &Call) -> Outcome<String> {
-    let path = call.text("path").ok_or_else(|| invalid("the parameter path is missing"))?;
+    let path = call.parameter("path").ok_or_else(|| invalid("the parameter path is missing"))?;
     Ok(format!("/{}", path.trim_start_matches('/')))
 }
 
-async fn begin(call: &Call, pod: &Object, path: &str, action: FileAction) -> Outcome<(Session, FileStat)> {
+async fn open_session(
+    call: &Call,
+    pod: &Object,
+    path: &str,
+    action: FileAction,
+) -> Outcome<(Session, FileStat)> {
     let mut session = files::begin(&call.server.access, NAMESPACE, pod.name(), None, path, action).await?;
     match session.output.recv().await {
         Some(ExecFrame::Stat(Some(stat))) => Ok((session, stat)),
@@ -50,10 +55,10 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
     let path = path(call)?;
     let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
-    let (mut session, stat) = begin(call, pod, &path, action).await?;
+    let (mut session, stat) = open_session(call, pod, &path, action).await?;
 
     let (sender, body) = http::chunks(4);
-    let abort = body.breaker();
+    let abort = body.abort_handle();
     clock::spawn(async move {
         let sending = async {
             while let Some(frame) = session.output.recv().await {
@@ -95,7 +100,7 @@ pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>)
     // As in Docker, a container without a user keeps the archive's owners. Compose relies on it for a secret's `uid`.
     let keeps_owners = !call.is_set("copyUIDGID") || api::containers::user(pod).is_none();
     let action = FileAction::Write { keeps_owners, allows_tmpfs: true };
-    let (Session { input, mut output }, _) = begin(call, pod, &path(call)?, action).await?;
+    let (Session { input, mut output }, _) = open_session(call, pod, &path(call)?, action).await?;
 
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {

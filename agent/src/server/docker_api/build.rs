@@ -21,9 +21,9 @@ use crate::server::http;
 use crate::server::skein_api::{Upload, build as builds, receive};
 
 /// The size limit of a Dockerfile or `.dockerignore`.
-const FILE_MAX: u64 = 500 << 10;
+const MAX_FILE_BYTES: u64 = 500 << 10;
 /// Parameters that have no effect.
-const IGNORED: [&str; 13] = [
+const IGNORED_PARAMETERS: [&str; 13] = [
     "cachefrom",
     "cgroupparent",
     "cpuperiod",
@@ -39,22 +39,25 @@ const IGNORED: [&str; 13] = [
     "ulimits",
 ];
 
-fn map(document: &Value) -> BTreeMap<String, String> {
+fn string_map(document: &Value) -> BTreeMap<String, String> {
     let pairs = document.as_object().into_iter().flatten();
     pairs.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.into()))).collect()
 }
 
 /// A file of the context. Its symbolic links must not lead outside.
-fn text(context: &Path, name: &str) -> io::Result<String> {
+fn read_context_file(context: &Path, name: &str) -> io::Result<String> {
     let path = context.join(name).canonicalize()?;
-    if !path.starts_with(context.canonicalize()?) || !path.is_file() || path.metadata()?.len() > FILE_MAX {
+    if !path.starts_with(context.canonicalize()?)
+        || !path.is_file()
+        || path.metadata()?.len() > MAX_FILE_BYTES
+    {
         return Err(io::Error::other("it must be a file of at most 500 KiB inside the build context"));
     }
     std::fs::read_to_string(path)
 }
 
 /// Unpacks the request's body. The directory is removed with the result.
-async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::TempDir> {
+async fn unpack_context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::TempDir> {
     let uploads = call.server.cluster.config.data.join("uploads");
     let upload = Upload(uploads.join(clock::uuid()));
     receive(&upload.0, request).await?;
@@ -75,26 +78,26 @@ async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::T
 }
 
 pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
-    if call.text("version") == Some("2") {
+    if call.parameter("version") == Some("2") {
         return Err(invalid("skein does not support BuildKit's protocol: set DOCKER_BUILDKIT=0"));
     }
-    if call.text("remote").is_some() {
+    if call.parameter("remote").is_some() {
         return Err(unsupported("URLs as build contexts here; 'skein build URL' does"));
     }
 
     images::check_platform(call)?;
-    let keys = images::keys(&images::header(&request, "x-registry-config"));
-    let directory = context(call, request).await?;
+    let keys = images::keys(&images::json_header(&request, "x-registry-config"));
+    let directory = unpack_context(call, request).await?;
 
-    let name = call.text("dockerfile").unwrap_or("Dockerfile");
+    let name = call.parameter("dockerfile").unwrap_or("Dockerfile");
     let options = BuildOptions {
-        dockerfile: text(directory.path(), name)
+        dockerfile: read_context_file(directory.path(), name)
             .map_err(|error| invalid(format!("cannot read {name}: {error}")))?,
-        ignore: text(directory.path(), ".dockerignore").unwrap_or_default(),
+        ignore: read_context_file(directory.path(), ".dockerignore").unwrap_or_default(),
         context: directory.path().to_string_lossy().into(),
-        args: map(&call.document("buildargs")?),
-        labels: map(&call.document("labels")?),
-        target: call.text("target").map(String::from),
+        args: string_map(&call.json_parameter("buildargs")?),
+        labels: string_map(&call.json_parameter("labels")?),
+        target: call.parameter("target").map(String::from),
         no_cache: call.is_set("nocache"),
         ..BuildOptions::default()
     };
@@ -117,11 +120,11 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let hosts = call.query.all("extrahosts").filter_map(|entry| entry.split_once(['=', ':']));
     let hosts = hosts.map(|(name, address)| (name.into(), address.into())).collect();
     let network =
-        call.text("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
+        call.parameter("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
 
-    let ignored = IGNORED
+    let ignored = IGNORED_PARAMETERS
         .into_iter()
-        .filter(|name| call.is_set(name) && !matches!(call.text(name), Some("null" | "[]" | "-1")));
+        .filter(|name| call.is_set(name) && !matches!(call.parameter(name), Some("null" | "[]" | "-1")));
     let mut warnings: Vec<Value> = ignored
         .map(|name| json!({"stream": format!("Warning: {name} is not supported and has no effect\n")}))
         .collect();
@@ -131,7 +134,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let request = BuildRequest { options, tags: tags.clone(), network, hosts };
     let progress = builds::start(&call.server.builder, request, directory).await?;
 
-    Ok(images::translated(progress, move |line| {
+    Ok(images::translate_lines(progress, move |line| {
         let messages = image::build_messages(&line, &name, &tags, is_quiet);
         let warnings = std::mem::take(&mut warnings);
         if is_quiet { messages } else { [warnings, messages].concat() }
@@ -149,24 +152,24 @@ pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
         return Err(invalid("a configuration in the body is not supported: use the parameter changes"));
     }
 
-    let pod = call.container(call.text("container").unwrap_or("")).await?;
+    let pod = call.container(call.parameter("container").unwrap_or("")).await?;
     let request = CommitRequest {
         container: String::new(),
-        tag: call.text("repo").map(|name| images::with_tag(call, name)),
-        author: call.text("author").map(String::from),
-        message: call.text("comment").unwrap_or("").into(),
+        tag: call.parameter("repo").map(|name| images::with_tag(call, name)),
+        author: call.parameter("author").map(String::from),
+        message: call.parameter("comment").unwrap_or("").into(),
         changes: call.query.all("changes").flat_map(str::lines).map(String::from).collect(),
-        pause: call.text("pause").is_none() || call.is_set("pause"),
+        pause: call.parameter("pause").is_none() || call.is_set("pause"),
     };
 
     let reply = builds::commit(&call.server.builder, NAMESPACE, pod.name(), request).await;
-    let image = images::document(reply).await?;
+    let image = images::response_json(reply).await?;
     Ok(http::json(201, &json!({"Id": image["id"]})))
 }
 
 pub(super) async fn changes(call: &Call, pod: &Object) -> Outcome {
     let reply = builds::changes(&call.server.builder, NAMESPACE, pod.name(), None).await;
-    let response = Object(images::document(reply).await?);
+    let response = Object(images::response_json(reply).await?);
     let lines = response.list("/changes").iter().filter_map(|line| line.as_str()?.split_once(' '));
 
     // Docker numbers the kinds: 0 is changed, 1 added and 2 deleted.

@@ -38,7 +38,7 @@ pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
 
 pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
     let filters = call.filters(&engine::FILTERS)?;
-    let limit = call.text("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
+    let limit = call.parameter("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
     let include_stopped = call.is_set("all") || limit.is_some() || filters.has("status");
 
     let all = summaries(call, &call.view().await?).await.into_iter();
@@ -58,7 +58,7 @@ async fn usage(runtime: &Runtime, pod: &Object) -> runtime::Usage {
 }
 
 pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
-    if let Some(arguments) = call.text("ps_args").filter(|text| *text != "-ef") {
+    if let Some(arguments) = call.parameter("ps_args").filter(|text| *text != "-ef") {
         return Err(invalid(format!("options of ps are not supported: omit {arguments:?}")));
     }
 
@@ -83,7 +83,7 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
 
 /// CPU, memory and the number of processes. A single sample takes a second, so that it has a predecessor.
 pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
-    let is_stream = call.text("stream").is_none() || call.is_set("stream");
+    let is_stream = call.parameter("stream").is_none() || call.is_set("stream");
     let mut skip_next = !is_stream && !call.is_set("one-shot");
     let (sender, body) = http::chunks(1);
 

@@ -12,14 +12,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::streams::{self, End, OnDisconnect, Streams};
-use super::{Call, Failure, NAMESPACE, Outcome, body, empty, invalid, lifecycle, ok};
+use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle, ok, read_json};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, SessionMode};
 use crate::server::http;
-use crate::server::pod_streams::{place, sessions};
+use crate::server::pod_streams::{locate_container, sessions};
 
 /// The number of commands that are remembered while they do not run.
-const REMEMBERED: usize = 1024;
+const MAX_FINISHED_EXECS: usize = 1024;
 /// The exit code of a command whose terminal was hung up because its client disconnected.
 const HUNG_UP: i32 = 129;
 /// The exit code of a command that was lost with its container.
@@ -64,7 +64,7 @@ pub(super) struct Execs(Mutex<VecDeque<Exec>>);
 
 impl Execs {
     /// Returns the command as it was before.
-    fn change(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
+    fn update_state(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
         let mut execs = self.0.lock();
         let exec = execs
             .iter_mut()
@@ -106,7 +106,7 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     let id = containers::anonymous_name(clock::random_u64);
 
     let mut execs = call.sessions.execs.0.lock();
-    if execs.len() >= REMEMBERED
+    if execs.len() >= MAX_FINISHED_EXECS
         && let Some(oldest) = execs.iter().position(|exec| exec.state != State::Running)
     {
         execs.remove(oldest);
@@ -125,14 +125,14 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let upgrade = streams::upgrade(&mut request);
     let execs = &call.sessions.execs;
     let access = &call.server.access;
-    let options = body(request).await?;
+    let options = read_json(request).await?;
 
-    let pod = call.container(&execs.change(id, |state| state)?.container).await?;
+    let pod = call.container(&execs.update_state(id, |state| state)?.container).await?;
     check_running(&pod)?;
 
-    let place = place(&access.objects, NAMESPACE, pod.name(), None).await?;
+    let place = locate_container(&access.objects, NAMESPACE, pod.name(), None).await?;
     let Exec { config, state, .. } =
-        execs.change(id, |state| if state == State::Created { State::Running } else { state })?;
+        execs.update_state(id, |state| if state == State::Created { State::Running } else { state })?;
     if state != State::Created {
         return Err(Failure(409, format!("exec {id} has already been started")));
     }
@@ -156,12 +156,12 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         let why = match sessions::begin(access, place, mode).await {
             Ok(mut session) => match session.output.recv().await {
                 Some(ExecFrame::Stderr(why)) => String::from_utf8_lossy(&why).trim_end().to_string(),
-                _ => return execs.change(id, |_| State::Detached).and(empty(200)),
+                _ => return execs.update_state(id, |_| State::Detached).and(empty(200)),
             },
             Err(error) => error.to_string(),
         };
 
-        execs.change(id, |_| State::Exited(CANNOT_RUN))?;
+        execs.update_state(id, |_| State::Exited(CANNOT_RUN))?;
         return Err(invalid(why));
     }
 
@@ -195,14 +195,14 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         };
 
         // Before the connection ends, because the client then asks for the code.
-        let _ = call.sessions.execs.change(&id, |_| State::Exited(code));
+        let _ = call.sessions.execs.update_state(&id, |_| State::Exited(code));
     });
 
     Ok(response)
 }
 
 pub(super) fn inspect(call: &Call, id: &str) -> Outcome {
-    let Exec { container, config, state, .. } = call.sessions.execs.change(id, |state| state)?;
+    let Exec { container, config, state, .. } = call.sessions.execs.update_state(id, |state| state)?;
     let command = config.cmd.unwrap_or_default();
     ok(&json!({
         "ID": id, "ContainerID": container, "Running": state == State::Running, "Pid": 0,

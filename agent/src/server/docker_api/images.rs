@@ -26,39 +26,39 @@ fn failure(error: ApiError) -> Failure {
     }
 }
 
-pub(super) fn one(view: &View, name: &str) -> Outcome<Object> {
+pub(super) fn find_one(view: &View, name: &str) -> Outcome<Object> {
     docker::images::one(view, name).map_err(failure)
 }
 
-fn parsed(bytes: &[u8]) -> Value {
+fn json_or_null(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or_default()
 }
 
 /// The document in a response of skein's own API.
-pub(super) async fn document(reply: Reply) -> Outcome<Value> {
+pub(super) async fn response_json(reply: Reply) -> Outcome<Value> {
     let body = reply.map_err(failure)?.into_body().collect().await;
     let body = body.map_err(|error| failure(ApiError::Internal(error.to_string())))?;
-    Ok(parsed(&body.to_bytes()))
+    Ok(json_or_null(&body.to_bytes()))
 }
 
 /// Translates a response of which each frame is a line of JSON.
-pub(super) fn translated(
+pub(super) fn translate_lines(
     response: Answer,
     mut translate: impl FnMut(Value) -> Vec<Value> + Send + Sync + 'static,
 ) -> Answer {
     let body = response.into_body().map_frame(move |frame| {
-        let messages = translate(parsed(&frame.into_data().unwrap_or_default()));
+        let messages = translate(json_or_null(&frame.into_data().unwrap_or_default()));
         Frame::data(messages.iter().map(|message| format!("{message}\r\n")).collect::<String>().into())
     });
     http::stream("application/json", body.boxed())
 }
 
 /// A header with JSON in base64, or null.
-pub(super) fn header(request: &Request<Incoming>, name: &str) -> Value {
+pub(super) fn json_header(request: &Request<Incoming>, name: &str) -> Value {
     let text = request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
     // Clients use either alphabet, with or without padding.
     let url_safe = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
-    parsed(&URL_SAFE_NO_PAD.decode(url_safe).unwrap_or_default())
+    json_or_null(&URL_SAFE_NO_PAD.decode(url_safe).unwrap_or_default())
 }
 
 /// Converts Docker's credentials, by registry.
@@ -68,12 +68,12 @@ pub(super) fn keys(auths: &Value) -> Vec<Key> {
 
 fn keys_for(request: &Request<Incoming>, image: &str) -> Vec<Key> {
     let registry = api::reference::Reference::parse(image).map(|reference| reference.registry().to_string());
-    keys(&json!({registry.unwrap_or_default(): header(request, "x-registry-auth")}))
+    keys(&json!({registry.unwrap_or_default(): json_header(request, "x-registry-auth")}))
 }
 
 /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, from two parameters.
 pub(super) fn with_tag(call: &Call, name: &str) -> String {
-    match call.text("tag") {
+    match call.parameter("tag") {
         Some(tag) => format!("{name}{}{tag}", if tag.contains(':') { '@' } else { ':' }),
         None => name.into(),
     }
@@ -98,7 +98,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         ("POST", ["create"]) => pull(call, &request).await,
         ("POST", ["prune"]) => prune(call).await,
         ("POST", ["load"]) => {
-            let loaded = Object(document(transfers::load(images, None, request).await).await?);
+            let loaded = Object(response_json(transfers::load(images, None, request).await).await?);
             let names = loaded
                 .list("/items")
                 .iter()
@@ -109,7 +109,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             Ok(http::text(200, "application/json", lines.collect::<String>().into()))
         }
         ("POST", [name @ .., "tag"]) => {
-            let target = with_tag(call, call.text("repo").unwrap_or(""));
+            let target = with_tag(call, call.parameter("repo").unwrap_or(""));
             docker::images::tag(objects, &name.join("/"), &target).await.map_err(failure)?;
             empty(201)
         }
@@ -117,7 +117,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let name = with_tag(call, &name.join("/"));
             let progress =
                 transfers::push(images, &name, keys_for(&request, &name)).await.map_err(failure)?;
-            Ok(translated(progress, |line| image::transfer_messages(&line, "Pushing")))
+            Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Pushing")))
         }
         ("DELETE", [_, ..]) => {
             match docker::images::remove(objects, &rest.join("/"), call.is_set("force")).await {
@@ -132,18 +132,19 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
 
 async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
     let repository =
-        call.text("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?;
+        call.parameter("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?;
     let name = with_tag(call, repository);
     check_platform(call)?;
 
     let progress =
         transfers::pull(&call.server.images, &name, true, keys_for(request, &name)).await.map_err(failure)?;
-    Ok(translated(progress, |line| image::transfer_messages(&line, "Downloading")))
+    Ok(translate_lines(progress, |line| image::transfer_messages(&line, "Downloading")))
 }
 
 pub(super) fn check_platform(call: &Call) -> Outcome<()> {
     let native = format!("linux/{}", api::ARCHITECTURE);
-    match call.text("platform").filter(|platform| *platform != "linux" && !platform.starts_with(&native)) {
+    match call.parameter("platform").filter(|platform| *platform != "linux" && !platform.starts_with(&native))
+    {
         Some(other) => Err(invalid(format!(
             "platform {other} is not supported: this node is {native}, and skein does not emulate"
         ))),

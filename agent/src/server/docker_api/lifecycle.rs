@@ -24,10 +24,10 @@ use crate::store::shared_object;
 use crate::{clock, docker};
 
 /// Stands for a timeout of -1.
-const FOREVER: u64 = 365 * 24 * 3600;
+const NO_TIMEOUT_S: u64 = 365 * 24 * 3600;
 
 /// Waits until `decide` has a result for this version of the pod or a later one. `None` if the pod is removed first.
-pub(super) async fn until<T>(
+pub(super) async fn wait_until<T>(
     call: &Call,
     pod: &Object,
     decide: impl Fn(&Object, Status) -> Option<T>,
@@ -64,18 +64,18 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         let view = call.view().await?;
         // A pod cannot name its image by ID.
         if find(&view, name).is_none() {
-            request["Image"] = json!(docker_compat::image::pinned_name(&images::one(&view, name)?.0));
+            request["Image"] = json!(docker_compat::image::pinned_name(&images::find_one(&view, name)?.0));
         }
     }
 
-    let name = call.text("name");
-    let platform = call.text("platform");
+    let name = call.parameter("name");
+    let platform = call.parameter("platform");
     let node = Some(call.node());
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
     let written = call.container_api().create(request, &options).await?;
 
     let pod = &written.object;
-    let prepared = until(call, pod, |current, status| match status {
+    let prepared = wait_until(call, pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(why)),
         Status::Created if !is_prepared(current) => None,
         _ => Some(Ok(())),
@@ -94,17 +94,17 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
     Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
 }
 
-async fn request(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
+async fn submit_action(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
     Ok(submit(&call.server.objects, target(Pod::KIND, pod), Some(pod.uid()), action).await?)
 }
 
 pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
     let seconds = call
-        .text("t")
+        .parameter("t")
         .map(|text| text.parse::<i64>().map_err(|_| invalid(format!("invalid timeout {text:?}"))));
-    let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(FOREVER));
+    let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(NO_TIMEOUT_S));
 
-    match (verb, call.text("signal").map(signal).transpose()?) {
+    match (verb, call.parameter("signal").map(signal).transpose()?) {
         ("start", _) if is_up(pod) && containers::stopped(pod).is_none() && !is_paused(pod) => {
             return empty(304);
         }
@@ -127,8 +127,9 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
         ("stop", _) => stop(call, pod, Action::Stop { seconds }).await?,
         _ => {
             let should_pause = verb == "pause";
-            let pod = request(call, pod, if should_pause { Action::Pause } else { Action::Unpause }).await?;
-            until(call, &pod, |current, _| {
+            let pod =
+                submit_action(call, pod, if should_pause { Action::Pause } else { Action::Unpause }).await?;
+            wait_until(call, &pod, |current, _| {
                 (is_paused(current) == should_pause || !is_up(current)).then_some(())
             })
             .await?;
@@ -140,7 +141,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
 
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    let pod = match request(call, pod, action).await {
+    let pod = match submit_action(call, pod, action).await {
         Err(refusal @ Failure(403, _)) if containers::is(pod, REMOVE) && !is_up(pod) => {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
@@ -148,7 +149,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
         requested => requested?,
     };
 
-    let started = until(call, &pod, |current, status| match status {
+    let started = wait_until(call, &pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(Failure(500, why))),
         Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),
         Status::Waiting => None,
@@ -167,15 +168,15 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     if containers::is(&pod, REMOVE) {
         let _ = remove(call, &pod, true, true).await;
     } else {
-        let _ = request(call, &pod, Action::Stop { seconds: Some(0) }).await;
+        let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0) }).await;
     }
 
     Err(failure)
 }
 
 async fn stop(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    let pod = request(call, pod, action).await?;
-    until(call, &pod, |current, _| (!is_up(current)).then_some(())).await?;
+    let pod = submit_action(call, pod, action).await?;
+    wait_until(call, &pod, |current, _| (!is_up(current)).then_some(())).await?;
     Ok(())
 }
 
@@ -190,7 +191,7 @@ pub(super) async fn release(call: &Call, pod: &Object) {
     };
 
     // It may have been removed.
-    let _ = call.objects(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
+    let _ = call.writer(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
 }
 
 pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes: bool) -> Outcome<()> {
@@ -217,7 +218,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         ..DeleteOptions::default()
     };
 
-    match call.objects(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
+    match call.writer(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
         Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
         Err(error) => return Err(error.into()),
     }
@@ -236,7 +237,7 @@ pub(super) async fn prune(call: &Call) -> Outcome {
 
 /// Sends the headers at once: clients wait for them before they start the container.
 pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
-    let condition = call.text("condition").unwrap_or("not-running").to_string();
+    let condition = call.parameter("condition").unwrap_or("not-running").to_string();
     if !matches!(condition.as_str(), "not-running" | "next-exit" | "removed") {
         return Err(invalid(format!(
             "invalid condition {condition:?}: use not-running, next-exit or removed"

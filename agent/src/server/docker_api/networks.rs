@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, body, completed, empty, invalid, no_route, ok, target};
+use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, read_json, target};
 use crate::docker::{endpoints, networks, stored};
 use crate::objects::references;
 use crate::server::http;
@@ -42,7 +42,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             ok(&networks::inspect(cx.scope, &call.view().await?, name_or_id).map_err(failure)?)
         }
         ("POST", ["create"]) => {
-            let created = networks::create(cx, body(request).await?).await?;
+            let created = networks::create(cx, read_json(request).await?).await?;
             let id = api::containers::id(&created.object.0);
             Ok(http::json(201, &json!({"Id": id, "Warning": created.warnings.join("; ")})))
         }
@@ -55,7 +55,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             empty(204)
         }
         ("POST", [name_or_id, verb @ ("connect" | "disconnect")]) => {
-            change_endpoint(call, name_or_id, verb, body(request).await?).await
+            change_endpoint(call, name_or_id, verb, read_json(request).await?).await
         }
         _ => Err(no_route()),
     }
@@ -65,7 +65,7 @@ async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Val
     let network = networks::find(&call.view().await?, name_or_id).map_err(failure)?;
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
     let pod = target(Pod::KIND, &container);
-    let objects = call.objects(Pod::KIND);
+    let objects = call.writer(Pod::KIND);
 
     if verb == "disconnect" {
         endpoints::disconnect(&objects, pod, network.name()).await?;

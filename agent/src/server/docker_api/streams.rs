@@ -26,9 +26,9 @@ use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
 use crate::server::http::{self, Answer};
 use crate::server::pod_streams::sessions::{self, Session};
-use crate::server::pod_streams::{ending, logs, place};
+use crate::server::pod_streams::{ending, locate_container, logs};
 
-const WAITING: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 /// Interval at which a connection without output is checked for a disconnect.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The requested width and height of a terminal.
@@ -55,7 +55,7 @@ impl Terminals {
 }
 
 pub(super) fn resize(call: &Call, id: &str) -> Outcome {
-    let size = |name| call.text(name).and_then(|text| text.parse().ok());
+    let size = |name| call.parameter(name).and_then(|text| text.parse().ok());
     let size = size("w").zip(size("h")).ok_or_else(|| invalid("w and h must be numbers from 0 to 65535"))?;
 
     if !call.sessions.terminals.has(id) {
@@ -77,7 +77,7 @@ pub(super) struct Streams {
 
 /// A client's connection. Dropping it ends the response.
 pub(super) struct Client {
-    streams: Streams,
+    requested_streams: Streams,
     input: mpsc::Receiver<ExecFrame>,
     output: mpsc::Sender<Bytes>,
 }
@@ -94,14 +94,14 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
         "application/vnd.docker.multiplexed-stream"
     };
 
-    let (keyboard, input) = mpsc::channel(WAITING);
-    let (output, body) = http::chunks(WAITING);
-    let client = Client { streams, input, output };
+    let (keyboard, input) = mpsc::channel(QUEUE_LENGTH);
+    let (output, body) = http::chunks(QUEUE_LENGTH);
+    let client = Client { requested_streams: streams, input, output };
     let Some(upgrade) = upgrade else { return (http::stream(content_type, body.boxed()), client) };
 
     clock::spawn(async move {
         if let Ok(connection) = upgrade.await {
-            carry(connection, keyboard, body).await;
+            pump_connection(connection, keyboard, body).await;
         }
     });
 
@@ -114,7 +114,7 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
     (response, client)
 }
 
-async fn carry(
+async fn pump_connection(
     connection: Upgraded,
     input: mpsc::Sender<ExecFrame>,
     output: impl Body<Data = Bytes> + Unpin,
@@ -222,7 +222,7 @@ impl Streams {
 impl Client {
     /// Reports a failure in the stream, because the response has begun.
     pub async fn fail(&self, why: String) {
-        if let Some(bytes) = self.streams.encode(ExecFrame::Failed(why)) {
+        if let Some(bytes) = self.requested_streams.encode(ExecFrame::Failed(why)) {
             let _ = self.output.send(bytes).await;
         }
     }
@@ -230,20 +230,20 @@ impl Client {
     /// Completes if the client disconnects and leaves no input to deliver.
     async fn abandoned(&self) {
         self.output.closed().await;
-        if self.streams.stdin && !self.input.is_empty() {
+        if self.requested_streams.stdin && !self.input.is_empty() {
             std::future::pending().await
         }
     }
 
     /// Sends a log. The client's input is left for the session that follows.
     async fn send_log(&self, log: Session) {
-        self.streams.send(log.output, &self.output, OnDisconnect::Close).await;
+        self.requested_streams.send(log.output, &self.output, OnDisconnect::Close).await;
     }
 
     /// Relays input, output and the terminal's size.
     pub async fn relay(&mut self, session: Session, terminal: &Terminal, on_disconnect: OnDisconnect) -> End {
         let Session { input, output } = session;
-        let Client { streams, input: keyboard, output: sink } = self;
+        let Client { requested_streams: streams, input: keyboard, output: sink } = self;
 
         let mut forward_input = std::pin::pin!(maybe_done(async {
             while let Some(frame) = keyboard.recv().await {
@@ -281,29 +281,29 @@ async fn follow_size(terminal: &Terminal, input: &mpsc::Sender<ExecFrame>) {
     }
 }
 
-fn streams(call: &Call, pod: &Object) -> Streams {
+fn requested_streams(call: &Call, pod: &Object) -> Streams {
     let spec = &pod.0["spec"]["containers"][0];
     let stdin = call.is_set("stdin") && spec["stdin"] == true;
     Streams { stdin, stdout: call.is_set("stdout"), stderr: call.is_set("stderr"), tty: spec["tty"] == true }
 }
 
-fn selection(since: Option<jiff::Timestamp>) -> LogSelection {
+fn log_selection(since: Option<jiff::Timestamp>) -> LogSelection {
     let since = since.map(|time| time.to_string());
     LogSelection { follow: false, previous: false, timestamps: false, tail: None, since, limit_bytes: None }
 }
 
 pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
-    let streams = Streams { stdin: false, ..streams(call, pod) };
+    let streams = Streams { stdin: false, ..requested_streams(call, pod) };
     if !streams.stdout && !streams.stderr {
         return Err(invalid("choose at least one of stdout and stderr"));
     }
 
-    let tail = call.text("tail").and_then(|text| text.parse().ok());
+    let tail = call.parameter("tail").and_then(|text| text.parse().ok());
     let selection = LogSelection {
         follow: call.is_set("follow"),
         timestamps: call.is_set("timestamps"),
         tail,
-        ..selection(call.time("since")?)
+        ..log_selection(call.time_parameter("since")?)
     };
 
     let (response, client) = connect(None, streams);
@@ -318,7 +318,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         pod.name(),
         None,
         selection,
-        call.time("until")?,
+        call.time_parameter("until")?,
         Freshness::Any,
     )
     .await?;
@@ -338,15 +338,23 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
 
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
     let began = clock::wall();
-    let (response, mut client) = connect(upgrade(&mut request), streams(call, pod));
+    let (response, mut client) = connect(upgrade(&mut request), requested_streams(call, pod));
 
     let call = call.clone();
     let pod = pod.clone();
     clock::spawn(async move {
         let access = &call.server.access;
         let log = async |since| {
-            logs::begin(access, NAMESPACE, pod.name(), None, selection(since), None, Freshness::Linearizable)
-                .await
+            logs::begin(
+                access,
+                NAMESPACE,
+                pod.name(),
+                None,
+                log_selection(since),
+                None,
+                Freshness::Linearizable,
+            )
+            .await
         };
         if call.is_set("logs")
             && let Ok(session) = log(None).await
@@ -360,7 +368,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
 
         let was_idle = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created | Status::Blocked(_));
         let request_before = containers::lifecycle::Request::of(&pod);
-        let started = lifecycle::until(&call, &pod, |now, status| match status {
+        let started = lifecycle::wait_until(&call, &pod, |now, status| match status {
             _ if was_idle && containers::lifecycle::Request::of(now) == request_before => None,
             Status::Blocked(_) | Status::Created => Some(false),
             Status::Waiting => None,
@@ -373,10 +381,14 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         };
 
         if let Some(Ok(Some(true))) = started {
-            let mode = SessionMode::Attach { stdin: client.streams.stdin };
+            let mode = SessionMode::Attach { stdin: client.requested_streams.stdin };
             let live = async {
-                sessions::begin(access, place(&access.objects, NAMESPACE, pod.name(), None).await?, mode)
-                    .await
+                sessions::begin(
+                    access,
+                    locate_container(&access.objects, NAMESPACE, pod.name(), None).await?,
+                    mode,
+                )
+                .await
             };
 
             // It may have exited already.

@@ -19,7 +19,7 @@ pub(super) fn ping() -> Answer {
     response
 }
 
-fn kernel() -> String {
+fn kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().into()
 }
 
@@ -32,7 +32,7 @@ pub(super) fn capacity() -> (u64, u64) {
 
 pub(super) fn version() -> Value {
     let oldest = format!("1.{}", VERSIONS.start());
-    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel()});
+    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
     version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
     version["Version"] = json!(RELEASE);
     version["Platform"] = json!({"Name": "skein"});
@@ -60,7 +60,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["exited", "created"]), "Images": images::by_id(&view).len(),
-        "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel(),
+        "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel_release(),
         "NCPU": cpus, "MemTotal": memory, "DockerRootDir": cluster.config.data, "SystemTime": crate::clock::wall().to_string(),
         "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": cgroup_version,
         "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
@@ -77,8 +77,8 @@ pub(super) fn events(call: &Call) -> Outcome {
     let selection = Selection {
         namespace: Some(NAMESPACE.into()),
         filter,
-        since: call.time("since")?,
-        until: call.time("until")?,
+        since: call.time_parameter("since")?,
+        until: call.time_parameter("until")?,
     };
 
     Ok(events::stream(call.server.events.read(selection)))

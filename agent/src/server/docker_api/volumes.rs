@@ -5,7 +5,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::json;
 
-use super::{Call, Failure, Outcome, body, completed, empty, no_route, ok};
+use super::{Call, Failure, Outcome, completed, empty, no_route, ok, read_json};
 use crate::docker::volumes;
 use crate::server::http;
 
@@ -26,7 +26,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         }
         ("GET", [name]) => ok(&volumes::inspect(cx, &call.view().await?, name).map_err(failure)?),
         ("POST", ["create"]) => {
-            let name = volumes::create(cx, body(request).await?).await?;
+            let name = volumes::create(cx, read_json(request).await?).await?;
             Ok(http::json(201, &volumes::inspect(cx, &call.view().await?, &name).map_err(failure)?))
         }
         ("POST", ["prune"]) => {

@@ -18,7 +18,7 @@ const WRITER: usize = 1;
 struct Shared<S> {
     stream: Option<S>,
     /// The two directions may belong to different tasks.
-    waiting: [Option<Waker>; 2],
+    wakers: [Option<Waker>; 2],
 }
 
 pub struct Closable<S> {
@@ -29,14 +29,14 @@ pub struct Closable<S> {
 impl<S: Unpin + Send + 'static> Closable<S> {
     /// Closes `stream` once `end` completes, even if nothing is reading or writing it then.
     pub fn until(stream: S, end: impl Future<Output = ()> + Send + 'static) -> Closable<S> {
-        let shared = Arc::new(Mutex::new(Shared { stream: Some(stream), waiting: [None, None] }));
+        let shared = Arc::new(Mutex::new(Shared { stream: Some(stream), wakers: [None, None] }));
         let weak = Arc::downgrade(&shared);
         let closer = spawn(async move {
             end.await;
             let Some(shared) = weak.upgrade() else { return };
             let mut shared = shared.lock();
             shared.stream = None;
-            for waker in shared.waiting.iter_mut().filter_map(Option::take) {
+            for waker in shared.wakers.iter_mut().filter_map(Option::take) {
                 waker.wake();
             }
         });
@@ -62,7 +62,7 @@ impl<S: Unpin> Closable<S> {
         let stream = shared.stream.as_mut().ok_or(io::ErrorKind::ConnectionAborted)?;
         let polled = act(Pin::new(stream), context);
         if polled.is_pending() {
-            shared.waiting[side] = Some(context.waker().clone());
+            shared.wakers[side] = Some(context.waker().clone());
         }
 
         polled

@@ -102,8 +102,8 @@ async fn response_to(
 
     let serving = async {
         let stream = acceptor.accept(server_end).await.unwrap();
-        let identity = proved(&stream, certificates);
-        serve_proved(stream, identity, handler, UNAUTHENTICATED_LIFETIME, Session::default()).await;
+        let identity = authenticate_peer(&stream, certificates);
+        serve_tls(stream, identity, handler, UNAUTHENTICATED_LIFETIME, Session::default()).await;
     };
 
     let requesting = async {
@@ -118,10 +118,10 @@ async fn response_to(
 }
 
 #[tokio::test]
-async fn only_a_valid_certificate_of_the_cluster_ca_authenticates_and_others_get_401() {
+async fn only_valid_cluster_certificates_authenticate() {
     let (authority, credential) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
-    let acceptor = TlsAcceptor::from(Arc::new(tls(&certificates, &credential, true).unwrap()));
+    let acceptor = TlsAcceptor::from(Arc::new(tls_config(&certificates, &credential, true).unwrap()));
 
     let valid = administrator(&authority, days_ago(1));
     let expired = administrator(&authority, days_ago(500));
@@ -151,28 +151,28 @@ async fn only_a_valid_certificate_of_the_cluster_ca_authenticates_and_others_get
 }
 
 #[test]
-fn a_certificate_that_expires_on_an_open_connection_stops_authenticating() {
+fn expired_certificate_stops_authenticating() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let presented = administrator(&authority, days_ago(500));
     let chain = [pki::certificate_der(&presented.certificate).unwrap()];
-    let identity = certificates.prove(&chain, days_ago(200));
+    let identity = certificates.authenticate(&chain, days_ago(200));
     assert_eq!(identity.as_ref().map(|identity| identity.user.name.as_str()), Some("skein-admin"));
     assert_eq!(identity.unwrap().current_user(), None);
 }
 
 #[tokio::test]
-async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_before() {
+async fn connection_ends_on_expiry_or_revocation() {
     let (authority, _) = member();
     let alone = crate::store::testing::alone("lapse").await;
 
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
-    let connect = || certificates.prove(&chain, clock::wall()).unwrap().confirmed(&alone.store);
+    let connect = || certificates.authenticate(&chain, clock::wall()).unwrap().confirm(&alone.store);
     let valid = connect().await.unwrap();
     let mut expiring = connect().await.unwrap();
-    let mut lasting = std::pin::pin!(lapse(Some(valid.clone()), alone.store.clone()));
-    expiring.until_s = clock::wall().as_second();
+    let mut lasting = std::pin::pin!(until_credential_lapses(Some(valid.clone()), alone.store.clone()));
+    expiring.not_after_s = clock::wall().as_second();
 
     let limit = Duration::from_secs(10);
     tokio::select! {
@@ -180,7 +180,10 @@ async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_be
         ended = tokio::time::timeout(limit, expiring.until_invalid(&alone.store)) => ended.unwrap(),
     }
 
-    assert!(clock::wall().as_second() > expiring.until_s, "a certificate is valid during its last second");
+    assert!(
+        clock::wall().as_second() > expiring.not_after_s,
+        "a certificate is valid during its last second"
+    );
     assert!(valid.current_user().unwrap().is_admin());
 
     crate::access::credentials::revoke(&alone.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
@@ -193,21 +196,21 @@ async fn an_idle_unauthenticated_connection_is_closed() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
-    let authenticated = certificates.prove(&chain, clock::wall());
+    let authenticated = certificates.authenticate(&chain, clock::wall());
     assert!(authenticated.is_some());
 
     let handler: Handler = Arc::new(|_, _| unreachable!("no request is sent"));
     let short = Duration::from_millis(20);
     for (identity, ends) in [(None, true), (authenticated, false)] {
         let (_silent, stream) = tokio::io::duplex(64);
-        let serving = serve_proved(stream, identity, handler.clone(), short, Session::default());
+        let serving = serve_tls(stream, identity, handler.clone(), short, Session::default());
         let waited = if ends { Duration::from_secs(10) } else { 10 * short };
         assert_eq!(tokio::time::timeout(waited, serving).await.is_ok(), ends);
     }
 }
 
 #[tokio::test]
-async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_frees_its_slot() {
+async fn token_authentication_lifts_connection_limits() {
     let handler: Handler = Arc::new(|_, request| {
         request.extensions().get::<Connection>().unwrap().mark_authenticated();
         Box::pin(async { http::plain(200, "") })
@@ -218,17 +221,17 @@ async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_fre
     let slot = Arc::new(());
     let short = Duration::from_millis(20);
     let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
-    let mut serving = std::pin::pin!(serve_proved(stream, None, handler, short, session));
+    let mut serving = std::pin::pin!(serve_tls(stream, None, handler, short, session));
     assert!(tokio::time::timeout(10 * short, &mut serving).await.is_err());
     assert_eq!(Arc::strong_count(&slot), 1);
 }
 
 /// The response to root when it announces a body of this size and sends `sent` bytes before reading.
-async fn posted(announced: usize, sent: usize) -> String {
+async fn post_body(announced: usize, sent: usize) -> String {
     let (mut client_end, server_end) = tokio::io::duplex(1 << 16);
     let handler: Handler = Arc::new(|_, request| {
         Box::pin(async move {
-            match http::body_without(Duration::from_millis(100), request).await {
+            match http::body_with_idle_timeout(Duration::from_millis(100), request).await {
                 Ok(bytes) => http::plain(200, &bytes.len().to_string()),
                 Err(error) => http::status(&error),
             }
@@ -263,15 +266,15 @@ async fn posted(announced: usize, sent: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_long_or_never_complete_is_answered() {
-    assert!(posted(3 << 20, 3 << 20).await.starts_with("HTTP/1.1 200"));
-    assert!(posted(100 << 20, 100 << 20).await.starts_with("HTTP/1.1 413"));
-    let cut = posted(1000, 10).await;
+async fn oversized_and_stalled_bodies_are_rejected() {
+    assert!(post_body(3 << 20, 3 << 20).await.starts_with("HTTP/1.1 200"));
+    assert!(post_body(100 << 20, 100 << 20).await.starts_with("HTTP/1.1 413"));
+    let cut = post_body(1000, 10).await;
     assert!(cut.starts_with("HTTP/1.1 400") && cut.contains("after 10 bytes, no data arrived"), "{cut}");
 }
 
 #[tokio::test]
-async fn a_connection_without_a_request_is_closed_and_a_quiet_watch_is_not() {
+async fn idle_timeout_spares_a_quiet_watch() {
     let idle = Duration::from_millis(50);
     let watch: Handler = Arc::new(|_, _| {
         let (sender, body) = http::chunks(1);
@@ -289,7 +292,8 @@ async fn a_connection_without_a_request_is_closed_and_a_quiet_watch_is_not() {
     for (sent, limit, ends) in cases {
         let (mut client, stream) = tokio::io::duplex(1 << 16);
         client.write_all(sent.as_bytes()).await.unwrap();
-        let serving = serve(stream, || None, watch.clone(), Session { idle: limit, ..Session::default() });
+        let serving =
+            serve(stream, || None, watch.clone(), Session { idle_timeout: limit, ..Session::default() });
         assert_eq!(tokio::time::timeout(10 * idle, serving).await.is_ok(), ends, "{sent}");
     }
 }

@@ -50,19 +50,19 @@ pub(super) struct Channels {
     /// The streams that the client has yet to open.
     awaited: Vec<Channel>,
     /// The exit is reported as a `Status` document. Before version 4 of the protocol, it is an error's text.
-    documents: bool,
+    exit_as_status: bool,
 }
 
 impl Channels {
     /// Streams that exist from the start, identified by their channel numbers.
     pub fn numbered(channels: Vec<Channel>, exit_as_status: bool) -> Channels {
         let streams = channels.into_iter().map(|channel| (channel as u32, channel)).collect();
-        Channels { streams, awaited: Vec::new(), documents: exit_as_status }
+        Channels { streams, awaited: Vec::new(), exit_as_status }
     }
 
     /// Streams that the client is to open.
     pub fn awaited(channels: Vec<Channel>, exit_as_status: bool) -> Channels {
-        Channels { streams: BTreeMap::new(), awaited: channels, documents: exit_as_status }
+        Channels { streams: BTreeMap::new(), awaited: channels, exit_as_status }
     }
 
     /// Whether the client has opened all streams that it requested.
@@ -129,7 +129,7 @@ impl Channels {
             }),
         };
 
-        match (self.documents, code) {
+        match (self.exit_as_status, code) {
             (true, _) => document.to_string().into(),
             (false, 0) => Vec::new(),
             (false, _) => message.into(),
@@ -138,7 +138,7 @@ impl Channels {
 
     fn failed(&self, why: String) -> Vec<u8> {
         let error = ApiError::Internal(why);
-        if self.documents { error.to_status().to_string().into() } else { error.to_string().into() }
+        if self.exit_as_status { error.to_status().to_string().into() } else { error.to_string().into() }
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_a_document_with_the_exit_code_or_before_version_four_a_text() {
+    fn exit_is_a_status_from_version_four_on() {
         let end = |exit_as_status, frame| {
             let (stream, bytes) = Channels::numbered(ALL.into(), exit_as_status).output_for(frame).unwrap();
             assert_eq!(stream, 3);

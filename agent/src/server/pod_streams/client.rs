@@ -33,12 +33,12 @@ use crate::server::http::{self, Answer};
 /// Where a client of SPDY names its protocols.
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// Longest message of a client, as Kubernetes has it.
-const MESSAGE_MAX: usize = 32 << 20;
-const BUFFER: usize = 32 << 10;
+const MAX_MESSAGE_BYTES: usize = 32 << 20;
+const BUFFER_BYTES: usize = 32 << 10;
 /// Chunks buffered for a slow peer.
-const WAITING: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 /// Interval of unsolicited pongs. A client's ping may be stuck behind input that the process has not read yet.
-const BEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long after the end of a session the connection is half-closed, unless the client closes it first.
 const LINGER: Duration = Duration::from_secs(10);
 
@@ -55,7 +55,7 @@ pub(super) enum Framing {
 #[derive(Debug)]
 pub(super) struct Negotiated {
     /// The response to a WebSocket client's key.
-    accept: Option<String>,
+    websocket_accept: Option<String>,
     /// Empty when the client named none.
     pub protocol: &'static str,
 }
@@ -70,7 +70,7 @@ impl Negotiated {
         let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let upgrade = header(UPGRADE).unwrap_or("").to_ascii_lowercase();
         let (accept, protocol_header, supported) = match (upgrade.as_str(), header(SEC_WEBSOCKET_KEY)) {
-            ("websocket", Some(key)) => (Some(accept(key)), SEC_WEBSOCKET_PROTOCOL, websocket),
+            ("websocket", Some(key)) => (Some(websocket_accept(key)), SEC_WEBSOCKET_PROTOCOL, websocket),
             ("spdy/3.1", _) => (None, STREAM_PROTOCOL, spdy),
             _ => {
                 return Err(ApiError::BadRequest(
@@ -89,11 +89,11 @@ impl Negotiated {
             return Err(ApiError::BadRequest(format!("{offered} is not supported; use one of {supported}")));
         };
 
-        Ok(Negotiated { accept, protocol })
+        Ok(Negotiated { websocket_accept: accept, protocol })
     }
 
     pub fn framing(&self) -> Framing {
-        match self.accept {
+        match self.websocket_accept {
             Some(_) if !self.protocol.starts_with("SPDY/") => Framing::Channels,
             _ => Framing::Spdy,
         }
@@ -109,20 +109,20 @@ impl Negotiated {
         F: Future<Output = ()> + Send + 'static,
     {
         let upgrade = hyper::upgrade::on(request);
-        let (from_client, incoming) = mpsc::channel(WAITING);
-        let (out, to_client) = mpsc::channel(WAITING);
-        let sender = Outlet { out, framing: self.framing() };
+        let (from_client, incoming) = mpsc::channel(QUEUE_LENGTH);
+        let (out, to_client) = mpsc::channel(QUEUE_LENGTH);
+        let sender = ClientSender { out, framing: self.framing() };
         let decoder = match sender.framing {
-            Framing::Channels => Reading::Channels { closes: self.protocol.starts_with("v5.") },
-            Framing::Spdy => Reading::Spdy(Box::new(spdy::Decoder::new())),
+            Framing::Channels => Decoder::Channels { closes: self.protocol.starts_with("v5.") },
+            Framing::Spdy => Decoder::Spdy(Box::new(spdy::Decoder::new())),
         };
-        let client = Client { incoming, outlet: sender, reading: decoder, heard: VecDeque::new() };
+        let client = Client { incoming, sender, decoder, events: VecDeque::new() };
 
         let mut response = http::plain(101, "");
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
 
-        let (upgraded_to, protocol_header) = match &self.accept {
+        let (upgraded_to, protocol_header) = match &self.websocket_accept {
             Some(accept) => {
                 if let Ok(accept) = HeaderValue::from_str(accept) {
                     headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
@@ -142,9 +142,9 @@ impl Negotiated {
             spawn(session(client));
 
             let (mut reader, mut writer) = tokio::io::split(upgraded);
-            match self.accept {
-                Some(_) => websocket(&mut reader, &mut writer, from_client, to_client).await,
-                None => plain(&mut reader, &mut writer, from_client, to_client).await,
+            match self.websocket_accept {
+                Some(_) => pump_websocket(&mut reader, &mut writer, from_client, to_client).await,
+                None => pump_bytes(&mut reader, &mut writer, from_client, to_client).await,
             }
             ending::close(reader, writer).await;
         });
@@ -154,12 +154,12 @@ impl Negotiated {
 }
 
 /// The `Sec-WebSocket-Accept` value for a client's key (RFC 6455, 1.3).
-fn accept(key: &str) -> String {
+fn websocket_accept(key: &str) -> String {
     const SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
     BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{SUFFIX}").as_bytes()))
 }
 
-enum Reading {
+enum Decoder {
     Channels { closes: bool },
     Spdy(Box<spdy::Decoder>),
 }
@@ -167,36 +167,36 @@ enum Reading {
 /// The client's side of a session. Its connection ends when this and all its senders are dropped.
 pub(super) struct Client {
     incoming: mpsc::Receiver<Bytes>,
-    outlet: Outlet,
-    reading: Reading,
-    heard: VecDeque<Event>,
+    sender: ClientSender,
+    decoder: Decoder,
+    events: VecDeque<Event>,
 }
 
 impl Client {
     /// The client's next event; `None` after the last one that it sent before it disconnected.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            match self.heard.pop_front() {
-                Some(Event::Answer(bytes)) => self.outlet.send_message(bytes).await,
+            match self.events.pop_front() {
+                Some(Event::Answer(bytes)) => self.sender.send_message(bytes).await,
                 Some(event) => return Some(event),
                 None => {
                     let bytes = self.incoming.recv().await?;
-                    self.hear(bytes).await?;
+                    self.receive(bytes).await?;
                 }
             }
         }
     }
 
-    async fn hear(&mut self, bytes: Bytes) -> Option<()> {
-        let decoded = match &mut self.reading {
-            Reading::Channels { closes } => Ok(channel_message(bytes, *closes)),
-            Reading::Spdy(decoder) => decoder.feed(&bytes),
+    async fn receive(&mut self, bytes: Bytes) -> Option<()> {
+        let decoded = match &mut self.decoder {
+            Decoder::Channels { closes } => Ok(channel_message(bytes, *closes)),
+            Decoder::Spdy(decoder) => decoder.feed(&bytes),
         };
         match decoded {
-            Ok(events) => self.heard.extend(events),
+            Ok(events) => self.events.extend(events),
             Err(error) => {
                 debug!(%error, "client streams closed");
-                self.outlet.send_message(spdy::go_away()).await;
+                self.sender.send_message(spdy::go_away()).await;
                 return None;
             }
         }
@@ -204,8 +204,8 @@ impl Client {
         Some(())
     }
 
-    pub fn outlet(&self) -> Outlet {
-        self.outlet.clone()
+    pub fn sender(&self) -> ClientSender {
+        self.sender.clone()
     }
 }
 
@@ -217,12 +217,12 @@ enum Outgoing {
 
 /// Where bytes for the client go.
 #[derive(Clone)]
-pub(super) struct Outlet {
+pub(super) struct ClientSender {
     out: mpsc::Sender<Outgoing>,
     framing: Framing,
 }
 
-impl Outlet {
+impl ClientSender {
     /// Returns whether the client is still connected.
     pub async fn send(&self, stream: u32, bytes: &[u8]) -> bool {
         let framed = match self.framing {
@@ -261,7 +261,7 @@ impl Outlet {
 }
 
 /// Carries messages until the client has closed, or the session is over.
-async fn websocket(
+async fn pump_websocket(
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     incoming: mpsc::Sender<Bytes>,
@@ -269,8 +269,9 @@ async fn websocket(
 ) {
     let has_failed = &AtomicBool::new(false);
     let socket = tokio::io::join(reader, InfallibleWriter { writer, has_failed });
-    let config =
-        WebSocketConfig::default().max_message_size(Some(MESSAGE_MAX)).max_frame_size(Some(MESSAGE_MAX));
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(MAX_MESSAGE_BYTES))
+        .max_frame_size(Some(MAX_MESSAGE_BYTES));
     let stream = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
     let (mut writer, mut reader) = stream.split();
 
@@ -284,7 +285,7 @@ async fn websocket(
     };
 
     let writing = async move {
-        let mut heartbeat = tokio::time::interval(BEAT);
+        let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         let end = loop {
             let message = tokio::select! {
                 next = outgoing.recv() => match next {
@@ -314,17 +315,17 @@ async fn websocket(
 }
 
 /// Carries bytes until the client has closed, or the session is over.
-async fn plain(
+async fn pump_bytes(
     mut reader: impl AsyncRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,
     incoming: mpsc::Sender<Bytes>,
     mut outgoing: mpsc::Receiver<Outgoing>,
 ) {
     let reading = async {
-        let mut buffer = BytesMut::with_capacity(BUFFER);
+        let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
         while reader.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
             let _ = incoming.send(buffer.split().freeze()).await;
-            buffer.reserve(BUFFER);
+            buffer.reserve(BUFFER_BYTES);
         }
     };
 

@@ -27,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn list(access: &PodAccess, namespace: &str, name: &str) -> Reply {
     let namespace_uid = namespace_uid(&access.cluster, namespace).await?;
     let members = access.cluster.roster.all();
-    let lists = join_all(members.iter().map(|member| of_member(access, member, &namespace_uid, name))).await;
+    let lists =
+        join_all(members.iter().map(|member| list_on_node(access, member, &namespace_uid, name))).await;
 
     let mut response = DeletedPods::default();
     for (member, pods) in members.iter().zip(lists) {
@@ -55,7 +56,8 @@ pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query)
         return Err(ApiError::BadRequest(format!("the release on {node} keeps no logs of deleted pods")));
     }
 
-    let location = super::Place { uid: uid.into(), container: container.into(), node: node.into() };
+    let location =
+        super::ContainerLocation { uid: uid.into(), container: container.into(), node: node.into() };
     logs::stream(access, location, Source::Deleted { namespace_uid, name: name.into() }, query).await
 }
 
@@ -71,7 +73,7 @@ fn keeps_logs(cluster: &Cluster, member: &Member) -> bool {
 }
 
 /// `None` if the node does not respond.
-async fn of_member(
+async fn list_on_node(
     access: &PodAccess,
     member: &Member,
     namespace_uid: &str,

@@ -8,22 +8,23 @@ use hyper::body::Incoming;
 use tokio::sync::mpsc;
 
 use super::channels::{Channel, Channels};
-use super::client::{Client, Framing, Negotiated, Outlet};
+use super::client::{Client, ClientSender, Framing, Negotiated};
 use super::ending::{self, OutputEnd};
-use super::place;
+use super::locate_container;
 use super::sessions::{self, Session};
 use crate::mesh::wire::{ExecFrame, SessionMode};
 use crate::server::http::Reply;
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
 
-const WEBSOCKET: [&str; 3] = ["v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"];
-const SPDY: [&str; 4] = ["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
+const WEBSOCKET_PROTOCOLS: [&str; 3] = ["v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"];
+const SPDY_PROTOCOLS: [&str; 4] =
+    ["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
 /// How long a client may take to open the streams that it requested.
-const OPENING: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// kubectl 1.30 to 1.33 may read before it has made its streams, and then throws away what comes at once (kubernetes/kubernetes#131203).
-const SETTLING: Duration = Duration::from_millis(20);
+const FIRST_OUTPUT_DELAY: Duration = Duration::from_millis(20);
 
 /// `GET` or `POST` of `.../pods/NAME/exec` and `.../attach`.
 pub(crate) async fn exec_or_attach(
@@ -61,8 +62,8 @@ pub(crate) async fn exec_or_attach(
 
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let location = place(&access.objects, namespace, name, query.get("container")).await?;
-    let negotiated = Negotiated::of(&request, &WEBSOCKET, &SPDY)?;
+    let location = locate_container(&access.objects, namespace, name, query.get("container")).await?;
+    let negotiated = Negotiated::of(&request, &WEBSOCKET_PROTOCOLS, &SPDY_PROTOCOLS)?;
     let session = sessions::begin(access, location, mode).await?;
 
     let version = negotiated.protocol.strip_suffix("channel.k8s.io").unwrap_or("");
@@ -76,16 +77,16 @@ pub(crate) async fn exec_or_attach(
         Framing::Spdy => Channels::awaited(channels, exit_as_status),
     };
 
-    Ok(negotiated.begin(request, move |client| carry(client, channels, session, is_attach)))
+    Ok(negotiated.begin(request, move |client| relay(client, channels, session, is_attach)))
 }
 
 /// Runs until the process's exit has been reported, or the client has disconnected and its input is passed on.
-async fn carry(mut client: Client, mut channels: Channels, session: Session, is_attach: bool) {
+async fn relay(mut client: Client, mut channels: Channels, session: Session, is_attach: bool) {
     let Session { input, output } = session;
-    let sender = client.outlet();
+    let sender = client.sender();
 
     while !channels.complete() {
-        let Ok(Some(event)) = tokio::time::timeout(OPENING, client.next()).await else { return };
+        let Ok(Some(event)) = tokio::time::timeout(OPEN_TIMEOUT, client.next()).await else { return };
         if let Some(frame) = channels.input_for(event) {
             let _ = input.send(frame).await;
         }
@@ -113,14 +114,14 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, is_
 async fn send_output(
     mut output: mpsc::Receiver<ExecFrame>,
     channels: &Channels,
-    sender: &Outlet,
+    sender: &ClientSender,
     is_attach: bool,
 ) {
     // Some clients treat the first message as the start of the session.
     if let Some(first) = channels.first_output() {
         sender.send(first, b"").await;
     }
-    tokio::time::sleep(SETTLING).await;
+    tokio::time::sleep(FIRST_OUTPUT_DELAY).await;
 
     let mut ended = false;
     while !ended {

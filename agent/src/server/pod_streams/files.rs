@@ -16,20 +16,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
-use super::sessions::{self, Far, Session};
-use super::{Place, PodAccess, choose, find};
+use super::sessions::{self, ProcessEnds, Session};
+use super::{ContainerLocation, PodAccess, choose_container, locate_pod};
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat, SessionMode};
 use crate::objects::guards::pod_security;
 use crate::pods::{claims, spec};
 use crate::store::decode_object;
 
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// A copy ends if its client neither sends nor receives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long input is discarded after the end, so that a client that is still sending receives the result.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the helper of a failed copy may take to remove its incomplete file.
-const CLEANUP_TIME: Duration = Duration::from_secs(3);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each copy has a process.
 static SLOTS: Semaphore = Semaphore::const_new(64);
 
@@ -43,8 +43,8 @@ pub(crate) async fn begin(
     path: &str,
     mut action: FileAction,
 ) -> Result<Session, ApiError> {
-    let (pod, location) = find(&access.objects, namespace, name).await?;
-    let location = Place { container: choose(&pod, container)?, ..location };
+    let (pod, location) = locate_pod(&access.objects, namespace, name).await?;
+    let location = ContainerLocation { container: choose_container(&pod, container)?, ..location };
 
     let is_first =
         Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == location.container);
@@ -106,14 +106,14 @@ impl Transfer {
         Ok(Transfer { files, path, action, _slot })
     }
 
-    pub async fn run(mut self, Far { mut input, output }: Far) {
+    pub async fn run(mut self, ProcessEnds { mut input, output }: ProcessEnds) {
         let interrupt = self.files.interrupt();
         let result = tokio::select! {
             result = self.copy(&mut input, &output) => result,
             () = interrupt.wait() => Err(io::Error::other("the container was started or removed during the copy")),
         };
         if result.is_err() {
-            let _ = tokio::time::timeout(CLEANUP_TIME, self.files.finish()).await;
+            let _ = tokio::time::timeout(CLEANUP_TIMEOUT, self.files.finish()).await;
         }
         let result = result.map_err(|error| format!("{}: {error}", self.path));
 
@@ -124,7 +124,7 @@ impl Transfer {
         let drain = async { while input.recv().await.is_some() {} };
         let report = async {
             let _ = output.send(result.map_or_else(ExecFrame::Failed, |()| ExecFrame::Exit(0))).await;
-            tokio::time::sleep(DRAIN_TIME).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             biased;
@@ -180,7 +180,7 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     access.runtime.files(uid, spec).await.map_err(|error| error.to_string())
 }
 
-async fn unless_idle<T>(step: impl Future<Output = T>) -> io::Result<T> {
+async fn with_idle_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
     let result = tokio::time::timeout(IDLE_TIMEOUT, step).await;
     result.map_err(|_| io::Error::other("the copy made no progress for 5 minutes"))
 }
@@ -192,7 +192,7 @@ fn disconnected() -> io::Error {
 /// Passes the client's archive to the helper.
 async fn upload(input: &mut mpsc::Receiver<ExecFrame>, mut archive: UnixStream) -> io::Result<()> {
     loop {
-        let bytes = match unless_idle(input.recv()).await?.ok_or_else(disconnected)? {
+        let bytes = match with_idle_timeout(input.recv()).await?.ok_or_else(disconnected)? {
             ExecFrame::Stdin(bytes) => bytes,
             ExecFrame::StdinEnd => return Ok(()),
             _ => continue,
@@ -208,10 +208,10 @@ async fn upload(input: &mut mpsc::Receiver<ExecFrame>, mut archive: UnixStream) 
 /// Passes the helper's archive to the client.
 async fn download(mut archive: UnixStream, output: &mpsc::Sender<ExecFrame>) -> io::Result<()> {
     loop {
-        let mut bytes = Vec::with_capacity(CHUNK);
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
         if archive.read_buf(&mut bytes).await? == 0 {
             return Ok(());
         }
-        unless_idle(output.send(ExecFrame::Stdout(bytes))).await?.map_err(|_| disconnected())?;
+        with_idle_timeout(output.send(ExecFrame::Stdout(bytes))).await?.map_err(|_| disconnected())?;
     }
 }

@@ -13,20 +13,20 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::client::{Client, Framing, Negotiated, Outlet};
+use super::client::{Client, ClientSender, Framing, Negotiated};
 use super::ending::{self, CHUNK_BYTES, FORWARD_LINGER, OutputEnd};
 use super::multiplex::Event;
 use super::ports::{self, Connection};
-use super::{Place, find};
+use super::{ContainerLocation, locate_pod};
 use crate::clock::spawn;
 use crate::server::http::Reply;
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
 
 /// Chunks buffered for a pod.
-const WAITING: usize = 64;
+const QUEUE_LENGTH: usize = 64;
 /// Connections of one client at a time.
-const CONNECTIONS_MAX: usize = 1_000;
+const MAX_CONNECTIONS: usize = 1_000;
 
 /// `GET` or `POST` of `.../pods/NAME/portforward`.
 pub(crate) async fn forward(
@@ -36,7 +36,7 @@ pub(crate) async fn forward(
 ) -> Reply {
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let (_, location) = find(&access.objects, namespace, name).await?;
+    let (_, location) = locate_pod(&access.objects, namespace, name).await?;
     let negotiated = Negotiated::of(
         &request,
         &["SPDY/3.1+portforward.k8s.io", "v4.channel.k8s.io"],
@@ -44,16 +44,16 @@ pub(crate) async fn forward(
     )?;
 
     let ports = match negotiated.framing() {
-        Framing::Channels => wanted_ports(&Query::parse(request.uri().query()))?,
+        Framing::Channels => requested_ports(&Query::parse(request.uri().query()))?,
         Framing::Spdy => Vec::new(),
     };
-    let pod = Arc::new(Pod { access: access.clone(), place: location, name: name.into() });
+    let pod = Arc::new(Pod { access: access.clone(), location, name: name.into() });
 
-    Ok(negotiated.begin(request, |client| carry(client, pod, ports)))
+    Ok(negotiated.begin(request, |client| relay(client, pod, ports)))
 }
 
 /// `ports=80&ports=81`, or `ports=80,81`.
-fn wanted_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
+fn requested_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     let port = |text: &str| text.parse().ok().filter(|port| *port > 0);
     let ports: Option<Vec<u16>> = query.all("ports").flat_map(|list| list.split(',')).map(port).collect();
 
@@ -65,13 +65,13 @@ fn wanted_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
 
 struct Pod {
     access: Arc<PodAccess>,
-    place: Place,
+    location: ContainerLocation,
     name: String,
 }
 
 /// The two streams of a connection to a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pair {
+struct StreamPair {
     port: u16,
     data: u32,
     error: u32,
@@ -79,8 +79,8 @@ struct Pair {
 
 /// What a new stream is for.
 #[derive(Debug, PartialEq, Eq)]
-enum Opened {
-    Connection(Pair),
+enum NewStream {
+    Connection(StreamPair),
     /// Its data stream is to come.
     Errors,
     Nothing,
@@ -88,24 +88,24 @@ enum Opened {
 
 /// Error streams without their data streams, by the client's numbers for connections.
 #[derive(Default)]
-struct Halves(BTreeMap<String, u32>);
+struct UnpairedStreams(BTreeMap<String, u32>);
 
-impl Halves {
+impl UnpairedStreams {
     /// Clients open the error stream first.
-    fn opened(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> Opened {
+    fn opened(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> NewStream {
         let header = |name| headers.get(name).map_or("", String::as_str);
         let id = header("requestid");
         let port = header("port").parse().unwrap_or(0);
         match header("streamtype") {
-            "error" if port > 0 && self.0.len() < CONNECTIONS_MAX => {
+            "error" if port > 0 && self.0.len() < MAX_CONNECTIONS => {
                 self.0.insert(id.into(), stream);
-                Opened::Errors
+                NewStream::Errors
             }
             "data" if port > 0 => match self.0.remove(id) {
-                Some(error) => Opened::Connection(Pair { port, data: stream, error }),
-                None => Opened::Nothing,
+                Some(error) => NewStream::Connection(StreamPair { port, data: stream, error }),
+                None => NewStream::Nothing,
             },
-            _ => Opened::Nothing,
+            _ => NewStream::Nothing,
         }
     }
 }
@@ -119,7 +119,7 @@ struct Progress {
     has_output_ended: bool,
 }
 
-async fn until(progress: &watch::Sender<Progress>, is_reached: fn(&Progress) -> bool) {
+async fn wait_until(progress: &watch::Sender<Progress>, is_reached: fn(&Progress) -> bool) {
     let _ = progress.subscribe().wait_for(is_reached).await;
 }
 
@@ -144,11 +144,11 @@ impl Drop for Handle {
 }
 
 /// Runs until the client disconnects, which it is asked to do once the pod has ended all connections to `ports`.
-async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
-    let sender = client.outlet();
+async fn relay(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
+    let sender = client.sender();
     let mut connections = BTreeMap::new();
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
-        let pair = Pair { port, data, error: data + 1 };
+        let pair = StreamPair { port, data, error: data + 1 };
         for stream in [pair.data, pair.error] {
             sender.send(stream, &port.to_le_bytes()).await;
         }
@@ -162,7 +162,7 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
     let initial: Vec<_> = connections.values().map(|handle| handle.progress.clone()).collect();
     let closing = async {
         for progress in &initial {
-            until(progress, |progress| progress.has_output_ended).await;
+            wait_until(progress, |progress| progress.has_output_ended).await;
         }
 
         sender.close().await;
@@ -174,18 +174,18 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
 
 /// Passes the client's events to its connections, which are indexed by their data streams.
 async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u32, Handle>) {
-    let sender = client.outlet();
-    let mut unpaired = Halves::default();
+    let sender = client.sender();
+    let mut unpaired = UnpairedStreams::default();
 
     while let Some(event) = client.next().await {
         match event {
             Event::Opened { stream, headers } => {
                 connections.retain(|_, handle| handle.is_open());
                 match unpaired.opened(stream, &headers) {
-                    Opened::Connection(pair) if connections.len() < CONNECTIONS_MAX => {
+                    NewStream::Connection(pair) if connections.len() < MAX_CONNECTIONS => {
                         connections.insert(pair.data, connect(pod.clone(), pair, sender.clone()));
                     }
-                    Opened::Errors => {}
+                    NewStream::Errors => {}
                     _ => sender.refuse(stream).await,
                 }
             }
@@ -208,13 +208,13 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
     }
 }
 
-fn connect(pod: Arc<Pod>, pair: Pair, sender: Outlet) -> Handle {
-    let (to_pod, input) = mpsc::channel(WAITING);
+fn connect(pod: Arc<Pod>, pair: StreamPair, sender: ClientSender) -> Handle {
+    let (to_pod, input) = mpsc::channel(QUEUE_LENGTH);
     let progress = watch::Sender::new(Progress::default());
     let handle = Handle { input: Some(to_pod), progress: progress.clone() };
 
     spawn(async move {
-        let Connection { read, write } = match ports::dial(&pod.access, &pod.place, pair.port).await {
+        let Connection { read, write } = match ports::dial(&pod.access, &pod.location, pair.port).await {
             Ok(connection) => connection,
             Err(error) => {
                 let why = format!("error forwarding port {} to pod {}: {error}", pair.port, pod.name);
@@ -227,7 +227,7 @@ fn connect(pod: Arc<Pod>, pair: Pair, sender: Outlet) -> Handle {
         let copying =
             async { tokio::join!(upload(input, write, &progress), download(read, pair, sender, &progress)) };
         let expired = async {
-            until(&progress, |progress| progress.is_abandoned && progress.has_input_ended).await;
+            wait_until(&progress, |progress| progress.is_abandoned && progress.has_input_ended).await;
             sleep(FORWARD_LINGER).await;
         };
         tokio::select! {
@@ -248,7 +248,7 @@ async fn upload(
     loop {
         // Not every client closes its half of a stream that the pod has ended.
         let idle = async {
-            until(progress, |progress| progress.has_output_ended).await;
+            wait_until(progress, |progress| progress.has_output_ended).await;
             sleep(FORWARD_LINGER).await;
         };
         let next = tokio::select! {
@@ -269,8 +269,8 @@ async fn upload(
 /// Reads the pod's data to its end, and sends it to the client for as long as that takes it.
 async fn download(
     mut pod: impl AsyncRead + Unpin,
-    pair: Pair,
-    sender: Outlet,
+    pair: StreamPair,
+    sender: ClientSender,
     progress: &watch::Sender<Progress>,
 ) {
     let sending = async {
@@ -283,14 +283,14 @@ async fn download(
     };
     tokio::select! {
         () = sending => {}
-        () = until(progress, |progress| progress.is_abandoned) => {}
+        () = wait_until(progress, |progress| progress.is_abandoned) => {}
     }
 
     end_output(pair, sender, progress).await;
     ending::discard(pod).await;
 }
 
-async fn end_output(pair: Pair, sender: Outlet, progress: &watch::Sender<Progress>) {
+async fn end_output(pair: StreamPair, sender: ClientSender, progress: &watch::Sender<Progress>) {
     sender.end(pair.error).await;
     sender.end(pair.data).await;
     progress.send_modify(|progress| progress.has_output_ended = true);
@@ -302,27 +302,33 @@ mod tests {
 
     #[test]
     fn a_connection_is_an_error_stream_and_the_data_stream_after_it() {
-        let mut unpaired = Halves::default();
+        let mut unpaired = UnpairedStreams::default();
         let mut opened = |stream, kind: &str, port: &str, id: &str| {
             let headers = [("streamtype", kind), ("port", port), ("requestid", id)];
             let headers = headers.map(|(name, value)| (name.to_string(), value.to_string())).into();
             unpaired.opened(stream, &headers)
         };
-        assert_eq!(opened(1, "error", "80", "0"), Opened::Errors);
-        assert_eq!(opened(3, "error", "81", "1"), Opened::Errors);
-        assert_eq!(opened(5, "data", "80", "0"), Opened::Connection(Pair { port: 80, data: 5, error: 1 }));
-        assert_eq!(opened(7, "data", "80", "0"), Opened::Nothing, "it has its data stream");
+        assert_eq!(opened(1, "error", "80", "0"), NewStream::Errors);
+        assert_eq!(opened(3, "error", "81", "1"), NewStream::Errors);
+        assert_eq!(
+            opened(5, "data", "80", "0"),
+            NewStream::Connection(StreamPair { port: 80, data: 5, error: 1 })
+        );
+        assert_eq!(opened(7, "data", "80", "0"), NewStream::Nothing, "it has its data stream");
 
         for (kind, port) in [("error", "0"), ("data", "70000"), ("stdin", "80")] {
-            assert_eq!(opened(9, kind, port, "1"), Opened::Nothing);
+            assert_eq!(opened(9, kind, port, "1"), NewStream::Nothing);
         }
 
-        assert_eq!(opened(9, "data", "81", "1"), Opened::Connection(Pair { port: 81, data: 9, error: 3 }));
+        assert_eq!(
+            opened(9, "data", "81", "1"),
+            NewStream::Connection(StreamPair { port: 81, data: 9, error: 3 })
+        );
     }
 
     #[test]
     fn ports_are_numbers_in_one_list_or_several() {
-        let ports = |query| wanted_ports(&Query::parse(Some(query))).ok();
+        let ports = |query| requested_ports(&Query::parse(Some(query))).ok();
         assert_eq!(ports("ports=80,81&ports=82"), Some(vec![80, 81, 82]));
         assert_eq!([ports("ports=0"), ports("ports="), ports("ports=x"), ports("")], [const { None }; 4]);
     }

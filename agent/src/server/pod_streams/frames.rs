@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::ending::{self, OutputEnd};
 use super::ports::{self, Connection};
 use super::sessions::{self, Session};
-use super::{files, find, logs, place};
+use super::{files, locate_container, locate_pod, logs};
 use crate::clock::spawn;
 use crate::mesh::wire::{self, ExecFrame, FileAction, SessionMode};
 use crate::server::http::{self, Answer, Reply};
@@ -22,7 +22,7 @@ use crate::server::path::Query;
 use crate::server::pod_streams::PodAccess;
 
 /// Longest frame of a client.
-const FRAME_MAX: usize = 1 << 20;
+const MAX_FRAME_BYTES: usize = 1 << 20;
 
 /// `POST /skein/v1/exec/NS/POD` with `Upgrade: skein-exec`.
 pub(crate) async fn exec(
@@ -47,13 +47,13 @@ pub(crate) async fn exec(
         [cwd, user] => SessionMode::ExecWith { args, stdin, tty, env, cwd, user },
     };
 
-    let location = place(&access.objects, namespace, name, query.get("container")).await?;
+    let location = locate_container(&access.objects, namespace, name, query.get("container")).await?;
     if query.get("user").is_some() {
         crate::objects::guards::pod_security::check_exec_user(&access.cluster.store.view(), namespace, name)?;
     }
 
     let session = sessions::begin(access, location, mode).await?;
-    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+    Ok(upgrade(request, "skein-exec", |stream| relay(stream, session)))
 }
 
 /// `POST /skein/v1/attach/NS/POD`, with frames as for exec.
@@ -64,10 +64,10 @@ pub(crate) async fn attach(
     request: Request<Incoming>,
 ) -> Reply {
     let query = Query::parse(request.uri().query());
-    let location = place(&access.objects, namespace, name, query.get("container")).await?;
+    let location = locate_container(&access.objects, namespace, name, query.get("container")).await?;
     let session =
         sessions::begin(access, location, SessionMode::Attach { stdin: query.is_true("stdin") }).await?;
-    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+    Ok(upgrade(request, "skein-exec", |stream| relay(stream, session)))
 }
 
 /// `POST /skein/v1/logs/NS/POD`, with frames as for exec. It takes the parameters of a pod's log, and `untilTime`.
@@ -86,7 +86,7 @@ pub(crate) async fn log(
 
     let container = query.get("container");
     let session = logs::begin(access, namespace, name, container, selection, until, freshness).await?;
-    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+    Ok(upgrade(request, "skein-exec", |stream| relay(stream, session)))
 }
 
 /// `POST /skein/v1/copy/NS/POD?path=&action=`, with frames as for exec. The action is `stat`, `read` with a `name`,
@@ -112,7 +112,7 @@ pub(crate) async fn copy(
     };
 
     let session = files::begin(access, namespace, name, query.get("container"), path, action).await?;
-    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+    Ok(upgrade(request, "skein-exec", |stream| relay(stream, session)))
 }
 
 /// `POST /skein/v1/port-forward/NS/POD?port=N` with `Upgrade: skein-port`: from then on the connection is one to that port.
@@ -126,7 +126,7 @@ pub(crate) async fn forward(
     let port = query.number("port")?.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
     let port =
         port.ok_or_else(|| ApiError::BadRequest("port-forward needs a port from 1 to 65535".into()))?;
-    let (_, location) = find(&access.objects, namespace, name).await?;
+    let (_, location) = locate_pod(&access.objects, namespace, name).await?;
     let Connection { read, write } = ports::dial(access, &location, port).await?;
 
     Ok(upgrade(request, "skein-port", |stream| {
@@ -155,7 +155,7 @@ fn upgrade<F: Future<Output = ()> + Send>(
 }
 
 /// Relays between a connection and its session. A client that has no more input sends `StdinEnd` and stays connected.
-async fn carry<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, session: Session) {
+async fn relay<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, session: Session) {
     let (mut reader, mut writer) = tokio::io::split(stream);
     ending::exchange(receive_input(&mut reader, session.input), send_output(session.output, &mut writer))
         .await;
@@ -184,7 +184,7 @@ async fn send_output(
 /// Reads one frame of a client's connection; `None` at its end.
 pub async fn read_frame<R: AsyncRead + Unpin>(reader: &mut R) -> Option<ExecFrame> {
     let length = reader.read_u32().await.ok()? as usize;
-    if length > FRAME_MAX {
+    if length > MAX_FRAME_BYTES {
         return None;
     }
 

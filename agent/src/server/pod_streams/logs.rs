@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::client::{Client, Negotiated};
 use super::sessions::{self, Session};
-use super::{Place, check, choose, find_in, node_of};
+use super::{ContainerLocation, choose_container, locate_pod_at, node_of, read_acceptance};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Response, SessionMode};
@@ -40,8 +40,10 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let query = Query::parse(request.uri().query());
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
-    let (pod, location) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
-    let location = Place { container: choose(&pod, query.get("container"))?, ..location };
+    let (pod, location) =
+        locate_pod_at(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
+    let location =
+        ContainerLocation { container: choose_container(&pod, query.get("container"))?, ..location };
 
     let is_websocket =
         request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -57,7 +59,7 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
 /// Sends a log as binary WebSocket messages, until it ends or the client disconnects.
 async fn send_messages(log: Answer, mut client: Client) {
     let mut body = log.into_body();
-    let sender = client.outlet();
+    let sender = client.sender();
     let sending = async {
         while let Some(Ok(frame)) = body.frame().await {
             sender.send_message(frame.into_data().unwrap_or_default()).await;
@@ -71,7 +73,7 @@ async fn send_messages(log: Answer, mut client: Client) {
 }
 
 /// Cuts a chunk to what remains of `limitBytes`, which also counts timestamps.
-fn within(remaining: &mut u64, mut chunk: Bytes) -> Bytes {
+fn limit_chunk(remaining: &mut u64, mut chunk: Bytes) -> Bytes {
     chunk.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
     *remaining -= chunk.len() as u64;
     chunk
@@ -104,7 +106,7 @@ pub(crate) async fn begin(
     until: Option<jiff::Timestamp>,
     freshness: Freshness,
 ) -> Result<Session, ApiError> {
-    let (pod, location) = find_in(&access.objects, namespace, name, freshness).await?;
+    let (pod, location) = locate_pod_at(&access.objects, namespace, name, freshness).await?;
     if !sessions::has_container_modes(access, &location) {
         return Err(ApiError::NoSuchPath);
     }
@@ -113,7 +115,7 @@ pub(crate) async fn begin(
     let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
     sessions::begin(
         access,
-        Place { container: choose(&pod, container)?, ..location },
+        ContainerLocation { container: choose_container(&pod, container)?, ..location },
         SessionMode::Log(request),
     )
     .await
@@ -133,8 +135,11 @@ impl Lines {
         request: LogRequest,
     ) -> Result<Lines, String> {
         let LogRequest { selection, until, all_runs } = request;
-        let options =
-            LogOptions { until: time(until.as_deref()), all_attempts: all_runs, ..options(&selection) };
+        let options = LogOptions {
+            until: parse_time(until.as_deref()),
+            all_attempts: all_runs,
+            ..log_options(&selection)
+        };
         let lines = runtime.logs(uid, name, options);
         let lines = lines.map_err(|error| format!("cannot read the log of container \"{name}\": {error}"))?;
         Ok(Lines { lines, timestamps: selection.timestamps })
@@ -175,7 +180,12 @@ impl Lines {
 }
 
 /// Streams a log from the node that has it.
-pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, query: &Query) -> Reply {
+pub(super) async fn stream(
+    access: &PodAccess,
+    location: ContainerLocation,
+    source: Source,
+    query: &Query,
+) -> Reply {
     let cluster = &access.cluster;
     let selected = selection(query)?;
     let (sender, body) = http::chunks(16);
@@ -187,7 +197,7 @@ pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, 
         spawn(async move {
             let sending = async {
                 while let Some(bytes) = next_lines(&mut lines, selected.timestamps).await {
-                    let _ = sender.send(within(&mut remaining, bytes.into())).await;
+                    let _ = sender.send(limit_chunk(&mut remaining, bytes.into())).await;
                 }
             };
 
@@ -198,7 +208,7 @@ pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, 
         });
     } else {
         let member = node_of(&cluster.roster, &location)?;
-        let Place { uid, container, .. } = location;
+        let ContainerLocation { uid, container, .. } = location;
         let request = match source {
             Source::Live => wire::Request::Logs { uid, container, options: selected },
             Source::Deleted { namespace_uid, name } => {
@@ -208,14 +218,14 @@ pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, 
 
         let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
         let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
-        check(&mut receive).await?;
+        read_acceptance(&mut receive).await?;
 
-        let abort = body.breaker();
+        let abort = body.abort_handle();
         spawn(async move {
             let sending = async {
                 while let Some(chunk) = receive.read_chunk(64 << 10, true).await.transpose() {
                     let Ok(chunk) = chunk else { return abort() };
-                    let _ = sender.send(within(&mut remaining, chunk.bytes)).await;
+                    let _ = sender.send(limit_chunk(&mut remaining, chunk.bytes)).await;
                 }
             };
 
@@ -229,17 +239,17 @@ pub(super) async fn stream(access: &PodAccess, location: Place, source: Source, 
     Ok(http::stream("text/plain; charset=utf-8", body.boxed()))
 }
 
-fn time(text: Option<&str>) -> Option<runtime::clock::Timestamp> {
+fn parse_time(text: Option<&str>) -> Option<runtime::clock::Timestamp> {
     let nanos = text?.parse::<jiff::Timestamp>().ok()?.as_nanosecond();
     let limit = if nanos < 0 { i64::MIN } else { i64::MAX };
     Some(runtime::clock::Timestamp::from_nanos(i64::try_from(nanos).unwrap_or(limit)))
 }
 
-fn options(selected: &LogSelection) -> LogOptions {
+fn log_options(selected: &LogSelection) -> LogOptions {
     LogOptions {
         follow: selected.follow,
         tail: selected.tail.and_then(|tail| usize::try_from(tail).ok()),
-        since: time(selected.since.as_deref()),
+        since: parse_time(selected.since.as_deref()),
         previous: selected.previous,
         timestamps: selected.timestamps,
         limit_bytes: selected.limit_bytes,
@@ -256,7 +266,7 @@ fn open_log(
 ) -> Result<LogReceiver, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container_id = ContainerName::new(container).map_err(|error| error.to_string())?;
-    let options = options(selected);
+    let options = log_options(selected);
     let opened = match source {
         Source::Live => runtime.logs(&uid, &container_id, options),
         Source::Deleted { namespace_uid, name } => {

@@ -8,7 +8,7 @@ use runtime::ids::PodUid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::{Place, check, ending, node_of};
+use super::{ContainerLocation, ending, node_of, read_acceptance};
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Response};
 use crate::server::pod_streams::PodAccess;
@@ -20,7 +20,11 @@ pub(crate) struct Connection {
 }
 
 /// Connects to a port that a process of the pod listens at, if only on localhost.
-pub(crate) async fn dial(access: &PodAccess, location: &Place, port: u16) -> Result<Connection, ApiError> {
+pub(crate) async fn dial(
+    access: &PodAccess,
+    location: &ContainerLocation,
+    port: u16,
+) -> Result<Connection, ApiError> {
     let cluster = &access.cluster;
     if location.node == cluster.name() {
         let stream = connect(&access.runtime, &location.uid, port).await.map_err(ApiError::BadRequest)?;
@@ -38,7 +42,7 @@ pub(crate) async fn dial(access: &PodAccess, location: &Place, port: u16) -> Res
     let request = wire::Request::Dial { uid: location.uid.clone(), port };
     let opened = cluster.mesh.open(node_of(&cluster.roster, location)?, Class::Bulk, &request).await;
     let (write, mut read) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
-    check(&mut read).await?;
+    read_acceptance(&mut read).await?;
 
     Ok(Connection { read: Box::new(read), write: Box::new(write) })
 }

@@ -17,11 +17,11 @@ use super::ending::{self, CHUNK_BYTES};
 use crate::mesh::wire::ExecFrame;
 
 /// The limit on output that is read after the exit. It exceeds what the pipes and the shim can hold.
-const REMAINDER_MAX: u64 = 8 << 20;
+const MAX_REMAINDER_BYTES: u64 = 8 << 20;
 /// How long a command has to act on its last input. A hangup discards what it has not read.
 const HANGUP_DELAY: Duration = Duration::from_secs(1);
 /// How long a terminal without a client may accept no input before the rest is dropped.
-const TERMINAL_STALL: Duration = Duration::from_secs(10);
+const TERMINAL_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
@@ -173,7 +173,7 @@ async fn write_to_terminal(
     while !bytes.is_empty() {
         let stalled = async {
             output.closed().await;
-            sleep(TERMINAL_STALL).await;
+            sleep(TERMINAL_STALL_TIMEOUT).await;
         };
         let written = tokio::select! {
             written = pipe.write(bytes) => written,
@@ -201,7 +201,7 @@ async fn pump(
         () = send_live(&mut pipe, &mut unsent, output, frame) => {}
         _ = &mut exit => {
             // Read without waiting for the client: the shim drops what it holds when the container is removed.
-            let mut remainder = pipe.take(REMAINDER_MAX);
+            let mut remainder = pipe.take(MAX_REMAINDER_BYTES);
             let _ = timeout(origin.remainder_timeout(), remainder.read_to_end(&mut unsent)).await;
 
             for chunk in unsent.chunks(CHUNK_BYTES) {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_of_an_exited_process_is_sent_although_another_holds_its_pipe() {
+    async fn output_is_sent_although_the_pipe_stays_open() {
         let (mut held, pipe) = tokio::io::duplex(64 << 10);
         held.write_all(&[7; 50 << 10]).await.unwrap();
         let (output, frames) = mpsc::channel(1);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_of_an_exited_container_is_taken_from_the_shim_before_the_client_reads() {
+    async fn shim_is_drained_before_the_client_reads() {
         let (mut shim, pipe) = tokio::io::duplex(64 << 10);
         let (output, frames) = mpsc::channel(1);
         let late_client = async {

@@ -13,14 +13,14 @@ use tokio::sync::mpsc;
 use super::files::Transfer;
 use super::logs::Lines;
 use super::process::Process;
-use super::{Place, check, node_of};
+use super::{ContainerLocation, node_of, read_acceptance};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, ExecFrame, Response, SessionMode};
 use crate::server::pod_streams::PodAccess;
 
 /// Frames that wait for a slow reader.
-const WAITING: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 /// The client's ends of a session, which is over after an `Exit` or `Failed`. They close independently: dropping
 /// `output` reports that the client is gone, and frames in `input` are delivered even then.
@@ -30,30 +30,33 @@ pub(crate) struct Session {
 }
 
 /// The ends of a session's channels on the side of the process.
-pub(super) struct Far {
+pub(super) struct ProcessEnds {
     pub input: mpsc::Receiver<ExecFrame>,
     pub output: mpsc::Sender<ExecFrame>,
 }
 
-fn session() -> (Session, Far) {
-    let (to_client, from_process) = mpsc::channel(WAITING);
-    let (to_process, from_client) = mpsc::channel(WAITING);
-    (Session { input: to_process, output: from_process }, Far { input: from_client, output: to_client })
+fn channels() -> (Session, ProcessEnds) {
+    let (to_client, from_process) = mpsc::channel(QUEUE_LENGTH);
+    let (to_process, from_client) = mpsc::channel(QUEUE_LENGTH);
+    (
+        Session { input: to_process, output: from_process },
+        ProcessEnds { input: from_client, output: to_client },
+    )
 }
 
 /// Whether the pod's node can be asked for [`SessionMode::Log`] and [`SessionMode::Files`].
-pub(super) fn has_container_modes(access: &PodAccess, location: &Place) -> bool {
+pub(super) fn has_container_modes(access: &PodAccess, location: &ContainerLocation) -> bool {
     location.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
 }
 
 /// Starts the requested session on the container's node.
 pub(crate) async fn begin(
     access: &PodAccess,
-    location: Place,
+    location: ContainerLocation,
     mode: SessionMode,
 ) -> Result<Session, ApiError> {
     let cluster = &access.cluster;
-    let (session, process_ends) = session();
+    let (session, process_ends) = channels();
 
     if location.node == cluster.name() {
         let started =
@@ -63,7 +66,7 @@ pub(crate) async fn begin(
     }
 
     let member = node_of(&cluster.roster, &location)?;
-    let Place { uid, container, node } = location;
+    let ContainerLocation { uid, container, node } = location;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
     let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
     let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
@@ -82,7 +85,7 @@ pub(crate) async fn begin(
     let (send, receive) = loop {
         let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
         let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
-        match check(&mut receive).await {
+        match read_acceptance(&mut receive).await {
             // The connection may have led to an agent that has since restarted.
             Err(ApiError::Unavailable(_)) if tries_left > 0 => tries_left -= 1,
             checked => break checked.map(|()| (send, receive))?,
@@ -140,12 +143,12 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
 
 impl Started {
     /// Runs until the process has exited and its output is sent.
-    async fn run(self, process_ends: Far) {
-        let Far { input, output } = process_ends;
+    async fn run(self, process_ends: ProcessEnds) {
+        let ProcessEnds { input, output } = process_ends;
         match self {
             Started::Process(process) => process.run(input, output).await,
             Started::Log(lines) => lines.send(output).await,
-            Started::Files(transfer) => transfer.run(Far { input, output }).await,
+            Started::Files(transfer) => transfer.run(ProcessEnds { input, output }).await,
             Started::Detached => {
                 let _ = output.send(ExecFrame::Exit(0)).await;
             }
@@ -224,7 +227,7 @@ pub(crate) async fn serve(
         return;
     }
 
-    let (Session { input, output }, process_ends) = session();
+    let (Session { input, output }, process_ends) = channels();
     spawn(started.run(process_ends));
     relay(send, receive, output, input).await;
 }

@@ -18,11 +18,11 @@ const HEADERS: u16 = 8;
 /// The last frame of a stream.
 const FIN: u8 = 1;
 /// Longest control frame.
-const CONTROL_MAX: usize = 16 << 10;
+const MAX_CONTROL_FRAME_BYTES: usize = 16 << 10;
 
 /// A protocol error that ends the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum ProtocolError {
     #[error("not a SPDY/3 frame")]
     Version,
     #[error("a SPDY frame or its headers are too long")]
@@ -49,7 +49,7 @@ impl Decoder {
         Decoder { unread: BytesMut::new(), data: None, headers: Headers::new(), last_stream: 0 }
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Event>, Broken> {
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Event>, ProtocolError> {
         self.unread.extend_from_slice(bytes);
         let mut events = Vec::new();
         loop {
@@ -82,10 +82,10 @@ impl Decoder {
             }
 
             if first >> 16 != u32::from(VERSION) {
-                return Err(Broken::Version);
+                return Err(ProtocolError::Version);
             }
-            if length > CONTROL_MAX {
-                return Err(Broken::TooLong);
+            if length > MAX_CONTROL_FRAME_BYTES {
+                return Err(ProtocolError::TooLong);
             }
             if self.unread.len() < 8 + length {
                 return Ok(events);
@@ -93,30 +93,30 @@ impl Decoder {
 
             self.unread.advance(8);
             let body = self.unread.split_to(length).freeze();
-            self.control(first as u16, flags, body, &mut events)?;
+            self.handle_control(first as u16, flags, body, &mut events)?;
         }
     }
 
-    fn control(
+    fn handle_control(
         &mut self,
         kind: u16,
         flags: u8,
         mut body: Bytes,
         events: &mut Vec<Event>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), ProtocolError> {
         if !matches!(kind, SYN_STREAM | SYN_REPLY | RST_STREAM | PING | HEADERS) {
             return Ok(());
         }
 
-        let number = body.try_get_u32().map_err(|_| Broken::TooShort)?;
+        let number = body.try_get_u32().map_err(|_| ProtocolError::TooShort)?;
         match kind {
             SYN_STREAM => {
                 // The stream that it belongs to, its priority and its slot.
-                body.try_get_u32().and_then(|_| body.try_get_u16()).map_err(|_| Broken::TooShort)?;
+                body.try_get_u32().and_then(|_| body.try_get_u16()).map_err(|_| ProtocolError::TooShort)?;
 
                 let headers = self.headers.read(&body)?;
                 if number % 2 == 0 || number <= self.last_stream || number >> 31 != 0 {
-                    return Err(Broken::Stream);
+                    return Err(ProtocolError::Stream);
                 }
 
                 events.push(Event::Answer(self.reply(number)));
@@ -224,14 +224,14 @@ mod tests {
     #[test]
     fn bad_bytes_are_refused_with_a_reason() {
         let refused = |bytes: &[u8]| Decoder::new().feed(bytes).unwrap_err();
-        assert_eq!(refused(b"\x80\x02\0\x06\0\0\0\x04"), Broken::Version);
-        assert_eq!(refused(b"\x80\x03\0\x01\0\xff\xff\xff"), Broken::TooLong);
-        assert_eq!(refused(&control(SYN_STREAM, &[0; 5])), Broken::TooShort);
-        assert_eq!(refused(&control(SYN_STREAM, &[0; 30])), Broken::Headers);
+        assert_eq!(refused(b"\x80\x02\0\x06\0\0\0\x04"), ProtocolError::Version);
+        assert_eq!(refused(b"\x80\x03\0\x01\0\xff\xff\xff"), ProtocolError::TooLong);
+        assert_eq!(refused(&control(SYN_STREAM, &[0; 5])), ProtocolError::TooShort);
+        assert_eq!(refused(&control(SYN_STREAM, &[0; 30])), ProtocolError::Headers);
 
         let mut decoder = Decoder::new();
         decoder.feed(SAMPLE_CLIENT).unwrap();
         let again = control(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::NONE].concat());
-        assert_eq!(decoder.feed(&again), Err(Broken::Stream));
+        assert_eq!(decoder.feed(&again), Err(ProtocolError::Stream));
     }
 }

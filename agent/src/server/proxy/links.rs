@@ -5,7 +5,7 @@
 const MAX_TAG_BYTES: usize = 8 << 10;
 const ATTRIBUTES: [&str; 8] = ["action", "background", "cite", "data", "formaction", "href", "poster", "src"];
 
-pub struct Links {
+pub struct LinkRewriter {
     prefix: String,
     /// From `<` on. Empty between tags.
     tag: Vec<u8>,
@@ -14,9 +14,9 @@ pub struct Links {
     in_script: bool,
 }
 
-impl Links {
-    pub fn new(prefix: String) -> Links {
-        Links { prefix, tag: Vec::new(), quote: None, in_script: false }
+impl LinkRewriter {
+    pub fn new(prefix: String) -> LinkRewriter {
+        LinkRewriter { prefix, tag: Vec::new(), quote: None, in_script: false }
     }
 
     /// The output for the next bytes of the page.
@@ -92,7 +92,7 @@ mod tests {
         let page = "<!-- it's --><A title='a>b' HREF = \"@/x/y\">1 < 2 href=/z</a><img\nsrc=@/i><a href='//host/'><a href=y>\
             <script src='@/s'>if (a<b) x = '<a href=\"/t\">'</script><a href='/p/done' data-x=/v><form action='@/'><a href=";
         for size in [1, 2, 7, page.len()] {
-            let mut links = Links::new("/p".into());
+            let mut links = LinkRewriter::new("/p".into());
             let sent = page.replace('@', "");
             let mut out: Vec<u8> =
                 sent.as_bytes().chunks(size).flat_map(|chunk| links.rewrite(chunk)).collect();

@@ -100,7 +100,7 @@ impl RegistryRequest<'_> {
     async fn mount(&self, repository: &str, mount: &Mount) -> bool {
         let images = &self.images;
         let digest = &mount.digest;
-        let may_read = |from: &str| self.allows(from, Permission::Read).is_ok();
+        let may_read = |from: &str| self.authorize(from, Permission::Read).is_ok();
         let size = match &mount.from {
             Some(from) => images.size_in(&self.view, from, digest).filter(|_| may_read(from)),
             None => images.size_anywhere(&self.view, digest, may_read),
@@ -161,7 +161,7 @@ impl RegistryRequest<'_> {
             let digest = *digest;
             clock::spawn(async move {
                 let mut file = tokio::fs::File::from_std(file);
-                let actual = send(&mut file, first, length, &sender).await;
+                let actual = send_all_but_last(&mut file, first, length, &sender).await;
                 match actual {
                     // Without the last chunk the client retries, and gets another node's copy.
                     Some((actual, _)) if is_whole && actual != digest => {
@@ -219,7 +219,7 @@ impl RegistryRequest<'_> {
 }
 
 /// Sends a range of a file except for its last chunk, which it returns with the digest of the whole range.
-async fn send(
+async fn send_all_but_last(
     file: &mut tokio::fs::File,
     first: u64,
     length: u64,
@@ -262,12 +262,12 @@ async fn append(
         return Err(fault);
     }
 
-    let writing = clock::spawn(write(uploads.clone(), uploading, request.into_body()));
+    let writing = clock::spawn(write_body(uploads.clone(), uploading, request.into_body()));
     writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?
 }
 
 /// The next chunk is received while the previous one is written.
-async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) -> Result<u64, Fault> {
+async fn write_body(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) -> Result<u64, Fault> {
     let id = uploading.id.clone();
     let mut writing = clock::blocking(move || Ok(uploading));
     let mut is_over = false;

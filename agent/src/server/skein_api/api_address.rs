@@ -39,7 +39,7 @@ pub async fn get(cluster: &Cluster) -> Reply {
 
 /// Changes the setting, and waits briefly until the address has a holder.
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
-    let change: ApiAddressChange = super::read(request).await?;
+    let change: ApiAddressChange = super::read_json(request).await?;
     let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
     if view.version() < features::API_ADDRESS {
         return Err(ApiError::BadRequest(
@@ -47,7 +47,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
         ));
     }
 
-    let new = changed(cluster, &view, change).map_err(ApiError::BadRequest)?;
+    let new = apply_change(cluster, &view, change).map_err(ApiError::BadRequest)?;
     let write = TransactionBuilder::new()
         .expect_unchanged(KEY, view.get(KEY.as_bytes()))
         .put(KEY, serde_json::to_vec(&new).unwrap_or_default());
@@ -61,7 +61,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     http::reply(200, &status(&cluster.store.view()))
 }
 
-fn changed(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Result<Setting, String> {
+fn apply_change(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Result<Setting, String> {
     let mut new = setting(view);
     match change.address.as_deref() {
         None => {}

@@ -5,7 +5,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::json;
 
-use super::read;
+use super::read_json;
 use crate::access::Caller;
 use crate::backups::{Backups, disaster};
 use crate::config::Config;
@@ -13,7 +13,7 @@ use crate::server::ApiServer;
 use crate::server::http::{self, Reply};
 
 pub async fn configure(backups: &Backups, request: Request<Incoming>) -> Reply {
-    http::reply(200, &backups.configure(read(request).await?).await?)
+    http::reply(200, &backups.configure(read_json(request).await?).await?)
 }
 
 pub async fn create(backups: &Backups) -> Reply {
@@ -26,11 +26,11 @@ pub async fn remove(backups: &Backups, id: &str) -> Reply {
 }
 
 pub async fn search(config: &Config, request: Request<Incoming>) -> Reply {
-    http::reply(200, &disaster::search(config, &read(request).await?).await?)
+    http::reply(200, &disaster::search(config, &read_json(request).await?).await?)
 }
 
 pub async fn restore_volumes(server: &ApiServer, caller: &Caller, request: Request<Incoming>) -> Reply {
-    let request: VolumeRestore = read(request).await?;
+    let request: VolumeRestore = read_json(request).await?;
     let dry_run = if request.dry_run { " (dry run)" } else { "" };
     let detail = format!("{:.63}: {:.1000}{dry_run}", request.namespace, request.claims.join(", "));
     caller.notes().annotations.insert("skein.dev/restore".into(), detail);

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use images::build::{LineError, Recipe};
 use serde_json::json;
 
-use super::read;
+use super::read_json;
 use crate::builds;
 use crate::builds::{Builder, commit};
 use crate::clock;
@@ -25,10 +25,10 @@ use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Target, write_error};
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
-use crate::server::pod_streams::{Place, node_of, place};
+use crate::server::pod_streams::{ContainerLocation, locate_container, node_of};
 
 /// Progress lines buffered for the client.
-const LINES: usize = 64;
+const BUFFERED_LINES: usize = 64;
 
 pub fn check_tag(tag: &str) -> Result<(), ApiError> {
     match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
@@ -48,7 +48,7 @@ fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
 
 /// Checks a build without running it, and lists the images that it needs.
 pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
-    let BuildRequest { options, tags, .. } = read(request).await?;
+    let BuildRequest { options, tags, .. } = read_json(request).await?;
     for tag in &tags {
         check_tag(tag)?;
     }
@@ -67,7 +67,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
     // The build must see what other nodes have just pulled or built.
     builder.images.objects.view(Freshness::Linearizable).await?;
 
-    let (lines, body) = http::chunks(LINES);
+    let (lines, body) = http::chunks(BUFFERED_LINES);
     let builder = builder.clone();
     clock::spawn(async move {
         let built = builds::run(builder.clone(), request, lines.clone()).await;
@@ -94,7 +94,7 @@ pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request:
     }
 
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
-    let place = place(&images.objects, namespace, name, container).await?;
+    let place = locate_container(&images.objects, namespace, name, container).await?;
     let pod = images.objects.get(Target { kind: Pod::KIND, namespace, name }, Freshness::Any).await?.0;
     request.container.clone_from(&place.container);
 
@@ -105,7 +105,7 @@ pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request:
 
 pub async fn changes(builder: &Builder, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    let place = place(&images.objects, namespace, name, container).await?;
+    let place = locate_container(&images.objects, namespace, name, container).await?;
     let request = Request::Changes { uid: place.uid.clone(), container: place.container.clone() };
     call_node(&images.cluster, &place, request, commit::changes(runtime, &place.uid, &place.container)).await
 }
@@ -113,7 +113,7 @@ pub async fn changes(builder: &Builder, namespace: &str, name: &str, container: 
 /// Sends the request to the container's node, or awaits `local` if that is this node.
 async fn call_node(
     cluster: &Cluster,
-    location: &Place,
+    location: &ContainerLocation,
     request: Request,
     local: impl Future<Output = Response>,
 ) -> Reply {

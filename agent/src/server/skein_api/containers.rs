@@ -13,7 +13,7 @@ use crate::objects::Target;
 use crate::objects::container_requests::{Action, signal, submit};
 use crate::pods::pods;
 use crate::server::http::{self, Reply};
-use crate::server::pod_streams::{PodAccess, node_of, place};
+use crate::server::pod_streams::{PodAccess, locate_container, node_of};
 
 const KILL: i32 = nix::sys::signal::Signal::SIGKILL as i32;
 
@@ -37,7 +37,7 @@ pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: 
 /// Sends a signal to a container's first process, on any node.
 pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) -> Result<(), ApiError> {
     let cluster = &access.cluster;
-    let place = place(&access.objects, namespace, name, None).await?;
+    let place = locate_container(&access.objects, namespace, name, None).await?;
     let node = node_of(&cluster.roster, &place)?;
     let uid = place.uid;
     let container = place.container;
@@ -74,13 +74,13 @@ pub async fn here(runtime: &Runtime, uid: &str, container: &str, signal: i32) ->
 /// A container's resource usage, on any node.
 pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let cluster = &access.cluster;
-    let place = place(&access.objects, namespace, name, container).await?;
+    let place = locate_container(&access.objects, namespace, name, container).await?;
     let node = node_of(&cluster.roster, &place)?;
 
     let uid = place.uid;
     let container = place.container;
     let response = if node == cluster.me() {
-        usage_here(&access.runtime, &uid, &container).await
+        local_usage(&access.runtime, &uid, &container).await
     } else {
         let result = cluster.mesh.request(node, Request::Usage { uid, container }).await;
         result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
@@ -94,7 +94,7 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
 }
 
 /// The same for a container on this node.
-pub async fn usage_here(runtime: &Runtime, uid: &str, container: &str) -> Response {
+pub async fn local_usage(runtime: &Runtime, uid: &str, container: &str) -> Response {
     let names = (runtime::ids::PodUid::new(uid), runtime::ids::ContainerName::new(container));
     let (Ok(uid), Ok(container)) = names else { return Response::Refused("no such container".into()) };
     let usage = runtime.usage(&uid, &container).await;

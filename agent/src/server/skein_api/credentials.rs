@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::read;
+use super::read_json;
 use crate::access::credentials::{self, Certificate, Record};
 use crate::access::{Caller, MASTERS, User};
 use crate::clock;
@@ -26,14 +26,14 @@ use crate::server::http::{self, Reply};
 use crate::server::{ApiServer, permissions};
 
 const YEAR_S: u64 = 365 * 86_400;
-const LONGEST_S: u64 = 10 * YEAR_S;
+const MAX_LIFETIME_S: u64 = 10 * YEAR_S;
 const MAX_GROUPS: usize = 32;
-const LONGEST_GROUP: usize = 253;
+const MAX_GROUP_BYTES: usize = 253;
 /// The most nodes that a kubeconfig lists besides its server.
-const OTHER_SERVERS: usize = 9;
+const MAX_OTHER_SERVERS: usize = 9;
 
 /// The newest state, if every node checks the records.
-async fn state(objects: &Objects) -> Result<View, ApiError> {
+async fn upgraded_view(objects: &Objects) -> Result<View, ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
     if view.version() < features::ACCESS_CONTROL {
         return Err(ApiError::BadRequest(format!(
@@ -64,8 +64,8 @@ pub async fn create(
     user: Option<&str>,
     request: Request<Incoming>,
 ) -> Reply {
-    let credential: NewCredential = read(request).await?;
-    check(user, &credential).map_err(ApiError::BadRequest)?;
+    let credential: NewCredential = read_json(request).await?;
+    validate(user, &credential).map_err(ApiError::BadRequest)?;
 
     for group in &credential.groups {
         caller.authorizer.require(&caller.user, &permissions::credential_group(group)).await?;
@@ -73,9 +73,9 @@ pub async fn create(
     issue(server, caller, user, credential).await
 }
 
-fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
+fn validate(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
     let is_invalid = |group: &&String| {
-        !(1..=LONGEST_GROUP).contains(&group.len())
+        !(1..=MAX_GROUP_BYTES).contains(&group.len())
             || group.contains(char::is_control)
             || matches!(group.as_str(), "system:nodes" | "system:unauthenticated")
     };
@@ -85,7 +85,7 @@ fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredenti
             "the name {name} is reserved for administrators in the API: add a user with another name"
         )),
         None if !groups.is_empty() => Err("groups need a user: add --user".into()),
-        _ if ttl_seconds.is_some_and(|ttl| !(1..=LONGEST_S).contains(&ttl)) => {
+        _ if ttl_seconds.is_some_and(|ttl| !(1..=MAX_LIFETIME_S).contains(&ttl)) => {
             Err("the lifetime must be between 1 second and 3650 days".into())
         }
         _ if groups.len() > MAX_GROUPS => Err(format!("a credential can have at most {MAX_GROUPS} groups")),
@@ -96,7 +96,7 @@ fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredenti
 }
 
 async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credential: NewCredential) -> Reply {
-    let view = state(&server.objects).await?;
+    let view = upgraded_view(&server.objects).await?;
     let (name, user_uid, groups) = match user {
         None => (ADMIN, String::new(), vec![MASTERS.into()]),
         Some(name) => {
@@ -142,7 +142,7 @@ fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed: &Credential) -
     others.retain(|member| stable.is_some() || member.name != cluster.name());
     others.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
 
-    let nodes = KubeconfigNodes { servers: others.iter().take(OTHER_SERVERS).map(url).collect() };
+    let nodes = KubeconfigNodes { servers: others.iter().take(MAX_OTHER_SERVERS).map(url).collect() };
     let server = stable.unwrap_or_else(|| url(&cluster.identity.member));
     json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
@@ -166,7 +166,7 @@ pub async fn list(objects: &Objects, query: Option<&str>) -> Reply {
 }
 
 pub async fn revoke(objects: &Objects, id: &str) -> Reply {
-    let view = state(objects).await?;
+    let view = upgraded_view(objects).await?;
     if id != LEGACY_CREDENTIALS && view.get(credentials::key(id).as_bytes()).is_none() {
         return Err(ApiError::NotFound { resource: "credentials.skein.dev".into(), name: id.into() });
     }

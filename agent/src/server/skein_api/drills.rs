@@ -6,7 +6,7 @@ use api::skein_v1::{DrillRequest, DrillSettings};
 use hyper::Request;
 use hyper::body::Incoming;
 
-use super::read;
+use super::read_json;
 use crate::access::Caller;
 use crate::drills::Drills;
 use crate::server::http::{self, Reply};
@@ -16,7 +16,7 @@ fn annotate(caller: &Caller, detail: String) {
 }
 
 pub async fn start(drills: &Arc<Drills>, caller: &Caller, request: Request<Incoming>) -> Reply {
-    let request: DrillRequest = read(request).await?;
+    let request: DrillRequest = read_json(request).await?;
     let DrillRequest { kind, node, seconds, force, dry_run } = &request;
     let force_flag = if *force { " --force" } else { "" };
     let dry_run_note = if *dry_run { " (dry run)" } else { "" };
@@ -36,7 +36,7 @@ pub async fn stop(drills: &Drills, caller: &Caller, node: Option<&str>) -> Reply
 }
 
 pub async fn configure(drills: &Drills, caller: &Caller, request: Request<Incoming>) -> Reply {
-    let settings: DrillSettings = read(request).await?;
+    let settings: DrillSettings = read_json(request).await?;
     annotate(caller, if settings.enabled { "enable" } else { "disable" }.into());
     drills.set_enabled(settings.enabled, &caller.user.name).await?;
     http::reply(200, &settings)

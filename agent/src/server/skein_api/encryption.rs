@@ -22,7 +22,7 @@ pub async fn status(cluster: &Cluster) -> Reply {
 }
 
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
-    let EncryptionRequest { action, port } = super::read(request).await?;
+    let EncryptionRequest { action, port } = super::read_json(request).await?;
     if port.is_some() && action != EncryptionAction::On {
         return Err(ApiError::BadRequest("a port can be chosen only when encryption is turned on".into()));
     }

@@ -40,7 +40,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const BUFFERED_CHUNKS: usize = 16;
 
 pub async fn inspect(images: &Images, name: &str) -> Reply {
-    let view = newest(&images.objects).await?;
+    let view = newest_view(&images.objects).await?;
     http::reply(200, &docker::images::details(images, &view, name).await?)
 }
 
@@ -53,7 +53,7 @@ pub async fn tag(images: &Images, source: &str, target: &str) -> Reply {
     Ok(http::json(201, &image.0))
 }
 
-async fn newest(objects: &Objects) -> Result<View, ApiError> {
+async fn newest_view(objects: &Objects) -> Result<View, ApiError> {
     objects.view(Freshness::Linearizable).await
 }
 
@@ -131,7 +131,7 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     let key = keys.first().ok_or_else(missing_credentials)?;
     let checked = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
-        let view = newest(objects).await?;
+        let view = newest_view(objects).await?;
         let value = HeaderValue::from_str(&key.basic()).map_err(|_| missing_credentials())?;
         let user = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
         user.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
@@ -173,7 +173,7 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
 }
 
 pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
-    let mut found = images::meant(&newest(&images.objects).await?, name).map_err(image_error)?;
+    let mut found = images::meant(&newest_view(&images.objects).await?, name).map_err(image_error)?;
     if found.len() > 1 {
         let names: Vec<&str> = found.iter().map(|image| image.text("/spec/reference")).collect();
         let why = format!("image {name} has several names: push it by one of them ({})", names.join(", "));
@@ -240,7 +240,7 @@ where
 
 /// An archive of images, by comma-separated names or IDs.
 pub async fn save(images: &Images, names: &str) -> Reply {
-    let view = newest(&images.objects).await?;
+    let view = newest_view(&images.objects).await?;
     let mut saved = BTreeMap::<Digest, Vec<String>>::new();
     for name in names.split(',') {
         let found = images::meant(&view, name).map_err(image_error)?;

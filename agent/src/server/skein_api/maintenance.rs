@@ -30,7 +30,7 @@ use crate::timing;
 const BUFFERED_CHUNKS: usize = 2;
 
 /// The fields of a JSON body. A body of another shape counts as empty.
-async fn fields<T: DeserializeOwned + Default>(request: Request<Incoming>) -> Result<T, ApiError> {
+async fn read_lenient<T: DeserializeOwned + Default>(request: Request<Incoming>) -> Result<T, ApiError> {
     let body: Value = serde_json::from_slice(&http::body(request).await?)
         .map_err(|error| ApiError::BadRequest(format!("the body is not JSON: {error}")))?;
     if !body.is_object() {
@@ -41,7 +41,7 @@ async fn fields<T: DeserializeOwned + Default>(request: Request<Incoming>) -> Re
 
 /// Sets the number of voters, or makes it automatic again.
 pub async fn pin_voters(store: &Store, request: Request<Incoming>) -> Reply {
-    let VoterCount { count } = fields(request).await?;
+    let VoterCount { count } = read_lenient(request).await?;
     let plan = match voters::parse_pinned(&count).map_err(ApiError::BadRequest)? {
         Some(count) => TransactionBuilder::new().put(voters::PINNED, count.to_string()),
         None => TransactionBuilder::new().delete(voters::PINNED),
@@ -53,7 +53,7 @@ pub async fn pin_voters(store: &Store, request: Request<Incoming>) -> Reply {
 
 /// Stores the timeout factor, which every node applies as soon as it learns of it.
 pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Reply {
-    let setting: api::skein_v1::TimeoutFactor = super::read(request).await?;
+    let setting: api::skein_v1::TimeoutFactor = super::read_json(request).await?;
     let factor =
         timeout_factor::check(setting.factor).map_err(|error| ApiError::BadRequest(error.to_string()))?;
 
@@ -71,7 +71,7 @@ pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Re
 
 /// Previews a recovery, or performs it.
 pub async fn recover(recovery: &Recovery, request: Request<Incoming>) -> Reply {
-    let RecoverRequest { lost, really } = fields(request).await?;
+    let RecoverRequest { lost, really } = read_lenient(request).await?;
     let verdict = survey::recover(recovery, &lost, really).await;
     Ok(http::json(200, &verdict.map_err(|error| ApiError::BadRequest(error.to_string()))?))
 }
@@ -110,7 +110,7 @@ pub async fn schedule(objects: &Objects) -> Reply {
 
 /// Changes the backup schedule.
 pub async fn set_schedule(objects: &Objects, request: Request<Incoming>) -> Reply {
-    let change = fields(request).await?;
+    let change = read_lenient(request).await?;
     let view = objects.view(Freshness::Linearizable).await?;
     let schedule = Schedule::of(&view).changed(&change).map_err(ApiError::BadRequest)?;
     let plan =
@@ -135,7 +135,7 @@ pub async fn recovery_key(keyring: &KeyAccess) -> Reply {
 
 /// Opens the keyring with the recovery key, on the leader.
 pub async fn unlock(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
-    let RecoveryKey { recovery_key } = fields(request).await?;
+    let RecoveryKey { recovery_key } = read_lenient(request).await?;
     let key =
         keyring::recovery_key(&recovery_key).ok_or_else(|| ApiError::BadRequest(NO_RECOVERY_KEY.into()))?;
 

@@ -33,7 +33,7 @@ use crate::server::path::Query;
 use crate::volumes::jobs::Resolve;
 use crate::volumes::query;
 
-const ARCHITECTURE: &str = "kubernetes.io/arch";
+const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 /// How long an inspect response waits for the image's configuration, which another node may hold.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -165,8 +165,8 @@ impl ContainerApi<'_> {
             node: options.node,
             image,
             reschedule: options.reschedule,
-            container: &|name_or_id| self.container(view, name_or_id),
-            network: &|name_or_id| self.network(view, name_or_id),
+            container: &|name_or_id| self.find_container(view, name_or_id),
+            network: &|name_or_id| self.network_name(view, name_or_id),
             is_missing: &|path| is_local && !DOCKERS.contains(&path) && is_missing(path),
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
@@ -211,7 +211,7 @@ impl ContainerApi<'_> {
         Ok(new)
     }
 
-    fn container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
+    fn find_container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
         let pods = all(view, Pod::KIND, Some(self.namespace));
         let found = lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
         let found = found.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
@@ -219,7 +219,7 @@ impl ContainerApi<'_> {
     }
 
     /// The name of the network with this name or ID. A caller who may not list networks learns of none.
-    fn network(&self, view: &View, name_or_id: &str) -> Result<String, String> {
+    fn network_name(&self, view: &View, name_or_id: &str) -> Result<String, String> {
         if name_or_id.is_empty() {
             let namespace = stored(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
@@ -240,7 +240,7 @@ impl ContainerApi<'_> {
             node => Scope::Node(node),
         };
         for volume in &new.volumes {
-            volumes::provide(Context { scope, ..self.context() }, view, volume).await?;
+            volumes::ensure(Context { scope, ..self.context() }, view, volume).await?;
         }
 
         if !new.volumes.is_empty() {
@@ -373,12 +373,12 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
     };
 
     let node = stored(view, Node::KIND, "", Pod::of(pod).spec().node_name());
-    match node.as_ref().and_then(|node| node.label(ARCHITECTURE)) {
+    match node.as_ref().and_then(|node| node.label(ARCHITECTURE_LABEL)) {
         Some(actual) if actual != architecture => Err(format!(
             "--platform {platform}: the node is linux/{actual}, and skein does not emulate; choose another with '--node any'"
         )),
         _ => {
-            pod.set(&["spec", "nodeSelector", ARCHITECTURE], json!(architecture));
+            pod.set(&["spec", "nodeSelector", ARCHITECTURE_LABEL], json!(architecture));
             Ok(())
         }
     }

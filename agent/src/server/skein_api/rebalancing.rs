@@ -17,7 +17,7 @@ use crate::store::TransactionBuilder;
 
 const AFTER_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
 
-async fn view(cluster: &Cluster) -> Result<View, ApiError> {
+async fn upgraded_view(cluster: &Cluster) -> Result<View, ApiError> {
     let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
     if view.version() < features::HEALING {
         return Err(ApiError::BadRequest(
@@ -29,19 +29,19 @@ async fn view(cluster: &Cluster) -> Result<View, ApiError> {
 }
 
 pub async fn status(cluster: &Cluster) -> Reply {
-    let view = view(cluster).await?;
+    let view = upgraded_view(cluster).await?;
     let requested = view.get(REQUEST.as_bytes()).is_some();
     http::reply(200, &RebalancingStatus { setting: rebalance::setting(&view), requested })
 }
 
 /// Changes the setting. Turning rebalancing off also withdraws a request.
 pub async fn configure(cluster: &Cluster, request: Request<Incoming>) -> Reply {
-    let setting: RebalancingSetting = super::read(request).await?;
+    let setting: RebalancingSetting = super::read_json(request).await?;
     if !AFTER_SECONDS.contains(&setting.after_seconds) {
         return Err(ApiError::BadRequest("the waiting time must be between 1s and 24h".into()));
     }
 
-    view(cluster).await?;
+    upgraded_view(cluster).await?;
     let write = TransactionBuilder::new().put(SETTING, serde_json::to_vec(&setting).unwrap_or_default());
     let write = if setting.enabled { write } else { write.delete(REQUEST) };
     cluster.store.transact(write.build(), None).await.map_err(write_error)?;
@@ -50,12 +50,12 @@ pub async fn configure(cluster: &Cluster, request: Request<Incoming>) -> Reply {
 }
 
 pub async fn preview(cluster: &Cluster) -> Reply {
-    http::reply(200, &plan(cluster, view(cluster).await?).await?)
+    http::reply(200, &plan(cluster, upgraded_view(cluster).await?).await?)
 }
 
 /// Asks the leader to rebalance now, if there is anything to move.
 pub async fn request(cluster: &Cluster) -> Reply {
-    let view = view(cluster).await?;
+    let view = upgraded_view(cluster).await?;
     if eviction_pause::is_on(&view) {
         return Err(ApiError::BadRequest(
             "no pods are moved while many nodes are unreachable: see 'skein cluster status'".into(),

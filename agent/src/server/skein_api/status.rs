@@ -134,7 +134,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         timeout_factor: crate::members::timeout_factor::in_view(&view),
         advice,
         images: ImageHealth::of(&view, &suspects),
-        keyring: keyring(&view, replica.leader, name_of),
+        keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),
         epoch: recovery::number(cluster.identity.epoch),
         recoveries: recoveries.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect(),
@@ -146,7 +146,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     http::reply(200, &status)
 }
 
-fn keyring(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
+fn keyring_status(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
     let ring = Ring::in_view(view);
     KeyringStatus {
         holders: ring.iter().flat_map(|ring| ring.held().into_keys()).map(&name).collect(),

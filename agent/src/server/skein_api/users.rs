@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::read;
+use super::read_json;
 use crate::clock;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::server::User;
@@ -19,7 +19,7 @@ use crate::server::http::{self, Reply};
 use crate::server::passwords::{NO_PASSWORD, hash, owns, record_name};
 use crate::store::{TransactionBuilder, decode_object};
 
-fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
+fn new_object(kind: &Kind, name: &str, spec: &Value) -> Object {
     Object(json!({
         "apiVersion": kind.api_version(), "kind": kind.kind,
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
@@ -29,7 +29,7 @@ fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
 
 /// Creates a user.
 pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
-    let NewUser { name, password, administrator, no_password } = read(request).await?;
+    let NewUser { name, password, administrator, no_password } = read_json(request).await?;
     let kind = typed::User::KIND;
     if let Some(why) = api::names::problem(kind.name_form, &name) {
         return Err(ApiError::BadRequest(format!("invalid user name {name:?}: {why}")));
@@ -39,7 +39,7 @@ pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest("noPassword excludes a password: omit one".into()));
     }
 
-    let hash = if no_password { NO_PASSWORD.into() } else { hashed(password).await? };
+    let hash = if no_password { NO_PASSWORD.into() } else { hash_password(password).await? };
     let spec = json!({"passwordHash": hash, "administrator": administrator});
     let key = keys::object(kind, "", &name);
 
@@ -49,7 +49,8 @@ pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest(why));
     }
 
-    let plan = TransactionBuilder::new().expect_absent(&key).put(&key, object(kind, &name, &spec).to_vec());
+    let plan =
+        TransactionBuilder::new().expect_absent(&key).put(&key, new_object(kind, &name, &spec).to_vec());
     let plan = without_shares(&view, &name, plan)?;
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
 
@@ -84,8 +85,8 @@ fn without_shares(
     Ok(plan)
 }
 
-async fn hashed(password: String) -> Result<String, ApiError> {
-    if password.is_empty() || password.len() > crate::server::passwords::LONGEST_PASSWORD {
+async fn hash_password(password: String) -> Result<String, ApiError> {
+    if password.is_empty() || password.len() > crate::server::passwords::MAX_PASSWORD_BYTES {
         return Err(ApiError::BadRequest("a password must be 1 to 1024 bytes long".into()));
     }
 
@@ -94,9 +95,9 @@ async fn hashed(password: String) -> Result<String, ApiError> {
 }
 
 /// Changes a user's password.
-pub async fn passwd(objects: &Objects, name: &str, request: Request<Incoming>) -> Reply {
-    let NewPassword { password } = read(request).await?;
-    let hash = hashed(password).await?;
+pub async fn set_password(objects: &Objects, name: &str, request: Request<Incoming>) -> Reply {
+    let NewPassword { password } = read_json(request).await?;
+    let hash = hash_password(password).await?;
     let kind = typed::User::KIND;
     let key = keys::object(kind, "", name);
 
@@ -120,7 +121,7 @@ pub async fn share(
     repository: &str,
     request: Request<Incoming>,
 ) -> Reply {
-    let sharing: Sharing = read(request).await?;
+    let sharing: Sharing = read_json(request).await?;
     if let Some(user) = owner.filter(|user| !owns(user, repository)) {
         let why = format!("cannot share {repository}: {} owns only the repositories under {0}/", user.name);
         return Err(ApiError::Forbidden(why));
@@ -152,7 +153,7 @@ pub async fn share(
 
     let mut record = match before {
         Some(entry) => decode_object(entry)?.without_resource_version(),
-        None => object(kind, &record_name(repository), &json!({})),
+        None => new_object(kind, &record_name(repository), &json!({})),
     };
     for (field, new) in [("readers", &sharing.readers), ("writers", &sharing.writers)] {
         let before = record.list(&format!("/spec/{field}")).iter().filter_map(|name| name.as_str());

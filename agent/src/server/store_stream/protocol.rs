@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_taken_whole_or_not_at_all_and_rubbish_is_refused() {
+    fn frames_are_taken_whole_and_garbage_is_refused() {
         let operation = Ask::Get { key: Key::from("stream/a"), read: Read::Linearizable };
         let request = Question { id: 7, ask: operation };
         let mut bytes = Vec::new();

@@ -25,7 +25,7 @@ impl Client {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    async fn answer(&mut self) -> Answer {
+    async fn receive(&mut self) -> Answer {
         loop {
             if let Some((Reply { answer, .. }, length)) = protocol::take_frame(&self.input).unwrap() {
                 self.input.drain(..length);
@@ -37,9 +37,9 @@ impl Client {
         }
     }
 
-    async fn ask(&mut self, operation: Ask) -> Answer {
+    async fn call(&mut self, operation: Ask) -> Answer {
         self.send(&[operation]).await;
-        self.answer().await
+        self.receive().await
     }
 }
 
@@ -70,7 +70,7 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
     let alone = alone("stream-room").await;
     let mut client = client(&alone.store);
     for n in 0..4 {
-        assert!(matches!(client.ask(put(&format!("stream/{n}"), 1_000_000)).await, Answer::Done { .. }));
+        assert!(matches!(client.call(put(&format!("stream/{n}"), 1_000_000)).await, Answer::Done { .. }));
     }
 
     let range = || {
@@ -81,15 +81,19 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
 
     let mut connection = idle(&alone.store);
     for id in 0..100 {
-        let completion = Found::Look(range());
-        connection.weight += 10;
-        connection.ready.push_back(Ready { id, weight: 10, found: completion });
+        let completion = Completion::Look(range());
+        connection.request_bytes += 10;
+        connection.ready.push_back(Ready { id, request_bytes: 10, completion });
     }
 
     let mut answered = 0;
     while connection.encode() {
         let bytes = std::mem::take(&mut connection.output);
-        assert!(bytes.len() < OUTPUT_BYTES + RESPONSE_BYTES + (64 << 10), "{} bytes at once", bytes.len());
+        assert!(
+            bytes.len() < MAX_OUTPUT_BYTES + MAX_RESPONSE_BYTES + (64 << 10),
+            "{} bytes at once",
+            bytes.len()
+        );
 
         let mut rest = &bytes[..];
         while let Some((reply, length)) = protocol::take_frame::<Reply>(rest).unwrap() {
@@ -100,13 +104,13 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
         }
     }
 
-    assert_eq!((answered, connection.weight), (100, 0));
+    assert_eq!((answered, connection.request_bytes), (100, 0));
 
     // The same over the wire: the maximum number of requests, from a client that reads late.
     client.send(&vec![range(); 50]).await;
 
     for _ in 0..50 {
-        assert!(matches!(client.answer().await, Answer::Entries { .. }));
+        assert!(matches!(client.receive().await, Answer::Entries { .. }));
     }
 }
 
@@ -115,12 +119,12 @@ async fn requests_in_flight_are_bounded_by_their_size() {
     let alone = alone("stream-weight").await;
     let mut connection = idle(&alone.store);
     connection.input = frames(&vec![put("stream/a", 6 << 20); 5]);
-    assert!(connection.take().unwrap());
+    assert!(connection.start_requests().unwrap());
     assert_eq!(connection.in_flight.len(), 3, "the third exceeds the limit");
     assert!(!connection.may_begin() && !connection.input.is_empty());
 
-    connection.weight = 0;
-    assert!(!connection.take().unwrap());
+    connection.request_bytes = 0;
+    assert!(!connection.start_requests().unwrap());
     assert_eq!((connection.in_flight.len(), connection.input.len()), (5, 0));
 }
 
@@ -136,7 +140,7 @@ async fn requests_before_a_half_close_are_answered() {
     client.stream.shutdown().await.unwrap();
 
     for _ in 0..3 {
-        assert!(!matches!(client.answer().await, Answer::Refused(_) | Answer::NoLeader(_)));
+        assert!(!matches!(client.receive().await, Answer::Refused(_) | Answer::NoLeader(_)));
     }
 
     let end = tokio::time::timeout(Duration::from_secs(10), client.stream.read_buf(&mut client.input));
@@ -148,7 +152,7 @@ async fn a_client_that_reads_nothing_is_disconnected() {
     let alone = alone("stream-stall").await;
     let (mut client_end, server_end) = tokio::io::duplex(1 << 10);
     let mut connection = Connection::new(server_end, alone.store.clone());
-    connection.stall = Duration::from_millis(50);
+    connection.stall_timeout = Duration::from_millis(50);
     connection.output = vec![7; 3 << 10];
 
     let reads = async {
@@ -168,8 +172,8 @@ async fn a_client_that_reads_too_slowly_is_disconnected() {
     let alone = alone("stream-trickle").await;
     let (mut client_end, server_end) = tokio::io::duplex(16);
     let mut connection = Connection::new(server_end, alone.store.clone());
-    connection.stall = Duration::from_millis(300);
-    connection.slowest = 1e6;
+    connection.stall_timeout = Duration::from_millis(300);
+    connection.min_read_rate = 1e6;
     connection.output = vec![7; 3 << 10];
 
     let trickles = async {
@@ -192,9 +196,9 @@ async fn a_queued_response_pins_no_old_state() {
     let mut connection = idle(&alone.store);
     let completion = read(&alone.store, get("stream/a")).await;
     let mut client = client(&alone.store);
-    assert!(matches!(client.ask(put("stream/a", 1)).await, Answer::Done { .. }));
+    assert!(matches!(client.call(put("stream/a", 1)).await, Answer::Done { .. }));
 
-    connection.ready.push_back(Ready { id: 1, weight: 0, found: completion });
+    connection.ready.push_back(Ready { id: 1, request_bytes: 0, completion });
     assert!(connection.encode());
 
     let (reply, _) = protocol::take_frame::<Reply>(&connection.output).unwrap().unwrap();

@@ -8,7 +8,7 @@ use super::*;
 use crate::store::subscriptions::Dispatcher;
 
 /// Events until the watch ends.
-async fn rest(mut body: http::Chunks) -> Vec<Value> {
+async fn remaining_events(mut body: http::Chunks) -> Vec<Value> {
     let mut text = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         text.extend_from_slice(frame.data_ref().unwrap());
@@ -20,7 +20,7 @@ async fn rest(mut body: http::Chunks) -> Vec<Value> {
         .collect()
 }
 
-fn of_all(kind: &'static Kind) -> Watch {
+fn watch_all(kind: &'static Kind) -> Watch {
     let selection = Selection {
         model: crate::objects::model::Model::builtin(kind),
         namespace: None,
@@ -34,7 +34,7 @@ fn of_all(kind: &'static Kind) -> Watch {
         selection,
         accept: Accept::default(),
         include,
-        with_definitions: true,
+        needs_column_definitions: true,
         bookmarks: true,
         objects: None,
     }
@@ -46,10 +46,10 @@ async fn a_watch_without_events_ends_when_its_client_goes() {
     let dispatcher = Dispatcher::new(&view);
     let (_newer, views) = watch::channel(view.clone());
     let views = dispatcher.subscriptions(views).subscribe();
-    let (sender, body) = http::chunks(CHUNKS);
-    let out = Out { sender, end: deadline(std::time::Duration::from_secs(3_600)) };
+    let (sender, body) = http::chunks(QUEUED_CHUNKS);
+    let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(3_600)) };
     let kind = Kind::by_name("ConfigMap").unwrap();
-    let running = spawn(run(views, of_all(kind), view.revision(), Some(view.revision()), false, out));
+    let running = spawn(run(views, watch_all(kind), view.revision(), Some(view.revision()), false, out));
 
     tokio::task::yield_now().await;
     drop(body);
@@ -71,19 +71,19 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
     let maps: Vec<_> = (0..400).map(map).collect();
     let [before, after] = crate::testing::views_across_compaction(&maps);
     for initial in [true, false] {
-        let watch = of_all(kind);
+        let watch = watch_all(kind);
         let dispatcher = Dispatcher::new(&before);
         let (newer, views) = watch::channel(before.clone());
         let views = dispatcher.subscriptions(views).subscribe();
-        let (sender, body) = http::chunks(CHUNKS);
-        let out = Out { sender, end: deadline(std::time::Duration::from_secs(60)) };
+        let (sender, body) = http::chunks(QUEUED_CHUNKS);
+        let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(60)) };
         let mut running = std::pin::pin!(run(views, watch, before.revision(), None, initial, out));
 
         // Some pages are produced, but not read.
         assert!(timeout_at(deadline(std::time::Duration::from_millis(20)), running.as_mut()).await.is_err());
 
         newer.send_replace(after.clone());
-        let (events, ()) = tokio::join!(rest(body), running);
+        let (events, ()) = tokio::join!(remaining_events(body), running);
         let (last, added) = events.split_last().unwrap();
         assert_eq!((&last["type"], &last["object"]["code"]), (&json!("ERROR"), &json!(410)), "{last}");
         assert!(!added.is_empty() && added.len() < maps.len(), "{} of {}", added.len(), maps.len());

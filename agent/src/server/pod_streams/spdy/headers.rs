@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use miniz_oxide::inflate::TINFLStatus;
 use miniz_oxide::inflate::core::{DecompressorOxide, TINFL_LZ_DICT_SIZE, decompress, inflate_flags};
 
-use super::Broken;
+use super::ProtocolError;
 
 /// The maximum size of a decompressed block.
-const UNPACKED_MAX: usize = 4 << 10;
+const MAX_BLOCK_BYTES: usize = 4 << 10;
 
 /// The protocol's compression dictionary (draft 3, section 2.6.10.1): these words, each preceded by its
 /// length, and then the tail.
@@ -41,7 +41,7 @@ pub(super) struct Headers {
     /// The most recently decompressed bytes, to which later ones refer.
     window: Vec<u8>,
     position: usize,
-    begun: bool,
+    has_begun: bool,
 }
 
 impl Headers {
@@ -49,23 +49,23 @@ impl Headers {
         let mut window = dictionary();
         let position = window.len();
         window.resize(TINFL_LZ_DICT_SIZE, 0);
-        Headers { inflate: Box::default(), window, position, begun: false }
+        Headers { inflate: Box::default(), window, position, has_begun: false }
     }
 
     /// The next block's names and values.
-    pub fn read(&mut self, mut compressed: &[u8]) -> Result<BTreeMap<String, String>, Broken> {
-        if !self.begun {
+    pub fn read(&mut self, mut compressed: &[u8]) -> Result<BTreeMap<String, String>, ProtocolError> {
+        if !self.has_begun {
             // The flags vary with the client's compression level.
             let blocks = compressed.get(2..).and_then(|rest| rest.strip_prefix(&START[2..]));
-            compressed = blocks.ok_or(Broken::Headers)?;
-            self.begun = true;
+            compressed = blocks.ok_or(ProtocolError::Headers)?;
+            self.has_begun = true;
         }
 
-        let block = self.unpack(compressed)?;
-        pairs(&block).ok_or(Broken::Headers)
+        let block = self.inflate_block(compressed)?;
+        read_pairs(&block).ok_or(ProtocolError::Headers)
     }
 
-    fn unpack(&mut self, mut compressed: &[u8]) -> Result<Vec<u8>, Broken> {
+    fn inflate_block(&mut self, mut compressed: &[u8]) -> Result<Vec<u8>, ProtocolError> {
         let mut block = Vec::new();
         loop {
             let more = inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
@@ -76,20 +76,20 @@ impl Headers {
             compressed = &compressed[read..];
 
             match status {
-                _ if block.len() > UNPACKED_MAX => return Err(Broken::TooLong),
+                _ if block.len() > MAX_BLOCK_BYTES => return Err(ProtocolError::TooLong),
                 TINFLStatus::HasMoreOutput => {}
                 TINFLStatus::NeedsMoreInput if compressed.is_empty() => return Ok(block),
-                _ => return Err(Broken::Headers),
+                _ => return Err(ProtocolError::Headers),
             }
         }
     }
 }
 
 /// A count, then names and values, each after its length.
-fn pairs(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
-    let (count, mut rest) = number(bytes)?;
+fn read_pairs(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
+    let (count, mut rest) = read_length(bytes)?;
     let mut text = || {
-        let (length, tail) = number(rest)?;
+        let (length, tail) = read_length(rest)?;
         let (text, tail) = tail.split_at_checked(length)?;
         rest = tail;
         Some(String::from_utf8_lossy(text).into_owned())
@@ -98,7 +98,7 @@ fn pairs(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
     (0..count).map(|_| Some((text()?, text()?))).collect()
 }
 
-fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
+fn read_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (number, rest) = bytes.split_first_chunk()?;
     Some((usize::try_from(u32::from_be_bytes(*number)).ok()?, rest))
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dictionary_is_the_protocols() {
+    fn dictionary_has_the_protocols_checksum() {
         let mut a = 1u32;
         let mut b = 0u32;
         for byte in dictionary() {
@@ -124,6 +124,6 @@ mod tests {
         let mut headers = Headers::new();
         assert_eq!(headers.read(&[&START[..], &NONE].concat()), Ok(BTreeMap::new()));
         assert_eq!(headers.read(&NONE), Ok(BTreeMap::new()));
-        assert_eq!(Headers::new().read(&NONE), Err(Broken::Headers));
+        assert_eq!(Headers::new().read(&NONE), Err(ProtocolError::Headers));
     }
 }

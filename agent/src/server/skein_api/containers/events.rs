@@ -21,7 +21,7 @@ use crate::server::path::Query;
 use crate::store::{Store, shared_object};
 
 /// The history's limit, which allows a few thousand events.
-const HISTORY_BYTES: usize = 1 << 20;
+const MAX_HISTORY_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 struct History {
@@ -39,7 +39,7 @@ fn size(event: &Event) -> usize {
 impl History {
     /// Drops old events first, so that readers see all of the new ones.
     fn extend(&mut self, events: Vec<Event>) {
-        while self.bytes > HISTORY_BYTES
+        while self.bytes > MAX_HISTORY_BYTES
             && let Some(oldest) = self.events.pop_front()
         {
             self.bytes -= size(&oldest);

@@ -343,7 +343,7 @@ fn may_forward(sender: Option<&Member>, transaction: &Transaction) -> bool {
         }
 
         let is_member_record = key.0.starts_with(roster::PREFIX.as_bytes());
-        let (true, Some(value)) = (is_member_record, value) else { return true };
+        if !is_member_record { return true; } let Some(value) = value else { return true };
 
         let record = serde_json::from_slice::<Member>(&value.0).ok();
         let (Some(sender), Some(record)) = (sender, record) else { return false };

@@ -130,7 +130,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let pod = call.container(&execs.update_state(id, |state| state)?.container).await?;
     check_running(&pod)?;
 
-    let place = locate_container(&access.objects, NAMESPACE, pod.name(), None).await?;
+    let location = locate_container(&access.objects, NAMESPACE, pod.name(), None).await?;
     let Exec { config, state, .. } =
         execs.update_state(id, |state| if state == State::Created { State::Running } else { state })?;
     if state != State::Created {
@@ -153,7 +153,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     };
 
     if is_detached {
-        let why = match sessions::begin(access, place, mode).await {
+        let why = match sessions::begin(access, location, mode).await {
             Ok(mut session) => match session.output.recv().await {
                 Some(ExecFrame::Stderr(why)) => String::from_utf8_lossy(&why).trim_end().to_string(),
                 _ => return execs.update_state(id, |_| State::Detached).and(empty(200)),
@@ -182,7 +182,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let id = id.to_string();
     clock::spawn(async move {
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
-        let code = match sessions::begin(&call.server.access, place, mode).await {
+        let code = match sessions::begin(&call.server.access, location, mode).await {
             Ok(session) => match client.relay(session, &terminal, on_disconnect).await {
                 End::Exited(code) => code,
                 End::Disconnected => HUNG_UP,

@@ -94,20 +94,31 @@ pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request:
     }
 
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
-    let place = locate_container(&images.objects, namespace, name, container).await?;
+    let location = locate_container(&images.objects, namespace, name, container).await?;
     let pod = images.objects.get(Target { kind: Pod::KIND, namespace, name }, Freshness::Any).await?.0;
-    request.container.clone_from(&place.container);
+    request.container.clone_from(&location.container);
 
     let body = json!(commit::PodCommit { pod, request }).to_string().into_bytes();
-    call_node(&images.cluster, &place, Request::Commit(body.clone()), commit::commit(runtime, images, &body))
-        .await
+    call_node(
+        &images.cluster,
+        &location,
+        Request::Commit(body.clone()),
+        commit::commit(runtime, images, &body),
+    )
+    .await
 }
 
 pub async fn changes(builder: &Builder, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    let place = locate_container(&images.objects, namespace, name, container).await?;
-    let request = Request::Changes { uid: place.uid.clone(), container: place.container.clone() };
-    call_node(&images.cluster, &place, request, commit::changes(runtime, &place.uid, &place.container)).await
+    let location = locate_container(&images.objects, namespace, name, container).await?;
+    let request = Request::Changes { uid: location.uid.clone(), container: location.container.clone() };
+    call_node(
+        &images.cluster,
+        &location,
+        request,
+        commit::changes(runtime, &location.uid, &location.container),
+    )
+    .await
 }
 
 /// Sends the request to the container's node, or awaits `local` if that is this node.

@@ -37,10 +37,10 @@ pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: 
 /// Sends a signal to a container's first process, on any node.
 pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) -> Result<(), ApiError> {
     let cluster = &access.cluster;
-    let place = locate_container(&access.objects, namespace, name, None).await?;
-    let node = node_of(&cluster.roster, &place)?;
-    let uid = place.uid;
-    let container = place.container;
+    let location = locate_container(&access.objects, namespace, name, None).await?;
+    let node = node_of(&cluster.roster, &location)?;
+    let uid = location.uid;
+    let container = location.container;
 
     // Other pods, and a container whose start has not been reported yet, get the signal without an event.
     let _ =
@@ -74,11 +74,11 @@ pub async fn here(runtime: &Runtime, uid: &str, container: &str, signal: i32) ->
 /// A container's resource usage, on any node.
 pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let cluster = &access.cluster;
-    let place = locate_container(&access.objects, namespace, name, container).await?;
-    let node = node_of(&cluster.roster, &place)?;
+    let location = locate_container(&access.objects, namespace, name, container).await?;
+    let node = node_of(&cluster.roster, &location)?;
 
-    let uid = place.uid;
-    let container = place.container;
+    let uid = location.uid;
+    let container = location.container;
     let response = if node == cluster.me() {
         local_usage(&access.runtime, &uid, &container).await
     } else {

@@ -342,14 +342,21 @@ fn may_forward(sender: Option<&Member>, transaction: &Transaction) -> bool {
             return matches!(op, Op::PutFor { seconds, .. } if u64::from(*seconds) <= timing::TOKEN_LIFETIME.as_secs());
         }
 
-        let is_member_record = key.0.starts_with(roster::PREFIX.as_bytes());
-        if !is_member_record { return true; } let Some(value) = value else { return true };
+        if !key.0.starts_with(roster::PREFIX.as_bytes()) {
+            return true;
+        }
+        let Some(value) = value else { return true };
 
         let record = serde_json::from_slice::<Member>(&value.0).ok();
         let (Some(sender), Some(record)) = (sender, record) else { return false };
 
         let is_own_key = *key.0 == *roster::key(&sender.name).as_bytes();
-        let without_allowed_changes = Member { seal_key: sender.seal_key.clone(), versions: sender.versions, address: sender.address, ..record };
+        let without_allowed_changes = Member {
+            seal_key: sender.seal_key.clone(),
+            versions: sender.versions,
+            address: sender.address,
+            ..record
+        };
         is_own_key && without_allowed_changes == *sender
     })
 }

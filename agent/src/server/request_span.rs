@@ -8,7 +8,12 @@ use super::http::Answer;
 use crate::clock;
 
 pub fn new<B>(request: &Request<B>) -> Span {
-    debug_span!("request", method = %request.method(), path = request.uri().path(), user = field::Empty)
+    debug_span!("request", method = %request.method(), path = logged_path(request.uri().path()), user = field::Empty)
+}
+
+/// As in the audit log, the part of a path that belongs to a proxied server is left out.
+fn logged_path(path: &str) -> &str {
+    path.find("/proxy/").map_or(path, |at| &path[..at + "/proxy".len()])
 }
 
 /// Adds the user to the current request's span, once it is authenticated.

@@ -4,7 +4,6 @@
 //! Docker, the history begins when the agent starts.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::errors::ApiError;

@@ -20,15 +20,15 @@ use crate::store::all;
 /// The fields by which a list of networks can be filtered.
 pub const FILTERS: [&str; 5] = ["name", "label", "id", "driver", "type"];
 
-fn copies(view: &View, kind: &Kind) -> Vec<Object> {
+fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
     all(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
 }
 
 /// The network with this name or ID.
-pub fn find(view: &View, word: &str) -> Result<Object, ApiError> {
-    let networks = copies(view, Network::KIND);
-    let found = docker_compat::network::find(&networks, word).cloned();
-    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
+pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
+    let networks = all_cloned(view, Network::KIND);
+    let found = docker_compat::network::find(&networks, name_or_id).cloned();
+    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
 }
 
 fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
@@ -60,8 +60,8 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
     networks.iter().map(|network| describe(scope, network, &[])).collect()
 }
 
-pub fn inspect(scope: Scope<'_>, view: &View, word: &str) -> Result<Value, ApiError> {
-    Ok(describe(scope, &find(view, word)?, &copies(view, Pod::KIND)))
+pub fn inspect(scope: Scope<'_>, view: &View, name_or_id: &str) -> Result<Value, ApiError> {
+    Ok(describe(scope, &find(view, name_or_id)?, &all_cloned(view, Pod::KIND)))
 }
 
 /// Handles Docker's create request.
@@ -77,8 +77,8 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError
 }
 
 /// Removes a network that nothing uses, and returns its name.
-pub async fn remove(cx: Context<'_>, word: &str) -> Result<String, ApiError> {
-    let network = find(&cx.newest().await?, word)?;
+pub async fn remove(cx: Context<'_>, name_or_id: &str) -> Result<String, ApiError> {
+    let network = find(&cx.newest().await?, name_or_id)?;
     remove_network(cx, &network).await
 }
 
@@ -96,7 +96,10 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
         // As in Docker, removing a network that is in use is forbidden rather than a conflict.
         let is_refused = matches!(
             result,
-            Err(ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::Webhook { .. })
+            Err(ApiError::Forbidden(_)
+                | ApiError::Denied { .. }
+                | ApiError::DeniedFor { .. }
+                | ApiError::Webhook { .. })
         );
 
         if !is_refused && !pruned.record(result) {

@@ -13,23 +13,32 @@ use api::typed::APIService;
 use api::{Object, keys};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
-use hyper::{HeaderMap, Request, StatusCode, Version};
-use hyper_util::rt::TokioIo;
+use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
+use hyper::{HeaderMap, Request, Version};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use raft_store::View;
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 
-use super::http::{self, Answer, Reply};
+use super::http::{self, Reply};
 use super::path::unescape;
+use super::relay::relay;
 use crate::access::User;
-use crate::clock::spawn;
 use crate::identity::credential::Credential;
 use crate::objects::Objects;
 use crate::store::shared_object;
 use crate::webhooks::{Peer, Place, Trust};
 
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// All but lower-case letters, digits, `.` and `-`. Header names ignore case, so capitals must be escaped to survive.
+const ESCAPED_IN_HEADER_NAME: &AsciiSet = &{
+    let mut set = NON_ALPHANUMERIC.remove(b'.').remove(b'-');
+    let mut letter = b'A';
+    while letter <= b'Z' {
+        set = set.add(letter);
+        letter += 1;
+    }
+    set
+};
 
 /// A path below `/apis/GROUP/VERSION` that an APIService serves. Absent parts are empty.
 #[derive(Debug, Default, PartialEq)]
@@ -78,15 +87,16 @@ impl Remote {
 /// The route of a path that is forwarded.
 pub fn route(objects: &Objects, path: &str) -> Option<Remote> {
     let view = objects.store.view();
+    // Most clusters have no APIService, and then no path needs parsing.
     view.prefix(keys::prefix(APIService::KIND, None).as_bytes(), None).next()?;
-    Remote::parse(path).filter(|remote| find(objects, &view, remote).is_some())
+    Remote::parse(path).filter(|remote| find_service(objects, &view, remote).is_some())
 }
 
-fn find(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
+fn find_service(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
     let key = keys::object(APIService::KIND, "", &format!("{}.{}", remote.version, remote.group));
-    let is_own = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
+    let has_group = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
     shared_object(view.get(key.as_bytes())?)
-        .filter(is_own)
+        .filter(has_group)
         .filter(|service| is_forwarded(objects, view, service))
 }
 
@@ -116,7 +126,7 @@ pub async fn answer(
     mut request: Request<Incoming>,
 ) -> Reply {
     let view = objects.store.view();
-    let Some(service) = find(objects, &view, remote) else {
+    let Some(service) = find_service(objects, &view, remote) else {
         return http::refuse(request, ApiError::NoSuchPath).await;
     };
 
@@ -125,7 +135,7 @@ pub async fn answer(
         ApiError::Unavailable(format!("the server of APIService {} is unavailable: {why}", service.name()))
     };
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, peer.connect(&view)).await;
-    let stream = match connected.unwrap_or_else(|late| Err(late.to_string())) {
+    let stream = match connected.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
         Ok(stream) => stream,
         Err(why) => return http::refuse(request, unavailable(&why)).await,
     };
@@ -137,30 +147,9 @@ pub async fn answer(
 
     let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
-    relay(stream, request).await.map_err(|error| unavailable(&error))
-}
 
-/// Streams the response, or joins both connections after an upgrade. The tasks end when either side closes.
-async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> Result<Answer, hyper::Error> {
-    let ours = request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    spawn(connection.with_upgrades());
-
-    let mut answer = sender.send_request(request).await?;
-    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
-        let theirs = hyper::upgrade::on(&mut answer);
-        spawn(async move {
-            if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
-                let _ =
-                    tokio::io::copy_bidirectional(&mut TokioIo::new(ours), &mut TokioIo::new(theirs)).await;
-            }
-        });
-    } else {
-        answer.headers_mut().remove(CONNECTION);
-        answer.headers_mut().remove(TRANSFER_ENCODING);
-    }
-
-    Ok(answer.map(|body| body.map_err(std::io::Error::other).boxed()))
+    let response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
+    Ok(response.map(|body| body.map_err(std::io::Error::other).boxed()))
 }
 
 /// Replaces the client's credentials, and any identity that it claims, with the authenticated user.
@@ -185,11 +174,7 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
     fields.extend(user.groups.iter().map(|group| ("group".into(), group)));
 
     for (key, values) in &user.extra {
-        let escape = |byte: u8| match byte {
-            b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
-            _ => format!("%{byte:02x}"),
-        };
-        let name = format!("extra-{}", key.bytes().map(escape).collect::<String>());
+        let name = format!("extra-{}", utf8_percent_encode(key, ESCAPED_IN_HEADER_NAME)).to_ascii_lowercase();
         fields.extend(values.iter().map(|value| (name.clone(), value)));
     }
 
@@ -213,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_what_is_authorized_and_ambiguous_ones_are_not_forwarded() {
+    fn ambiguous_paths_are_not_forwarded() {
         let parts = |path| {
             Remote::parse(path)
                 .map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","))

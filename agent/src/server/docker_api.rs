@@ -30,7 +30,7 @@ use super::audit::Entry;
 use super::http::{self, Answer};
 use super::path::{Query, unescape};
 use super::skein_api::new_containers::ContainerApi;
-use super::{ApiServer, User};
+use super::{ApiServer, User, request_span};
 use crate::access::{Attributes, Caller};
 use crate::docker::{self, Context, Pruned, Scope};
 use crate::objects::{Freshness, Objects, Target};
@@ -40,7 +40,7 @@ const NAMESPACE: &str = "default";
 const VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
 const VERSION: &str = "1.44";
 /// The first path segments of Docker's features that skein lacks.
-const ABSENT: [&str; 10] = [
+const UNSUPPORTED_PREFIXES: [&str; 10] = [
     "swarm",
     "nodes",
     "services",
@@ -126,7 +126,7 @@ impl Call {
         }
     }
 
-    fn objects(&self, kind: &'static Kind) -> Objects {
+    fn writer(&self, kind: &'static Kind) -> Objects {
         self.context().writer(kind)
     }
 
@@ -138,34 +138,34 @@ impl Call {
         }
     }
 
-    fn text(&self, name: &str) -> Option<&str> {
+    fn parameter(&self, name: &str) -> Option<&str> {
         self.query.get(name).filter(|text| !text.is_empty())
     }
 
     fn is_set(&self, name: &str) -> bool {
-        self.text(name)
+        self.parameter(name)
             .is_some_and(|text| !matches!(text.to_lowercase().as_str(), "0" | "no" | "false" | "none"))
     }
 
     /// A parameter in JSON, or null.
-    fn document(&self, name: &str) -> Outcome<Value> {
-        let parsed = self.text(name).map(serde_json::from_str).transpose();
+    fn json_parameter(&self, name: &str) -> Outcome<Value> {
+        let parsed = self.parameter(name).map(serde_json::from_str).transpose();
         parsed
             .map(Option::unwrap_or_default)
             .map_err(|error| invalid(format!("invalid parameter {name}: {error}")))
     }
 
-    fn filters(&self, known: &[&str]) -> Outcome<Filters> {
-        Filters::of_request(&self.document("filters")?, known).map_err(invalid)
+    fn filters(&self, supported: &[&str]) -> Outcome<Filters> {
+        Filters::of_request(&self.json_parameter("filters")?, supported).map_err(invalid)
     }
 
     /// A parameter in Unix seconds, with an optional fraction. Zero is none.
-    fn time(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
+    fn time_parameter(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
         let parse = |text| {
             docker_compat::filters::time(text, crate::clock::wall())
                 .ok_or_else(|| invalid(format!("invalid {name} {text:?}: use Unix seconds")))
         };
-        Ok(self.text(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
+        Ok(self.parameter(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
     }
 
     /// This node's containers.
@@ -173,10 +173,13 @@ impl Call {
         docker::containers::list(self.context(), view)
     }
 
-    async fn container(&self, word: &str) -> Outcome<Object> {
+    async fn container(&self, name_or_id: &str) -> Outcome<Object> {
         let pods = self.containers(&self.view().await?);
-        let found = docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), word).map_err(invalid)?;
-        found.map(|pod| Object(pod.clone())).ok_or_else(|| Failure(404, format!("No such container: {word}")))
+        let found =
+            docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), name_or_id).map_err(invalid)?;
+        found
+            .map(|pod| Object(pod.clone()))
+            .ok_or_else(|| Failure(404, format!("No such container: {name_or_id}")))
     }
 }
 
@@ -185,7 +188,7 @@ fn target<'a>(kind: &'static Kind, object: &'a Object) -> Target<'a> {
 }
 
 /// A JSON body. An empty one is an empty object.
-async fn body(request: Request<Incoming>) -> Outcome<Value> {
+async fn read_json(request: Request<Incoming>) -> Outcome<Value> {
     let bytes = http::body(request).await?;
     match serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }) {
         Ok(fields @ Value::Object(_)) => Ok(fields),
@@ -194,8 +197,8 @@ async fn body(request: Request<Incoming>) -> Outcome<Value> {
     }
 }
 
-/// Answers one request. Without a server, the error says why there is none.
-pub(crate) async fn answer(
+/// Handles one request. Without a server, the error says why there is none.
+pub(crate) async fn handle(
     server: Result<Arc<ApiServer>, ApiError>,
     sessions: Arc<Sessions>,
     user: Option<User>,
@@ -211,25 +214,27 @@ pub(crate) async fn answer(
                 entry.describe(&Attributes::url(&request.method().as_str().to_lowercase(), &path));
             }
 
+            request_span::record_user(&user);
             entry.user = Some(user.clone());
+
             let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
             let call =
                 Call { server, sessions, caller, query: Arc::new(Query::parse(request.uri().query())) };
             let outcome = Box::pin(route(&call, &path, request)).await;
-            entry.code =
-                Some(outcome.as_ref().map_or_else(|failure| failure.0, |answer| answer.status().as_u16()));
-
+            entry.code = Some(
+                outcome.as_ref().map_or_else(|failure| failure.0, |response| response.status().as_u16()),
+            );
             outcome
         }
     };
 
-    let mut answer =
+    let mut response =
         outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
     for (name, value) in [("api-version", VERSION), ("ostype", "linux"), ("docker-experimental", "false")] {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
 
-    answer
+    response
 }
 
 /// The segments of a path after its version.
@@ -263,15 +268,15 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         ("GET", ["info"]) => system::info(call).await,
         ("GET", ["events"]) => system::events(call),
         ("GET", ["system", "df"]) => system::disk_usage(call).await,
-        ("POST", ["auth"]) => images::login(call, body(request).await?).await,
+        ("POST", ["auth"]) => images::login(call, read_json(request).await?).await,
         ("POST", ["build"]) => build::run(call, request).await,
         ("POST", ["build", "prune"]) => build::prune(call).await,
-        ("POST", ["commit"]) => build::commit(call, body(request).await?).await,
+        ("POST", ["commit"]) => build::commit(call, read_json(request).await?).await,
         ("GET", ["containers", "json"]) => ok(&json!(containers::list(call).await?)),
-        ("POST", ["containers", "create"]) => lifecycle::create(call, body(request).await?).await,
+        ("POST", ["containers", "create"]) => lifecycle::create(call, read_json(request).await?).await,
         ("POST", ["containers", "prune"]) => lifecycle::prune(call).await,
-        (method, ["containers", word, verb @ ..]) => {
-            route_container(call, method, &call.container(word).await?, verb, request).await
+        (method, ["containers", name_or_id, verb @ ..]) => {
+            route_container(call, method, &call.container(name_or_id).await?, verb, request).await
         }
         ("POST", ["exec", id, "start"]) => exec::start(call, id, request).await,
         ("POST", ["exec", id, "resize"]) => streams::resize(call, id),
@@ -279,7 +284,7 @@ async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
         (method, ["images", rest @ ..]) => images::route(call, method, rest, request).await,
         (method, ["networks", rest @ ..]) => networks::route(call, method, rest, request).await,
         (method, ["volumes", rest @ ..]) => volumes::route(call, method, rest, request).await,
-        (_, [first, ..]) if ABSENT.contains(first) => Err(unsupported(&format!("/{first}"))),
+        (_, [first, ..]) if UNSUPPORTED_PREFIXES.contains(first) => Err(unsupported(&format!("/{first}"))),
         _ => Err(no_route()),
     }
 }
@@ -303,12 +308,12 @@ async fn route_container(
         ("GET", ["logs"]) => streams::logs(call, pod).await,
         ("POST", ["attach"]) => streams::attach(call, pod, request),
         ("POST", ["resize"]) => streams::resize(call, &api::containers::id(&pod.0)),
-        ("POST", ["exec"]) => exec::create(call, pod, body(request).await?),
+        ("POST", ["exec"]) => exec::create(call, pod, read_json(request).await?),
         ("GET" | "HEAD", ["archive"]) => archive::read(call, pod, method == "GET").await,
         ("PUT", ["archive"]) => archive::write(call, pod, request).await,
         ("POST", ["wait"]) => lifecycle::wait(call, pod),
         ("POST", ["rename"]) => {
-            call.container_api().rename(pod.name(), call.text("name").unwrap_or("")).await?;
+            call.container_api().rename(pod.name(), call.parameter("name").unwrap_or("")).await?;
             empty(204)
         }
         ("POST", [verb @ ("start" | "stop" | "restart" | "kill" | "pause" | "unpause")]) => {

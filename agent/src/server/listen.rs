@@ -29,32 +29,32 @@ use tracing::{debug, info};
 use super::certificates::{Authenticated, Certificates};
 use super::http::Answer;
 use super::store_stream::protocol;
-use super::{ApiServer, User, serve_store_stream};
+use super::{ApiServer, User, request_span, serve_store_stream};
 use crate::clock::{self, spawn};
 use crate::identity::credential::Credential;
 use crate::store::Store;
 use closable::Closable;
 
 /// Timeout of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number and the lifetime of unauthenticated connections. None of their requests takes long.
 const MAX_UNAUTHENTICATED: usize = 1024;
 const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
 /// The same for the registry, whose clients present no certificates.
-const REGISTRY_CLIENTS: usize = 2048;
-const LONGEST_TRANSFER: Duration = Duration::from_secs(24 * 3600);
+const MAX_REGISTRY_CLIENTS: usize = 2048;
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How long a connection may stay open without a request in flight. (Go's clients give up theirs after 90 s.)
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Idle time before a keep-alive probe, and the time allowed for its response.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a connection outlives its credential, so that a request that revokes it gets its response.
-const LAST_RESPONSES: Duration = Duration::from_secs(1);
+const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 /// Delay after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Attempts to claim the socket, and the delay between them. An agent that was just stopped takes a moment to exit.
-const CLAIMS: u32 = 40;
-const CLAIM_PAUSE: Duration = Duration::from_millis(50);
+const CLAIM_ATTEMPTS: u32 = 40;
+const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Listening failed.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +86,10 @@ pub struct ListenerOptions {
     /// Holds the records of client certificates.
     credentials: Store,
     /// If set, store streams are served too.
-    store: Option<Arc<ApiServer>>,
+    store_server: Option<Arc<ApiServer>>,
     /// The number and the lifetime of connections without a client certificate.
     max_unauthenticated: usize,
-    stranger_time: Duration,
+    unauthenticated_lifetime: Duration,
 }
 
 impl ListenerOptions {
@@ -97,9 +97,9 @@ impl ListenerOptions {
         ListenerOptions {
             handler,
             credentials: store.cluster.store.clone(),
-            store: Some(store),
+            store_server: Some(store),
             max_unauthenticated: MAX_UNAUTHENTICATED,
-            stranger_time: UNAUTHENTICATED_LIFETIME,
+            unauthenticated_lifetime: UNAUTHENTICATED_LIFETIME,
         }
     }
 
@@ -108,9 +108,9 @@ impl ListenerOptions {
         ListenerOptions {
             handler,
             credentials,
-            store: None,
-            max_unauthenticated: REGISTRY_CLIENTS,
-            stranger_time: LONGEST_TRANSFER,
+            store_server: None,
+            max_unauthenticated: MAX_REGISTRY_CLIENTS,
+            unauthenticated_lifetime: MAX_TRANSFER_TIME,
         }
     }
 }
@@ -147,9 +147,9 @@ struct Session {
     slot: Option<Box<dyn Send>>,
     requests: Requests,
     /// How long it may have no request in flight.
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// How long its client may leave a response unread.
-    unread: Option<Duration>,
+    unread_timeout: Option<Duration>,
 }
 
 impl Default for Session {
@@ -159,8 +159,8 @@ impl Default for Session {
             connection: Connection::default(),
             slot: None,
             requests: Requests::default(),
-            idle: are_limited().then_some(IDLE),
-            unread: None,
+            idle_timeout: are_limited().then_some(IDLE_TIMEOUT),
+            unread_timeout: None,
         }
     }
 }
@@ -180,78 +180,89 @@ pub fn https(
     let failed = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
     let certificates = Certificates::of(ca_certificate).map_err(|error| failed(&error))?;
     let acceptor = TlsAcceptor::from(Arc::new(
-        tls(&certificates, credential, options.store.is_some()).map_err(|error| failed(&error))?,
+        tls_config(&certificates, credential, options.store_server.is_some())
+            .map_err(|error| failed(&error))?,
     ));
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
-    let max_unauthenticated = Arc::new(Semaphore::new(options.max_unauthenticated));
+    let slots = Arc::new(Semaphore::new(options.max_unauthenticated));
     let clients = Clients::default();
     spawn(async move {
         loop {
             let Ok((stream, peer)) = listener.accept().await else {
                 // Out of descriptors: others must end first.
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
 
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
 
-            let unread = (options.store.is_none() && are_limited()).then_some(UNREAD);
+            let unread = (options.store_server.is_none() && are_limited()).then_some(UNREAD);
             if let Some(unread) = unread {
                 let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread.as_millis() as u32));
             }
 
             // Without shedding, a wait for a slot here would hold up clients that have a certificate.
-            let slot = if are_limited() { clients.slot(&max_unauthenticated, peer.ip()).await } else { None };
+            let slot = if are_limited() { clients.slot(&slots, peer.ip()).await } else { None };
             if are_limited() && slot.is_none() {
                 debug!(%peer, "too many unauthenticated connections");
                 continue;
             }
 
             let (stream, entry) = clients.track(stream, peer.ip());
-            let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
+            let mut session =
+                Session { requests: stream.requests(), unread_timeout: unread, ..Session::default() };
 
-            let max_unauthenticated = max_unauthenticated.clone();
+            let slots = slots.clone();
             let acceptor = acceptor.clone();
             let certificates = certificates.clone();
             let options = options.clone();
             spawn(async move {
-                let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
+                let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
-                        let mut proved = proved(&stream, &certificates);
-                        if let Some(claimed) = proved.take() {
-                            let subject = claimed.subject();
-                            proved = claimed.confirmed(&options.credentials).await;
+                        let mut identity = authenticate_peer(&stream, &certificates);
+                        if let Some(unconfirmed) = identity.take() {
+                            let subject = unconfirmed.subject();
+                            identity = unconfirmed.confirm(&options.credentials).await;
                             let connection = &mut session.connection;
-                            connection.rejected = proved.is_none().then(|| Arc::new(subject));
+                            connection.rejected = identity.is_none().then(|| Arc::new(subject));
                             connection.is_unconfirmed =
-                                proved.is_none() && options.credentials.leader().is_none();
+                                identity.is_none() && options.credentials.leader().is_none();
                         }
 
-                        let slot = slot.or_else(|| max_unauthenticated.try_acquire_owned().ok());
-                        if proved.is_none() && slot.is_none() {
+                        let slot = slot.or_else(|| slots.try_acquire_owned().ok());
+                        if identity.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");
                         }
 
                         // A client with a certificate needs no slot after the handshake, and is never shed.
-                        session.slot = proved.is_none().then_some(Box::new((slot, entry)));
+                        session.slot = identity.is_none().then_some(Box::new((slot, entry)));
 
                         let tls = stream.get_ref().1;
                         session.connection.peer = Some(peer.ip());
                         session.connection.has_certificate = tls.peer_certificates().is_some();
 
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
-                        let stream = Closable::until(stream, lapse(proved.clone(), options.credentials));
-                        match options.store.filter(|_| is_store_stream) {
-                            Some(server) => {
-                                let user = proved.map(|proved| proved.user);
+                        let stream = Closable::until(
+                            stream,
+                            until_credential_lapses(identity.clone(), options.credentials),
+                        );
+                        match options.store_server {
+                            Some(server) if is_store_stream => {
+                                let user = identity.map(|identity| identity.user);
                                 serve_store_stream(&server, user, session.connection, stream).await
                             }
-                            None => {
-                                serve_proved(stream, proved, options.handler, options.stranger_time, session)
-                                    .await
+                            _ => {
+                                serve_tls(
+                                    stream,
+                                    identity,
+                                    options.handler,
+                                    options.unauthenticated_lifetime,
+                                    session,
+                                )
+                                .await
                             }
                         }
                     }
@@ -274,20 +285,20 @@ fn enable_keep_alive(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::TcpKeepCount, &4);
 }
 
-fn proved<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
+fn authenticate_peer<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
     let chain = stream.get_ref().1.peer_certificates()?;
-    certificates.prove(chain, clock::agreed())
+    certificates.authenticate(chain, clock::agreed())
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
-async fn lapse(proved: Option<Authenticated>, credentials: Store) {
-    let Some(proved) = proved else { return std::future::pending().await };
-    proved.until_invalid(&credentials).await;
-    tokio::time::sleep(LAST_RESPONSES).await;
-    debug!(user = proved.user.name, "closed a connection because its certificate expired or was revoked");
+async fn until_credential_lapses(identity: Option<Authenticated>, credentials: Store) {
+    let Some(identity) = identity else { return std::future::pending().await };
+    identity.until_invalid(&credentials).await;
+    tokio::time::sleep(REVOCATION_GRACE).await;
+    debug!(user = identity.user.name, "closed a connection because its certificate expired or was revoked");
 }
 
-fn tls(
+fn tls_config(
     certificates: &Certificates,
     credential: &Credential,
     with_store: bool,
@@ -298,7 +309,9 @@ fn tls(
         .with_client_cert_verifier(Arc::new(certificates.clone()))
         .with_cert_resolver(Arc::new(credential.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.alpn_protocols.extend(with_store.then(|| protocol::ALPN.to_vec()));
+    if with_store {
+        config.alpn_protocols.push(protocol::ALPN.to_vec());
+    }
 
     Ok(config)
 }
@@ -308,10 +321,10 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
     let path = socket.with_extension("lock");
     let failed = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
-    for _ in 0..CLAIMS {
+    for _ in 0..CLAIM_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
-            Err(TryLockError::WouldBlock) => tokio::time::sleep(CLAIM_PAUSE).await,
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(CLAIM_RETRY_DELAY).await,
             Err(TryLockError::Error(cause)) => return Err(failed(cause)),
         }
     }
@@ -329,12 +342,12 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
     spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
 
-            let root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
-            spawn(serve(stream, move || root.then(User::root), handler.clone(), Session::default()));
+            let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
+            spawn(serve(stream, move || is_root.then(User::root), handler.clone(), Session::default()));
         }
     });
 
@@ -342,40 +355,40 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
 }
 
 /// Serves authenticated clients without a time limit, and others for a limited time.
-async fn serve_proved<S>(
+async fn serve_tls<S>(
     stream: S,
-    proved: Option<Authenticated>,
+    identity: Option<Authenticated>,
     handler: Handler,
-    max_unauthenticated: Duration,
+    lifetime: Duration,
     mut session: Session,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let is_stranger = proved.is_none();
+    let is_unauthenticated = identity.is_none();
     let slot = session.slot.take();
     let authenticated = session.connection.authenticated.clone();
     let expired = async move {
-        if !is_stranger || tokio::time::timeout(max_unauthenticated, authenticated.notified()).await.is_ok() {
+        if !is_unauthenticated || tokio::time::timeout(lifetime, authenticated.notified()).await.is_ok() {
             drop(slot);
             std::future::pending::<()>().await;
         }
     };
 
     tokio::select! {
-        () = serve(stream, move || proved.as_ref()?.current_user(), handler, session) => {}
+        () = serve(stream, move || identity.as_ref()?.current_user(), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
         () = expired => {}
     }
 }
 
-/// Answers requests, checking their user at each. Closes the connection once it has had no request in flight for
+/// Handles requests, checking their user at each. Closes the connection once it has had no request in flight for
 /// the session's idle time, or at most three times as long.
 async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, session: Session)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Session { connection, requests, idle, unread, .. } = session;
-    let is_known = user().is_some();
+    let Session { connection, requests, idle_timeout: idle, unread_timeout: unread, .. } = session;
+    let is_authenticated = user().is_some();
     let mut is_closing = false;
     let mut seen = 0;
 
@@ -383,12 +396,13 @@ where
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
         let in_flight = counted.begin();
-        let answer = handler(user(), request);
-        async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
+        let span = request_span::new(&request);
+        let response = request_span::run(span, handler(user(), request));
+        async move { Ok::<_, Infallible>(in_flight.until_end_of(response.await)) }
     });
 
     let mut builder = Builder::new(Streams { unread });
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -404,7 +418,7 @@ where
             Err(_) if requests.was_busy(&mut seen) => {}
             Err(_) if !std::mem::replace(&mut is_closing, true) => connection.as_mut().graceful_shutdown(),
             // The end of a response may still be buffered for a client that has paused.
-            Err(_) if is_known => {}
+            Err(_) if is_authenticated => {}
             Err(_) => return debug!("closed an idle connection"),
         }
     }

@@ -2,6 +2,7 @@
 
 use api::errors::ApiError;
 use api::kinds::{Kind, METRICS, REVIEWS};
+use percent_encoding::percent_decode_str;
 
 use crate::monitor::Report;
 
@@ -64,22 +65,24 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
         ["skein", "v1", rest @ ..] => Ok(Route::Own(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),
-        ["api", version, rest @ ..] => resource("", version, rest, kinds),
-        ["apis", group, version, rest @ ..] => resource(group, version, rest, kinds),
+        ["api", version, rest @ ..] => parse_resource("", version, rest, kinds),
+        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest, kinds),
         _ => Err(ApiError::NoSuchPath),
     }
 }
 
-fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
+fn parse_resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
-    let (within, plural) = match rest {
+    let (review_namespace, plural) = match rest {
         ["namespaces", namespace, plural] => (Some(*namespace), *plural),
         [plural] => (None, *plural),
         _ => (None, ""),
     };
 
-    if let Some(kind) = reviews.find(|kind| kind.plural == plural && kind.namespaced == within.is_some()) {
-        return Ok(Route::Review(kind, within.unwrap_or("").into()));
+    if let Some(kind) =
+        reviews.find(|kind| kind.plural == plural && kind.namespaced == review_namespace.is_some())
+    {
+        return Ok(Route::Review(kind, review_namespace.unwrap_or("").into()));
     }
 
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
@@ -132,26 +135,7 @@ pub fn is_in_builtin_group(path: &str) -> bool {
 
 /// Percent-decoding (RFC 3986); a broken escape is kept as it is.
 pub(super) fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        let code = tail
-            .get(..2)
-            .and_then(|pair| std::str::from_utf8(pair).ok())
-            .and_then(|pair| u8::from_str_radix(pair, 16).ok());
-        match (first, code) {
-            (b'%', Some(code)) => {
-                bytes.push(code);
-                rest = &tail[2..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Parameters of a query, decoded, in order.
@@ -202,11 +186,17 @@ mod tests {
     use super::*;
 
     /// Kind, namespace, name and subresource, `-` for what is absent.
-    fn named(path: &str) -> String {
+    fn describe(path: &str) -> String {
         let text = |part: Option<String>| part.unwrap_or_else(|| "-".into());
         match parse(path, &Kind::by_path) {
-            Ok(Route::Resource(r)) => {
-                format!("{} {} {} {}", r.kind.kind, text(r.namespace), text(r.name), text(r.subresource))
+            Ok(Route::Resource(resource)) => {
+                format!(
+                    "{} {} {} {}",
+                    resource.kind.kind,
+                    text(resource.namespace),
+                    text(resource.name),
+                    text(resource.subresource)
+                )
             }
             _ => "nothing".into(),
         }
@@ -214,12 +204,12 @@ mod tests {
 
     #[test]
     fn paths_name_collections_objects_and_subresources() {
-        assert_eq!(named("/api/v1/pods"), "Pod - - -");
-        assert_eq!(named("/api/v1/namespaces/a/pods/b/log"), "Pod a b log");
-        assert_eq!(named("/api/v1/namespaces/a/pods/b:80/proxy/c/log"), "Pod a b:80 proxy");
-        assert_eq!(named("/api/v1/namespaces/a"), "Namespace - a -");
-        assert_eq!(named("/api/v1/namespaces/a/status"), "Namespace - a status");
-        assert_eq!(named("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
+        assert_eq!(describe("/api/v1/pods"), "Pod - - -");
+        assert_eq!(describe("/api/v1/namespaces/a/pods/b/log"), "Pod a b log");
+        assert_eq!(describe("/api/v1/namespaces/a/pods/b:80/proxy/c/log"), "Pod a b:80 proxy");
+        assert_eq!(describe("/api/v1/namespaces/a"), "Namespace - a -");
+        assert_eq!(describe("/api/v1/namespaces/a/status"), "Namespace - a status");
+        assert_eq!(describe("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
 
         for bad in [
             "/api/v1/namespaces/a/nodes",
@@ -228,8 +218,16 @@ mod tests {
             "/apis/x/v1/things",
             "/",
         ] {
-            assert_eq!(named(bad), "nothing", "{bad}");
+            assert_eq!(describe(bad), "nothing", "{bad}");
         }
+    }
+
+    #[test]
+    fn an_escape_needs_two_hex_digits() {
+        for text in ["%+1", "%-1", "%1", "%"] {
+            assert_eq!(unescape(text), text);
+        }
+        assert_eq!(unescape("%41%2f%C3%A9"), "A/é");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! They are derived from the parsed route that the handler also receives, so both read a request the same way.
 
 use api::selector::FieldSelector;
+use api::skein_v1::Endpoint;
 use hyper::Method;
 
 use super::aggregation::Remote;
@@ -11,12 +12,12 @@ use crate::access::Attributes;
 use crate::monitor::Report;
 use crate::objects::references::USER_KINDS;
 
-const OWN: &str = "skein.dev";
+const SKEIN_GROUP: &str = "skein.dev";
 const CLAIMS: &str = "persistentvolumeclaims";
 
 /// What the store stream requires.
 pub fn store_stream() -> Attributes<'static> {
-    Attributes::resource("create", OWN, "storestreams")
+    Attributes::resource("create", SKEIN_GROUP, "storestreams")
 }
 
 /// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
@@ -39,12 +40,12 @@ pub struct Asked {
     /// Extension servers take any value of `watch` but `false` and `0` as true.
     is_remote_watch: bool,
     /// The only name that a list's field selector admits.
-    selected: String,
+    selected_name: String,
 }
 
 impl Asked {
     pub fn new(method: &Method, path: &str, route: Option<&Route>, query: &Query) -> Asked {
-        let selected = match (route, query.get("fieldSelector")) {
+        let selector = match (route, query.get("fieldSelector")) {
             (Some(Route::Resource(resource)), Some(text)) => FieldSelector::parse(resource.kind, text).ok(),
             _ => None,
         };
@@ -56,7 +57,11 @@ impl Asked {
             is_remote_watch: query
                 .all("watch")
                 .any(|value| value != "0" && !value.eq_ignore_ascii_case("false")),
-            selected: selected.as_ref().and_then(|fields| fields.wants("metadata.name")).unwrap_or("").into(),
+            selected_name: selector
+                .as_ref()
+                .and_then(|fields| fields.wants("metadata.name"))
+                .unwrap_or("")
+                .into(),
         }
     }
 
@@ -74,7 +79,7 @@ impl Asked {
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
-            Some(Route::Own(rest)) => self.of_own_route(rest),
+            Some(Route::Own(rest)) => self.of_skein_route(rest),
             Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => vec![self.of_remote(remote)],
             None
             | Some(
@@ -96,11 +101,11 @@ impl Asked {
 
     /// The verb and resource for metrics. They come from fixed tables, whatever the client sends.
     pub fn labels(&self, route: Option<&Route>) -> [String; 2] {
-        match self.permissions(route).first().filter(|wanted| wanted.path.is_none()) {
-            Some(wanted) if matches!(route, Some(Route::Aggregated(_))) => {
-                [wanted.verb.into(), "aggregated".into()]
+        match self.permissions(route).first().filter(|permission| permission.path.is_none()) {
+            Some(permission) if matches!(route, Some(Route::Aggregated(_))) => {
+                [permission.verb.into(), "aggregated".into()]
             }
-            Some(wanted) => [wanted.verb.into(), wanted.full_resource()],
+            Some(permission) => [permission.verb.into(), permission.full_resource()],
             None => [self.verb().into(), String::new()],
         }
     }
@@ -122,15 +127,18 @@ impl Asked {
         let (verb, name) = match (self.verb(), resource.name.as_deref(), subresource) {
             // A WebSocket starts with GET, which must not let a reader run commands.
             ("get", Some(name), "exec" | "attach" | "portforward") => ("create", name),
-            ("get", name, "") if self.is_watch => ("watch", name.unwrap_or(&self.selected)),
-            ("get", None, _) => ("list", self.selected.as_str()),
+            ("get", name, "") if self.is_watch => ("watch", name.unwrap_or(&self.selected_name)),
+            ("get", None, _) => ("list", self.selected_name.as_str()),
             ("delete", None, _) => ("deletecollection", ""),
             (verb, name, _) => (verb, name.unwrap_or("")),
         };
 
         // A binding in a namespace also applies to the Namespace object.
-        let own = resource.name.as_deref().filter(|_| resource.kind.id() == api::typed::Namespace::ID);
-        let namespace = resource.namespace.as_deref().or(own).unwrap_or("");
+        let namespace = match &resource.namespace {
+            Some(namespace) => namespace,
+            None if resource.kind.id() == api::typed::Namespace::ID => resource.name.as_deref().unwrap_or(""),
+            None => "",
+        };
 
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
     }
@@ -143,132 +151,172 @@ impl Asked {
             (verb, _) => verb,
         };
 
-        let whole = Attributes::resource(verb, &remote.group, &remote.resource)
+        let attributes = Attributes::resource(verb, &remote.group, &remote.resource)
             .named(&remote.namespace, &remote.name);
-        Attributes { subresource: &remote.subresource, ..whole }
+        Attributes { subresource: &remote.subresource, ..attributes }
     }
 
-    /// A route that is missing here requires every permission.
-    fn of_own_route<'a>(&'a self, rest: &'a str) -> Vec<Attributes<'a>> {
-        let verb = self.verb();
-        let own = |verb, resource| Attributes::resource(verb, OWN, resource);
-        let core =
-            |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
-        let parts: Vec<&str> = rest.split('/').collect();
-
-        vec![match (verb, parts.as_slice()) {
-            ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
-            ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
-            // The result names pods, volumes and images of all namespaces.
-            ("get", ["failover"]) => {
-                let lists = ["nodes", "pods", "persistentvolumes"].map(|kind| core("list", kind, "", ""));
-                return [own(verb, "cluster/status"), own("list", "images")]
-                    .into_iter()
-                    .chain(lists)
-                    .collect();
-            }
-            ("create", ["containers", namespace, name, "connect" | "disconnect"]) => {
-                core("patch", "pods", namespace, name)
-            }
-            ("create", ["volumes", namespace]) => core(verb, CLAIMS, namespace, ""),
-            ("get", ["volumes", namespace, name]) => core(verb, CLAIMS, namespace, name),
-            ("create", ["networks"]) => own(verb, "networks"),
-            ("get", ["networks", "inspect"]) => {
-                return vec![own("list", "networks"), core("list", "pods", "", "")];
-            }
-            // The handlers of these removals and prunes also require `delete` on each object.
-            ("delete", ["volumes", namespace, name]) => {
-                return with_users(&[core("get", CLAIMS, namespace, name)], namespace);
-            }
-            ("get", ["volumes", namespace]) | ("create", ["prune", "volumes", namespace]) => {
-                return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
-            }
-            ("get" | "delete", ["networks"]) | ("create", ["prune", "networks"]) => own("list", "networks"),
-            ("create", ["prune", "containers", namespace]) => core("list", "pods", namespace, ""),
-            ("create", ["prune", "images"]) => {
-                return with_users(&[own("list", "images"), own("delete", "images")], "");
-            }
-            ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
-            // These start pods or send packets.
-            ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {
-                own("create", "cluster/checks")
-            }
-            ("get" | "update", ["api-address"]) => own(verb, "cluster/apiaddress"),
-            ("get" | "update", ["encryption"]) => own(verb, "cluster/encryption"),
-            ("update", ["voters"]) => own(verb, "cluster/voters"),
-            ("update", ["timeout-factor"]) => own(verb, "cluster/timeout-factor"),
-            ("get" | "update", ["rebalancing"]) | ("get" | "create", ["rebalance"]) => {
-                own(verb, "cluster/rebalancing")
-            }
-            ("create", ["recover"] | ["nodes", "confirm-dead"]) => own(verb, "cluster/recovery"),
-            // Not `get`: a role that may read everything must not download the cluster's whole state.
-            ("get", ["backup"]) => own("create", "cluster/backups"),
-            ("get" | "update", ["backups"]) => own(verb, "cluster/backupschedule"),
-            ("get", ["backup-status"] | ["backup-sets"]) => own("list", "backups"),
-            ("create", ["backup-sets"]) => own(verb, "backups"),
-            ("get" | "delete", ["backup-sets", id]) => own(verb, "backups").named("", id),
-            // Whoever chooses the repository gets all data and keys.
-            ("update" | "delete", ["backup-settings"]) => Attributes::everything(),
-            ("create", ["volume-restores"]) => own(verb, "backups/restore"),
-            ("get", ["drills"]) => own("list", "drills"),
-            ("create" | "delete", ["drills"]) => own(verb, "drills"),
-            ("delete", ["drills", name]) => own(verb, "drills").named("", name),
-            ("update", ["drill-settings"]) => own(verb, "cluster/drillsettings"),
-            ("get", ["volume-moves"]) => own("list", "volumemoves"),
-            ("create", ["volume-moves"]) => own(verb, "volumemoves"),
-            ("get" | "delete", ["volume-moves", id]) => own(verb, "volumemoves").named("", id),
-            ("create", ["tokens"]) => own(verb, "cluster/jointokens"),
-            ("create", ["users"]) => own(verb, "users"),
-            ("update", ["users", name]) => own(verb, "users").named("", name),
-            // Whoever holds the credential acts as that user.
-            ("create", ["users", name, "credentials"]) => {
-                let issue = own(verb, "users/credentials").named("", name);
-                return vec![issue, core("impersonate", "users", "", name)];
-            }
-            ("get", ["credentials"]) => own("list", "credentials"),
-            ("delete", ["credentials", id]) => own(verb, "credentials").named("", id),
-            ("update", ["repositories", ..]) => own(verb, "repositories"),
-            ("create" | "delete", ["images"]) | ("get", ["images", "inspect" | "mirrors"]) => {
-                own(verb, "images")
-            }
-            ("get", ["images", "save"]) => own("create", "images/save"),
-            ("create", ["images", "tag"]) => own(verb, "images/tag"),
-            ("create", ["images", "pull"]) => own(verb, "images/pull"),
-            ("create", ["images", "push"]) => own(verb, "images/push"),
-            ("create", ["images", "login"]) => own(verb, "images/login"),
-            ("delete", ["build-cache"]) => own(verb, "images/buildcache"),
-            ("get", ["nodes", _, "last-copies"]) => own("list", "images"),
-            ("create", ["nodes", _, "copy-images"]) => own("update", "images"),
-            ("get", ["nodes", name, "usage"]) => core(verb, "nodes/stats", "", name),
-            ("delete", ["nodes", name]) => core(verb, "nodes", "", name),
-            // The handler also requires `create` on the claims of new volumes.
-            ("create", ["containers", namespace]) => core(verb, "pods", namespace, ""),
-            ("get", ["containers", namespace, name]) => core(verb, "pods", namespace, name),
-            ("create", ["containers", namespace, name, "rename"]) => core("patch", "pods", namespace, name),
-            ("get", ["containers", namespace, name, "usage"]) => core(verb, "pods", namespace, name),
-            ("get", ["containers", namespace, name, "changes"]) | ("create", ["exec", namespace, name]) => {
-                core("create", "pods/exec", namespace, name)
-            }
-            ("create", ["containers", namespace, name, "commit"]) => {
-                return vec![core(verb, "pods/exec", namespace, name), own(verb, "images")];
-            }
-            (
-                "create",
-                ["containers", namespace, name, "start" | "stop" | "restart" | "kill" | "pause" | "unpause"],
-            ) => core("patch", "pods", namespace, name),
-            ("get", ["container-events"]) => core("watch", "pods", "", ""),
-            ("get", ["container-events", namespace]) => core("watch", "pods", namespace, ""),
-            ("get", ["deleted-pods", namespace]) => core(verb, "pods/log", namespace, ""),
-            ("get", ["deleted-pods", namespace, name] | ["deleted-pods", namespace, name, "log"]) => {
-                core(verb, "pods/log", namespace, name)
-            }
-            ("create", ["copy", namespace, name]) => core(verb, "pods/exec", namespace, name),
-            ("create", ["logs", namespace, name]) => core("get", "pods/log", namespace, name),
-            ("create", ["attach", namespace, name]) => core(verb, "pods/attach", namespace, name),
-            ("create", ["port-forward", namespace, name]) => core(verb, "pods/portforward", namespace, name),
-            _ => Attributes::everything(),
-        }]
+    /// A request that matches no endpoint requires every permission.
+    fn of_skein_route<'a>(&self, route: &'a str) -> Vec<Attributes<'a>> {
+        // HEAD is authorized as GET, although no endpoint serves it.
+        let method = if self.method == Method::HEAD { Method::GET } else { self.method.clone() };
+        match Endpoint::parse(&method, route) {
+            Some(endpoint) => of_endpoint(endpoint),
+            None => vec![Attributes::everything()],
+        }
     }
+}
+
+fn of_endpoint<'a>(endpoint: Endpoint<'a>) -> Vec<Attributes<'a>> {
+    let skein = |verb, resource| Attributes::resource(verb, SKEIN_GROUP, resource);
+    let core =
+        |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
+
+    vec![match endpoint {
+        Endpoint::CheckUnjoined
+        | Endpoint::Init
+        | Endpoint::Join
+        | Endpoint::RestoreSnapshot
+        | Endpoint::RestoreBackup => Attributes::everything(),
+        // The router also restricts these to root on the agent's socket.
+        Endpoint::Kubeconfig
+        | Endpoint::CreateAdminCredential
+        | Endpoint::CreateRecoveryKey
+        | Endpoint::Unlock
+        | Endpoint::Build
+        | Endpoint::PlanBuild
+        | Endpoint::SearchBackups => Attributes::everything(),
+
+        Endpoint::ClusterStatus | Endpoint::History => skein("get", "cluster/status"),
+        // The result names pods, volumes and images of all namespaces.
+        Endpoint::Failover => {
+            return vec![
+                skein("get", "cluster/status"),
+                skein("list", "images"),
+                core("list", "nodes", "", ""),
+                core("list", "pods", "", ""),
+                core("list", "persistentvolumes", "", ""),
+            ];
+        }
+        // These start pods or send packets.
+        Endpoint::Doctor | Endpoint::CheckNetwork | Endpoint::Locate(_) => skein("create", "cluster/checks"),
+        Endpoint::Subnets => skein("get", "cluster/network"),
+        Endpoint::CreateJoinToken => skein("create", "cluster/jointokens"),
+        Endpoint::SetVoters => skein("update", "cluster/voters"),
+        Endpoint::SetTimeoutFactor => skein("update", "cluster/timeout-factor"),
+        Endpoint::GetApiAddress => skein("get", "cluster/apiaddress"),
+        Endpoint::SetApiAddress => skein("update", "cluster/apiaddress"),
+        Endpoint::GetEncryption => skein("get", "cluster/encryption"),
+        Endpoint::SetEncryption => skein("update", "cluster/encryption"),
+        Endpoint::GetRebalancing | Endpoint::PreviewRebalance => skein("get", "cluster/rebalancing"),
+        Endpoint::SetRebalancing => skein("update", "cluster/rebalancing"),
+        Endpoint::Rebalance => skein("create", "cluster/rebalancing"),
+        Endpoint::Recover | Endpoint::ConfirmDead => skein("create", "cluster/recovery"),
+
+        Endpoint::NodeUsage(name) => core("get", "nodes/stats", "", name),
+        Endpoint::LastCopies(_) => skein("list", "images"),
+        Endpoint::CopyImages(_) => skein("update", "images"),
+        Endpoint::RemoveNode(name) => core("delete", "nodes", "", name),
+
+        Endpoint::ListDrills => skein("list", "drills"),
+        Endpoint::StartDrill => skein("create", "drills"),
+        Endpoint::StopAllDrills => skein("delete", "drills"),
+        Endpoint::StopDrill(node) => skein("delete", "drills").named("", node),
+        Endpoint::SetDrillSettings => skein("update", "cluster/drillsettings"),
+
+        // Not `get`: a role that may read everything must not download the cluster's whole state.
+        Endpoint::DownloadSnapshot => skein("create", "cluster/backups"),
+        Endpoint::GetSnapshotSchedule => skein("get", "cluster/backupschedule"),
+        Endpoint::SetSnapshotSchedule => skein("update", "cluster/backupschedule"),
+        Endpoint::BackupStatus | Endpoint::ListBackups => skein("list", "backups"),
+        // Whoever chooses the repository gets all data and keys.
+        Endpoint::ConfigureBackups | Endpoint::DisableBackups => Attributes::everything(),
+        Endpoint::CreateBackup => skein("create", "backups"),
+        Endpoint::InspectBackup(id) => skein("get", "backups").named("", id),
+        Endpoint::RemoveBackup(id) => skein("delete", "backups").named("", id),
+        Endpoint::RestoreVolumes => skein("create", "backups/restore"),
+
+        // Whoever holds the credential acts as that user.
+        Endpoint::CreateUserCredential(user) => {
+            return vec![
+                skein("create", "users/credentials").named("", user),
+                core("impersonate", "users", "", user),
+            ];
+        }
+        Endpoint::ListCredentials => skein("list", "credentials"),
+        Endpoint::RevokeCredential(id) => skein("delete", "credentials").named("", id),
+        Endpoint::AddUser => skein("create", "users"),
+        Endpoint::SetPassword(user) => skein("update", "users").named("", user),
+
+        Endpoint::RegistryInfo => Attributes::url("get", "/skein/v1/registry"),
+        Endpoint::ShareRepository(_) => skein("update", "repositories"),
+        Endpoint::LoadImages => skein("create", "images"),
+        Endpoint::RemoveImage => skein("delete", "images"),
+        Endpoint::InspectImage | Endpoint::Mirrors => skein("get", "images"),
+        Endpoint::SaveImages => skein("create", "images/save"),
+        Endpoint::Login => skein("create", "images/login"),
+        Endpoint::PullImage => skein("create", "images/pull"),
+        Endpoint::PushImage => skein("create", "images/push"),
+        Endpoint::TagImage => skein("create", "images/tag"),
+        Endpoint::PruneBuildCache => skein("delete", "images/buildcache"),
+
+        // The handler also requires `create` on the claims of new volumes.
+        Endpoint::CreateContainer(namespace) => core("create", "pods", namespace, ""),
+        Endpoint::InspectContainer(namespace, pod) | Endpoint::ContainerUsage(namespace, pod) => {
+            core("get", "pods", namespace, pod)
+        }
+        Endpoint::CommitContainer(namespace, pod) => {
+            return vec![core("create", "pods/exec", namespace, pod), skein("create", "images")];
+        }
+        Endpoint::RenameContainer(namespace, pod)
+        | Endpoint::StartContainer(namespace, pod)
+        | Endpoint::StopContainer(namespace, pod)
+        | Endpoint::RestartContainer(namespace, pod)
+        | Endpoint::KillContainer(namespace, pod)
+        | Endpoint::PauseContainer(namespace, pod)
+        | Endpoint::UnpauseContainer(namespace, pod)
+        | Endpoint::ConnectContainer(namespace, pod)
+        | Endpoint::DisconnectContainer(namespace, pod) => core("patch", "pods", namespace, pod),
+        Endpoint::AllContainerEvents => core("watch", "pods", "", ""),
+        Endpoint::ContainerEvents(namespace) => core("watch", "pods", namespace, ""),
+
+        Endpoint::Exec(namespace, pod)
+        | Endpoint::CopyFiles(namespace, pod)
+        | Endpoint::ContainerChanges(namespace, pod) => core("create", "pods/exec", namespace, pod),
+        Endpoint::Attach(namespace, pod) => core("create", "pods/attach", namespace, pod),
+        Endpoint::PortForward(namespace, pod) => core("create", "pods/portforward", namespace, pod),
+        Endpoint::Logs(namespace, pod)
+        | Endpoint::DeletedPodsNamed(namespace, pod)
+        | Endpoint::DeletedPodLog(namespace, pod) => core("get", "pods/log", namespace, pod),
+        Endpoint::DeletedPods(namespace) => core("get", "pods/log", namespace, ""),
+
+        Endpoint::ListVolumes(namespace) => {
+            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+        }
+        Endpoint::CreateVolume(namespace) => core("create", CLAIMS, namespace, ""),
+        Endpoint::InspectVolume(namespace, claim) => core("get", CLAIMS, namespace, claim),
+        Endpoint::ListVolumeMoves => skein("list", "volumemoves"),
+        Endpoint::StartVolumeMove => skein("create", "volumemoves"),
+        Endpoint::GetVolumeMove(id) => skein("get", "volumemoves").named("", id),
+        Endpoint::CancelVolumeMove(id) => skein("delete", "volumemoves").named("", id),
+
+        Endpoint::ListNetworks => skein("list", "networks"),
+        Endpoint::CreateNetwork => skein("create", "networks"),
+        Endpoint::InspectNetwork => return vec![skein("list", "networks"), core("list", "pods", "", "")],
+
+        // The handlers of these removals and prunes also require `delete` on each object.
+        Endpoint::RemoveVolume(namespace, claim) => {
+            return with_users(&[core("get", CLAIMS, namespace, claim)], namespace);
+        }
+        Endpoint::PruneVolumes(namespace) => {
+            return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+        }
+        Endpoint::RemoveNetwork | Endpoint::PruneNetworks => skein("list", "networks"),
+        Endpoint::PruneContainers(namespace) => core("list", "pods", namespace, ""),
+        Endpoint::PruneImages => {
+            return with_users(&[skein("list", "images"), skein("delete", "images")], "");
+        }
+    }]
 }
 
 #[cfg(test)]
@@ -292,13 +340,16 @@ mod tests {
             ("GET /api/v1/namespaces?fieldSelector=metadata.name%3Da", "list namespaces  a"),
             ("POST /skein/v1/exec/a/b", "create pods/exec a b"),
             ("GET /skein/v1/unknown", "* *  "),
+            ("PATCH /skein/v1/cluster", "* *  "),
+            ("POST /skein/v1/containers/a/b/unknown", "* *  "),
+            ("HEAD /skein/v1/containers/a/b", "get pods a b"),
         ] {
             let (method, uri) = request.split_once(' ').unwrap();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let route = path::parse(path, &api::Kind::by_path).unwrap();
-            let asked = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
+            let info = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
 
-            let found = asked.permissions(Some(&route))[0];
+            let found = info.permissions(Some(&route))[0];
             assert_eq!(
                 format!("{} {} {} {}", found.verb, found.full_resource(), found.namespace, found.name),
                 expected

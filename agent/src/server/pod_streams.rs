@@ -32,7 +32,7 @@ use crate::pods::pods;
 pub use ending::splice;
 pub(crate) use exec::exec_or_attach;
 pub(crate) use forward::forward;
-pub(crate) use frames::{attach, copy, exec, forward as own_forward, log as own_log};
+pub(crate) use frames::{attach, copy, exec, forward as framed_forward, log as framed_log};
 pub use frames::{read_frame, write_frame};
 pub(crate) use logs::{Source, log, serve_log};
 
@@ -44,35 +44,39 @@ pub struct PodAccess {
 }
 
 /// Where a container is.
-pub(crate) struct Place {
+pub(crate) struct ContainerLocation {
     pub uid: String,
     pub container: String,
     node: String,
 }
 
 /// Finds a pod's container: the named one, or the only one.
-pub(crate) async fn place(
+pub(crate) async fn locate_container(
     objects: &Objects,
     namespace: &str,
     name: &str,
     container: Option<&str>,
-) -> Result<Place, ApiError> {
-    let (pod, place) = find(objects, namespace, name).await?;
-    Ok(Place { container: choose(&pod, container)?, ..place })
+) -> Result<ContainerLocation, ApiError> {
+    let (pod, location) = locate_pod(objects, namespace, name).await?;
+    Ok(ContainerLocation { container: choose_container(&pod, container)?, ..location })
 }
 
 /// Finds a pod without selecting a container.
-async fn find(objects: &Objects, namespace: &str, name: &str) -> Result<(Object, Place), ApiError> {
-    find_in(objects, namespace, name, Freshness::Linearizable).await
+async fn locate_pod(
+    objects: &Objects,
+    namespace: &str,
+    name: &str,
+) -> Result<(Object, ContainerLocation), ApiError> {
+    locate_pod_at(objects, namespace, name, Freshness::Linearizable).await
 }
 
-/// Like [`find`], in a state of the given freshness.
-async fn find_in(
+/// Like [`locate_pod`], in a state of the given freshness.
+async fn locate_pod_at(
     objects: &Objects,
     namespace: &str,
     name: &str,
     freshness: Freshness,
-) -> Result<(Object, Place), ApiError> {
+) -> Result<(Object, ContainerLocation), ApiError> {
     let target = Target { kind: pods(), namespace, name };
     let pod = objects.get(target, freshness).await?;
 
@@ -81,22 +85,23 @@ async fn find_in(
         return Err(ApiError::BadRequest(format!("pod {name} does not have a host assigned")));
     }
 
-    let place = Place { uid: pod.uid().into(), container: String::new(), node };
-    Ok((pod, place))
+    let location = ContainerLocation { uid: pod.uid().into(), container: String::new(), node };
+    Ok((pod, location))
 }
 
-fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
+fn choose_container(pod: &Object, requested: Option<&str>) -> Result<String, ApiError> {
     let names: Vec<&str> = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
         .iter()
         .flat_map(|list| pod.list(list))
-        .filter_map(|c| c["name"].as_str())
+        .filter_map(|container| container["name"].as_str())
         .collect();
 
-    let main: Vec<&str> = pod.list("/spec/containers").iter().filter_map(|c| c["name"].as_str()).collect();
-    match (wanted, main.as_slice()) {
-        (Some(wanted), _) if names.contains(&wanted) => Ok(wanted.into()),
-        (Some(wanted), _) => {
-            Err(ApiError::BadRequest(format!("container {wanted} is not valid for pod {}", pod.name())))
+    let main: Vec<&str> =
+        pod.list("/spec/containers").iter().filter_map(|container| container["name"].as_str()).collect();
+    match (requested, main.as_slice()) {
+        (Some(requested), _) if names.contains(&requested) => Ok(requested.into()),
+        (Some(requested), _) => {
+            Err(ApiError::BadRequest(format!("container {requested} is not valid for pod {}", pod.name())))
         }
         (None, [only]) => Ok((*only).into()),
         (None, _) => Err(ApiError::BadRequest(format!(
@@ -107,14 +112,15 @@ fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
     }
 }
 
-pub(crate) fn node_of(roster: &Roster, place: &Place) -> Result<raft_store::NodeId, ApiError> {
-    let member = roster.by_name(&place.node);
+pub(crate) fn node_of(roster: &Roster, location: &ContainerLocation) -> Result<raft_store::NodeId, ApiError> {
+    let member = roster.by_name(&location.node);
     member.map(|member| member.node_id()).ok_or_else(|| {
-        ApiError::Unavailable(format!("node {} is no longer a member of the cluster", place.node))
+        ApiError::Unavailable(format!("node {} is no longer a member of the cluster", location.node))
     })
 }
 
-async fn check(receive: &mut RecvStream) -> Result<(), ApiError> {
+/// Reads the response with which the pod's node accepts or refuses a stream.
+async fn read_acceptance(receive: &mut RecvStream) -> Result<(), ApiError> {
     match wire::read_frame::<Response>(receive).await {
         Ok(Response::Done) => Ok(()),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),

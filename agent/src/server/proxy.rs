@@ -10,21 +10,21 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{
     ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+    HeaderValue, LOCATION, UPGRADE,
 };
 use hyper::{Method, Request, StatusCode, Uri, Version};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::http::{self, Reply};
 use super::path::Resource;
+use super::relay::relay;
 use crate::clock::spawn;
 use crate::objects::{Freshness, Objects, Target};
 use crate::pods::probing::tls;
 use crate::timing::DIAL_TIMEOUT;
-use links::Links;
+use links::LinkRewriter;
 
 /// Both directions of a connection, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -32,14 +32,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The target, written as `[SCHEME:]NAME[:PORT]`.
 #[derive(Debug, PartialEq)]
-struct Wanted<'a> {
+struct ProxyTarget<'a> {
     tls: bool,
     name: &'a str,
     port: &'a str,
 }
 
-impl Wanted<'_> {
-    fn parse(text: &str) -> Option<Wanted<'_>> {
+impl ProxyTarget<'_> {
+    fn parse(text: &str) -> Option<ProxyTarget<'_>> {
         let (scheme, name, port) = match text.split(':').collect::<Vec<_>>()[..] {
             [name] => ("", name, ""),
             [name, port] => ("", name, port),
@@ -47,108 +47,90 @@ impl Wanted<'_> {
             _ => return None,
         };
 
-        matches!(scheme, "" | "http" | "https").then_some(Wanted { tls: scheme == "https", name, port })
+        matches!(scheme, "" | "http" | "https").then_some(ProxyTarget { tls: scheme == "https", name, port })
     }
 }
 
 /// Any method, and everything below `/proxy`.
 pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request<Incoming>) -> Reply {
     let name = resource.name.as_deref().unwrap_or("");
-    let wanted = Wanted::parse(name).ok_or_else(|| {
+    let proxy_target = ProxyTarget::parse(name).ok_or_else(|| {
         ApiError::BadRequest(format!("\"{name}\" is not [SCHEME:]NAME[:PORT] with scheme http or https"))
     })?;
     let target = Target {
         kind: resource.kind,
         namespace: resource.namespace.as_deref().unwrap_or(""),
-        name: wanted.name,
+        name: proxy_target.name,
     };
 
     let object = objects.get(target, Freshness::Linearizable).await?;
-    let (host, port) = place(&object, wanted.port)?;
+    let (host, port) = address_and_port(&object, proxy_target.port)?;
 
-    if let Some(location) = with_slash(&request) {
-        let mut moved = http::plain(301, "");
-        moved.headers_mut().insert(LOCATION, location);
-        return Ok(moved);
+    if let Some(location) = slash_redirect(&request) {
+        let mut redirect = http::plain(301, "");
+        redirect.headers_mut().insert(LOCATION, location);
+        return Ok(redirect);
     }
 
     let connecting = tokio::time::timeout(DIAL_TIMEOUT.get(), TcpStream::connect((host, port))).await;
     let unavailable = |error: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("error trying to reach {host}:{port} of {name}: {error}"))
     };
-    let stream = connecting.map_err(|late| unavailable(&late))?.map_err(|error| unavailable(&error))?;
-    let stream: Box<dyn Stream> = if wanted.tls {
+    let stream = connecting.map_err(|elapsed| unavailable(&elapsed))?.map_err(|error| unavailable(&error))?;
+    let stream: Box<dyn Stream> = if proxy_target.tls {
         Box::new(tls::over(stream, host).await.map_err(|error| unavailable(&error))?)
     } else {
         Box::new(stream)
     };
 
-    let prefix = below(&mut request, host)?;
-    let upgrades = request.headers().contains_key(UPGRADE);
-    let ours = upgrades.then(|| hyper::upgrade::on(&mut request));
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| unavailable(&e))?;
-    spawn(async move {
-        let _ = connection.with_upgrades().await;
-    });
-
-    let mut answer = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
-    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
-        let theirs = hyper::upgrade::on(&mut answer);
-        spawn(async move {
-            if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
-                let mut ours = TokioIo::new(ours);
-                let mut theirs = TokioIo::new(theirs);
-                let _ = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await;
-            }
-        });
-    } else {
-        answer.headers_mut().remove(CONNECTION);
-        answer.headers_mut().remove(TRANSFER_ENCODING);
-    }
+    let prefix = rewrite_request(&mut request, host)?;
+    let mut response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
 
     // A redirect within the same server is rewritten to go through the proxy.
-    let moved =
-        answer.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
-    if let Some(Ok(moved)) = moved.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
-        answer.headers_mut().insert(LOCATION, moved);
+    let redirect =
+        response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
+    if let Some(Ok(redirect)) = redirect.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
+        response.headers_mut().insert(LOCATION, redirect);
     }
 
-    let (mut head, mut body) = answer.into_parts();
+    let (mut head, mut body) = response.into_parts();
     let is_page =
         head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
     let is_whole = head.status != StatusCode::PARTIAL_CONTENT && !head.headers.contains_key(CONTENT_ENCODING);
-    let mut links = (is_page && is_whole).then(|| Links::new(prefix));
+    let mut links = (is_page && is_whole).then(|| LinkRewriter::new(prefix));
     if links.is_some() {
         head.headers.remove(CONTENT_LENGTH);
     }
 
-    let (pieces, taken) = http::chunks(4);
-    let break_off = taken.breaker();
+    let (sender, chunks) = http::chunks(4);
+    let abort = chunks.abort_handle();
     spawn(async move {
         while let Some(frame) = body.frame().await {
-            let Ok(frame) = frame else { return break_off() };
+            let Ok(frame) = frame else { return abort() };
             let Ok(bytes) = frame.into_data() else { continue };
 
-            let bytes = links.as_mut().map_or(bytes.clone(), |links| links.rewrite(&bytes).into());
-            if pieces.send(bytes).await.is_err() {
+            let bytes = match &mut links {
+                Some(links) => links.rewrite(&bytes).into(),
+                None => bytes,
+            };
+            if sender.send(bytes).await.is_err() {
                 return;
             }
         }
 
         if let Some(links) = links {
-            let _ = pieces.send(links.finish().into()).await;
+            let _ = sender.send(links.finish().into()).await;
         }
     });
 
-    Ok(hyper::Response::from_parts(head, taken.boxed()))
+    Ok(hyper::Response::from_parts(head, chunks.boxed()))
 }
 
 /// Where to redirect a read of `.../proxy`, so that the page's relative links stay below the proxy.
-fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
+fn slash_redirect(request: &Request<Incoming>) -> Option<HeaderValue> {
     let path = request.uri().path();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    if !is_read || split(path).0 != path || request.headers().contains_key(UPGRADE) {
+    if !is_read || split_path(path).0 != path || request.headers().contains_key(UPGRADE) {
         return None;
     }
 
@@ -157,9 +139,9 @@ fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
 }
 
 /// Rewrites the request for the target server. Returns the proxy's path to that server.
-fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError> {
+fn rewrite_request(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError> {
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
-    let (prefix, path) = split(request.uri().path());
+    let (prefix, path) = split_path(request.uri().path());
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let uri: Uri = format!("/{path}{query}").parse().map_err(|error| bad(&error))?;
     let prefix = prefix.to_owned();
@@ -179,21 +161,21 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
         headers.remove(ACCEPT_ENCODING);
     }
 
-    for own in ["authorization", "keep-alive", "te", "proxy-connection"] {
-        headers.remove(HeaderName::from_static(own));
+    for name in ["authorization", "keep-alive", "te", "proxy-connection"] {
+        headers.remove(HeaderName::from_static(name));
     }
 
     Ok(prefix)
 }
 
 /// `/api/v1/namespaces/NS/KIND/NAME/proxy`, and what follows its slash.
-pub(super) fn split(path: &str) -> (&str, &str) {
+pub(super) fn split_path(path: &str) -> (&str, &str) {
     let slashes = path.match_indices('/').map(|(at, _)| at).nth(7);
     slashes.map_or((path, ""), |at| (&path[..at], &path[at + 1..]))
 }
 
 /// The address that serves, and its port: a number, the name of one, or the first.
-fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError> {
+fn address_and_port<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError> {
     let is_service = object.0["spec"]["ports"].is_array();
     let ports: Vec<&Value> = if is_service {
         object.list("/spec/ports").iter().collect()
@@ -202,8 +184,8 @@ fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError>
     };
 
     let field = if is_service { "port" } else { "containerPort" };
-    let named = ports.iter().find(|known| port.is_empty() || known["name"] == port);
-    let number = named.and_then(|known| known[field].as_u64()).or_else(|| port.parse().ok());
+    let named = ports.iter().find(|declared| port.is_empty() || declared["name"] == port);
+    let number = named.and_then(|declared| declared[field].as_u64()).or_else(|| port.parse().ok());
     let number = number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0);
 
     let address = if is_service { object.text("/spec/clusterIP") } else { object.text("/status/podIP") };
@@ -225,27 +207,27 @@ mod tests {
 
     #[test]
     fn names_and_paths_select_the_target() {
-        let wanted = |text| Wanted::parse(text).map(|wanted| (wanted.tls, wanted.name, wanted.port));
-        assert_eq!(wanted("a"), Some((false, "a", "")));
-        assert_eq!(wanted("a:web"), Some((false, "a", "web")));
-        assert_eq!(wanted("https:a:443"), Some((true, "a", "443")));
-        assert_eq!((wanted("ftp:a:1"), wanted("a:b:c:d")), (None, None));
+        let parse = |text| ProxyTarget::parse(text).map(|parse| (parse.tls, parse.name, parse.port));
+        assert_eq!(parse("a"), Some((false, "a", "")));
+        assert_eq!(parse("a:web"), Some((false, "a", "web")));
+        assert_eq!(parse("https:a:443"), Some((true, "a", "443")));
+        assert_eq!((parse("ftp:a:1"), parse("a:b:c:d")), (None, None));
 
         let prefix = "/api/v1/namespaces/n/pods/p/proxy";
-        assert_eq!(split(&format!("{prefix}/a/b")), (prefix, "a/b"));
-        assert_eq!((split(prefix), split(&format!("{prefix}/"))), ((prefix, ""), (prefix, "")));
+        assert_eq!(split_path(&format!("{prefix}/a/b")), (prefix, "a/b"));
+        assert_eq!((split_path(prefix), split_path(&format!("{prefix}/"))), ((prefix, ""), (prefix, "")));
     }
 
     #[test]
-    fn ports_go_by_number_name_or_order() {
+    fn ports_are_chosen_by_number_name_or_order() {
         let service = Object(
             json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.43.0.9", "ports": [{"name": "a", "port": 80}, {"name": "b", "port": 81}]}}),
         );
-        let port = |text| place(&service, text).map(|(_, port)| port).ok();
+        let port = |text| address_and_port(&service, text).map(|(_, port)| port).ok();
         assert_eq!([port(""), port("b"), port("81"), port("c")], [Some(80), Some(81), Some(81), None]);
 
         let pod = Object(json!({"spec": {"containers": [{"name": "c"}]}, "status": {"podIP": "10.42.0.9"}}));
-        assert_eq!(place(&pod, "8080").ok(), Some(("10.42.0.9", 8080)));
-        assert_eq!(place(&pod, "").ok(), Some(("10.42.0.9", 80)));
+        assert_eq!(address_and_port(&pod, "8080").ok(), Some(("10.42.0.9", 8080)));
+        assert_eq!(address_and_port(&pod, "").ok(), Some(("10.42.0.9", 80)));
     }
 }

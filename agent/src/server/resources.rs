@@ -14,7 +14,7 @@ use super::http::{self, Accept, Answer, Reply};
 use super::lists::{self, Form, partial};
 use super::path::{Query, Resource};
 use super::write_options::{self, Write};
-use super::{include, watch};
+use super::{parse_include_object, watch};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::list::{self, PageReader, Selection};
@@ -22,14 +22,14 @@ use crate::objects::ownership::{Scaling, check_type};
 use crate::objects::verbatim::{self, Verbatim};
 use crate::objects::{Freshness, Objects, Part, Target, Written};
 
-/// Answers a request on a collection, an object, its status or its scale.
+/// Handles a request on a collection, an object, its status or its scale.
 pub async fn answer(
     objects: &Objects,
     resource: Resource,
     accept: Accept,
     request: Request<Incoming>,
 ) -> Reply {
-    if accept.impossible {
+    if accept.is_unacceptable {
         return http::refuse(request, ApiError::NotAcceptable).await;
     }
 
@@ -44,7 +44,7 @@ pub async fn answer(
         }
         (None, Method::GET) => {
             let stale_warning = stale_warning(objects, &query).await?;
-            let list = collection(objects, &resource, accept, &query).await?;
+            let list = list_collection(objects, &resource, accept, &query).await?;
             Ok(http::with_warnings(list, stale_warning.as_slice()))
         }
         (None, Method::POST) => create(objects, &resource, request).await,
@@ -62,8 +62,8 @@ pub async fn answer(
             let stale_warning = stale_warning(objects, &query).await?;
             // A stale state may lack an object that exists.
             let object = get(objects, &resource, name, accept, &query).await;
-            let answer = object.unwrap_or_else(|error| http::status(&error));
-            Ok(http::with_warnings(answer, stale_warning.as_slice()))
+            let response = object.unwrap_or_else(|error| http::status(&error));
+            Ok(http::with_warnings(response, stale_warning.as_slice()))
         }
         (Some(name), Method::PUT) => update(objects, &resource, name, request).await,
         (Some(name), Method::PATCH) => patch(objects, &resource, name, request).await,
@@ -82,10 +82,10 @@ pub(super) fn target<'a>(resource: &'a Resource, name: &'a str) -> Target<'a> {
 /// before reading the state, or an unconfirmed state could be served without the warning.
 async fn stale_warning(objects: &Objects, query: &Query) -> Result<Option<String>, ApiError> {
     // A resumed watch shows no state, only later changes.
-    let goes_on = query.is_true("watch") && !query.is_true("sendInitialEvents");
+    let is_resumed = query.is_true("watch") && !query.is_true("sendInitialEvents");
     match freshness(query)? {
         Freshness::Linearizable => return Ok(None),
-        Freshness::AtLeast(_) if goes_on => return Ok(None),
+        Freshness::AtLeast(_) if is_resumed => return Ok(None),
         Freshness::AtLeast(_) | Freshness::Any => {}
     }
 
@@ -103,7 +103,7 @@ pub(super) fn freshness(query: &Query) -> Result<Freshness, ApiError> {
 }
 
 /// The exact revision that is requested, if any.
-fn exactly(query: &Query) -> Result<Option<u64>, ApiError> {
+fn exact_revision(query: &Query) -> Result<Option<u64>, ApiError> {
     match (query.get("resourceVersionMatch"), query.number("resourceVersion")?) {
         (None, Some(1..)) if query.get("continue").is_some() => Err(ApiError::BadRequest(
             "a continue token has its own resourceVersion: omit the parameter".into(),
@@ -135,7 +135,7 @@ pub(super) async fn selection(
     Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
 }
 
-async fn collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
+async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
     let mut view = objects.view(freshness(query)?).await?;
     // The first page may have come from an agent that was ahead of this one.
     if let Some(revision) =
@@ -148,20 +148,20 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
 
     let limit = query.number("limit")?.unwrap_or(0) as usize;
     let selection = selection(objects, resource, query).await?;
-    let reading = match (exactly(query)?, query.get("continue").filter(|token| !token.is_empty())) {
+    let reader = match (exact_revision(query)?, query.get("continue").filter(|token| !token.is_empty())) {
         (Some(revision), None) => PageReader::begin_at(view, selection, limit, revision, None)?,
         (_, token) => PageReader::begin(view, selection, limit, token)?,
     };
 
     let form = if accept.table {
-        Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
+        Form::Table { now: clock::agreed(), include: parse_include_object(query.get("includeObject")) }
     } else if accept.metadata_only {
         Form::Metadata
     } else {
         Form::Whole
     };
 
-    lists::answer(form, reading).await
+    lists::answer(form, reader).await
 }
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {
@@ -185,7 +185,7 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
     }
 
     if accept.table {
-        let row = model.row(&object, clock::agreed(), include(query.get("includeObject")));
+        let row = model.row(&object, clock::agreed(), parse_include_object(query.get("includeObject")));
         let metadata = json!({"resourceVersion": object.resource_version()});
         return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }
@@ -211,10 +211,10 @@ async fn create(objects: &Objects, resource: &Resource, request: Request<Incomin
     };
 
     let written = objects.create(kind, &namespace, body, options).await?;
-    Ok(written_answer(201, written))
+    Ok(written_response(201, written))
 }
 
-fn written_answer(code: u16, written: Written) -> Answer {
+fn written_response(code: u16, written: Written) -> Answer {
     http::with_warnings(http::json(code, &written.object.0), &written.warnings)
 }
 
@@ -228,7 +228,7 @@ async fn update(objects: &Objects, resource: &Resource, name: &str, request: Req
         return scale(&write, resource, name, |_| Ok(body.value.clone())).await;
     }
 
-    Ok(written_answer(200, write.objects.update(target(resource, name), body, write.options).await?))
+    Ok(written_response(200, write.objects.update(target(resource, name), body, write.options).await?))
 }
 
 async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
@@ -252,7 +252,10 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
         .await;
     }
 
-    Ok(written_answer(200, write.objects.patch(target(resource, name), format, &patch, write.options).await?))
+    Ok(written_response(
+        200,
+        write.objects.patch(target(resource, name), format, &patch, write.options).await?,
+    ))
 }
 
 async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
@@ -266,24 +269,24 @@ async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<
     let (written, is_new) =
         write.objects.apply(target(resource, name), config, write.force, write.options).await?;
 
-    Ok(written_answer(if is_new { 201 } else { 200 }, written))
+    Ok(written_response(if is_new { 201 } else { 200 }, written))
 }
 
 async fn scale(
     Write { objects, options, force }: &Write,
     resource: &Resource,
     name: &str,
-    mut make: impl FnMut(&Value) -> Result<Value, ApiError>,
+    mut build_scale: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Reply {
     let model = objects.model(resource.kind).await?;
     let written = objects.change(target(resource, name), *options, |current| {
-        let mut wanted = make(&model.scale_of(current))?;
-        let found = decode::decode("autoscaling.v1.Scale", &mut wanted);
+        let mut desired = build_scale(&model.scale_of(current))?;
+        let found = decode::decode("autoscaling.v1.Scale", &mut desired);
         if !found.mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
 
-        let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64);
+        let replicas = desired.pointer("/spec/replicas").and_then(Value::as_i64);
         if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
             let cause =
                 api::Cause::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
@@ -299,7 +302,7 @@ async fn scale(
         };
 
         let mut new = objects.scaled(&model, current, scaling)?;
-        match wanted.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
+        match desired.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
                 new.set(&["metadata", "resourceVersion"], json!(revision))
             }
@@ -365,9 +368,9 @@ async fn delete_collection(
     }
 
     let view = objects.view(Freshness::Linearizable).await?;
-    let mut reading = PageReader::begin(view, selection, 0, None)?;
+    let mut reader = PageReader::begin(view, selection, 0, None)?;
 
-    let selected = reading.rest().await?;
+    let selected = reader.rest().await?;
     for object in &selected {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
         match objects.delete(target, &options).await {
@@ -376,12 +379,12 @@ async fn delete_collection(
         }
     }
 
-    let model = reading.model();
+    let model = reader.model();
     let item = |object| list::item(model.kind, api::older::in_version_of(model.kind, object));
     let items: Vec<Value> = selected.into_iter().map(item).collect();
 
     Ok(http::json(
         200,
-        &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reading.metadata()?, "items": items}),
+        &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reader.metadata()?, "items": items}),
     ))
 }

@@ -24,17 +24,18 @@ use protocol::{Answer, Ask, ENTRIES, Held, KEYS, Question, Read, Reply};
 /// Requests in flight on one connection. No more are read until some have completed.
 const MAX_IN_FLIGHT: usize = 1024;
 /// Bytes of a buffer that are kept between bursts.
-const KEPT: usize = 256 << 10;
+const RETAINED_BUFFER_BYTES: usize = 256 << 10;
 /// Bytes of keys and values in one range response, unless its first entry is larger. Far below the frame limit.
-const RESPONSE_BYTES: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// No further request is started while this many response bytes are queued.
-const OUTPUT_BYTES: usize = 8 << 20;
+const MAX_OUTPUT_BYTES: usize = 8 << 20;
 /// No further request is started while this many request bytes are in flight.
-const REQUEST_BYTES: usize = 16 << 20;
+const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// A client that reads nothing for this long is disconnected.
-const STALL: Duration = timing::CLIENT_STALL;
+const STALL_TIMEOUT: Duration = timing::CLIENT_STALL;
 /// The minimum read rate in bytes per second. A client gets the same timeout plus its response's duration at this rate.
-const SLOWEST: usize = 64 << 10;
+const MIN_READ_RATE: usize = 64 << 10;
+
 /// Serves one connection until it ends.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(stream: S, store: Store) {
     if let Err(error) = Connection::new(stream, store).run().await {
@@ -50,11 +51,11 @@ type InFlight = Pin<Box<dyn Future<Output = Ready> + Send>>;
 struct Ready {
     id: u64,
     /// The size of the request.
-    weight: usize,
-    found: Found,
+    request_bytes: usize,
+    completion: Completion,
 }
 
-enum Found {
+enum Completion {
     Answer(Answer),
     Look(Ask),
 }
@@ -66,14 +67,14 @@ struct Connection<S> {
     /// Not encoded yet.
     ready: VecDeque<Ready>,
     /// The total size of the requests in both queues.
-    weight: usize,
+    request_bytes: usize,
     input: Vec<u8>,
     /// The client has stopped sending. Its pending requests are still answered.
-    ended: bool,
-    /// `STALL`.
-    stall: Duration,
-    /// `SLOWEST`.
-    slowest: f64,
+    has_input_ended: bool,
+    /// [`STALL_TIMEOUT`], except in tests.
+    stall_timeout: Duration,
+    /// [`MIN_READ_RATE`], except in tests.
+    min_read_rate: f64,
     /// What is sent next.
     output: Vec<u8>,
     /// The buffer being sent; empty once it is sent completely.
@@ -82,7 +83,7 @@ struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn run(&mut self) -> Result<(), FrameError> {
-        let mut left = false;
+        let mut has_buffered = false;
         loop {
             // Flush before starting more requests, or the output would grow.
             if self.has_output() {
@@ -93,20 +94,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if self.encode() {
                 continue;
             }
-            if self.ended && self.in_flight.is_empty() && !left {
+            if self.has_input_ended && self.in_flight.is_empty() && !has_buffered {
                 return Ok(());
             }
 
             tokio::select! {
                 // Buffered requests go before newly arriving ones.
-                () = std::future::ready(()), if left && self.may_begin() => {}
-                Some(ready) = ready_ones(&mut self.in_flight) => self.ready.extend(ready),
-                read = self.stream.read_buf(&mut self.input), if !self.ended && self.may_begin() => {
-                    self.ended = read.map_err(ended)? == 0;
+                () = std::future::ready(()), if has_buffered && self.may_begin() => {}
+                Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
+                read = self.stream.read_buf(&mut self.input), if !self.has_input_ended && self.may_begin() => {
+                    self.has_input_ended = read.map_err(ended)? == 0;
                 }
             }
 
-            left = self.take()?;
+            has_buffered = self.start_requests()?;
         }
     }
 
@@ -117,15 +118,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
 
         {
-            let in_all = self.stall + Duration::from_secs_f64(self.sending.remaining() as f64 / self.slowest);
-            let mut sending = std::pin::pin!(tokio::time::timeout(in_all, async {
+            let total_timeout = self.stall_timeout
+                + Duration::from_secs_f64(self.sending.remaining() as f64 / self.min_read_rate);
+            let mut sending = std::pin::pin!(tokio::time::timeout(total_timeout, async {
                 while self.sending.has_remaining() {
-                    let written = tokio::time::timeout(self.stall, self.stream.write_buf(&mut self.sending));
+                    let written =
+                        tokio::time::timeout(self.stall_timeout, self.stream.write_buf(&mut self.sending));
                     if written.await.map_err(|_| io::ErrorKind::TimedOut)?? == 0 {
                         return Err(io::ErrorKind::WriteZero.into());
                     }
                 }
-                tokio::time::timeout(self.stall, self.stream.flush())
+                tokio::time::timeout(self.stall_timeout, self.stream.flush())
                     .await
                     .map_err(|_| io::ErrorKind::TimedOut)?
             }));
@@ -137,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         sent.map_err(|_| io::ErrorKind::TimedOut)??;
                         break;
                     }
-                    Some(ready) = ready_ones(&mut self.in_flight) => self.ready.extend(ready),
+                    Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
                 }
             }
         }
@@ -145,7 +148,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.sending.set_position(0);
         let sent = self.sending.get_mut();
         sent.clear();
-        sent.shrink_to(KEPT);
+        sent.shrink_to(RETAINED_BUFFER_BYTES);
 
         Ok(())
     }
@@ -158,11 +161,11 @@ impl<S> Connection<S> {
             stream,
             in_flight: FuturesUnordered::new(),
             ready: VecDeque::new(),
-            weight: 0,
+            request_bytes: 0,
             input: Vec::new(),
-            ended: false,
-            stall: STALL,
-            slowest: SLOWEST as f64,
+            has_input_ended: false,
+            stall_timeout: STALL_TIMEOUT,
+            min_read_rate: MIN_READ_RATE as f64,
             output: Vec::new(),
             sending: io::Cursor::default(),
         }
@@ -174,18 +177,18 @@ impl<S> Connection<S> {
 
     /// Whether another request may be started.
     fn may_begin(&self) -> bool {
-        self.in_flight.len() + self.ready.len() < MAX_IN_FLIGHT && self.weight < REQUEST_BYTES
+        self.in_flight.len() + self.ready.len() < MAX_IN_FLIGHT && self.request_bytes < MAX_REQUEST_BYTES
     }
 
     /// Encodes as many ready responses as fit. Returns whether there were any.
     fn encode(&mut self) -> bool {
-        while self.output.len() < OUTPUT_BYTES
-            && let Some(Ready { id, weight, found }) = self.ready.pop_front()
+        while self.output.len() < MAX_OUTPUT_BYTES
+            && let Some(Ready { id, request_bytes, completion }) = self.ready.pop_front()
         {
-            self.weight -= weight;
-            let answer = match found {
-                Found::Answer(answer) => answer,
-                Found::Look(ask) => look(&self.store.view(), &ask),
+            self.request_bytes -= request_bytes;
+            let answer = match completion {
+                Completion::Answer(answer) => answer,
+                Completion::Look(operation) => read_from_view(&self.store.view(), &operation),
             };
             protocol::put_frame(&Reply { id, answer }, &mut self.output);
         }
@@ -194,50 +197,53 @@ impl<S> Connection<S> {
     }
 
     /// Starts the completely received requests, until enough responses are queued. Returns whether more may be left.
-    fn take(&mut self) -> Result<bool, FrameError> {
+    fn start_requests(&mut self) -> Result<bool, FrameError> {
         let mut used = 0;
         let more = loop {
-            if self.output.len() >= OUTPUT_BYTES || !self.may_begin() {
+            if self.output.len() >= MAX_OUTPUT_BYTES || !self.may_begin() {
                 break true;
             }
 
-            let Some((question, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
+            let Some((request, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
                 break false;
             };
 
             used += length;
-            self.begin(question, length);
+            self.begin(request, length);
         };
 
         self.input.drain(..used);
         if self.input.is_empty() {
-            self.input.shrink_to(KEPT);
+            self.input.shrink_to(RETAINED_BUFFER_BYTES);
         }
 
         Ok(more && !self.input.is_empty())
     }
 
-    fn begin(&mut self, Question { id, ask }: Question, weight: usize) {
-        if !within_keys(&ask) {
+    fn begin(&mut self, Question { id, ask: operation }: Question, request_bytes: usize) {
+        if !uses_only_stream_keys(&operation) {
             let text =
                 format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
         }
 
         // Local reads are answered at once.
-        if let (Some(Read::Local), Some(view)) = (read_of(&ask), self.store.local_now()) {
-            return protocol::put_frame(&Reply { id, answer: look(&view, &ask) }, &mut self.output);
+        if let (Some(Read::Local), Some(view)) = (read_of(&operation), self.store.local_now()) {
+            return protocol::put_frame(
+                &Reply { id, answer: read_from_view(&view, &operation) },
+                &mut self.output,
+            );
         }
 
         let store = self.store.clone();
-        self.weight += weight;
+        self.request_bytes += request_bytes;
 
         self.in_flight.push(Box::pin(async move {
-            let found = match ask {
-                Ask::Transact(transaction) => Found::Answer(transact(&store, transaction).await),
-                ask => read(&store, ask).await,
+            let completion = match operation {
+                Ask::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
+                operation => read(&store, operation).await,
             };
-            Ready { id, weight, found }
+            Ready { id, request_bytes, completion }
         }));
     }
 }
@@ -247,24 +253,25 @@ fn ended(error: io::Error) -> FrameError {
 }
 
 /// Waits for one response and returns all that are ready; `None` if nothing is in flight.
-async fn ready_ones(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
+async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
     let all = in_flight.len().max(1);
     in_flight.ready_chunks(all).next().await
 }
 
-fn within_keys(ask: &Ask) -> bool {
-    let ours = |key: &Key| key.0.starts_with(KEYS);
-    match ask {
+fn uses_only_stream_keys(operation: &Ask) -> bool {
+    let is_allowed = |key: &Key| key.0.starts_with(KEYS);
+    match operation {
         Ask::Transact(Transaction { compares, ops }) => {
-            compares.iter().all(|compare| ours(&compare.key)) && ops.iter().all(|op| ours(op.key()))
+            compares.iter().all(|compare| is_allowed(&compare.key))
+                && ops.iter().all(|op| is_allowed(op.key()))
         }
-        Ask::Get { key, .. } => ours(key),
-        Ask::Range { start, end, .. } => ours(start) && ours(end),
+        Ask::Get { key, .. } => is_allowed(key),
+        Ask::Range { start, end, .. } => is_allowed(start) && is_allowed(end),
     }
 }
 
-fn read_of(ask: &Ask) -> Option<Read> {
-    match ask {
+fn read_of(operation: &Ask) -> Option<Read> {
+    match operation {
         Ask::Transact(_) => None,
         Ask::Get { read, .. } | Ask::Range { read, .. } => Some(*read),
     }
@@ -284,16 +291,16 @@ async fn transact(store: &Store, transaction: Transaction) -> Answer {
     }
 }
 
-async fn read(store: &Store, ask: Ask) -> Found {
-    let view = match read_of(&ask) {
+async fn read(store: &Store, operation: Ask) -> Completion {
+    let view = match read_of(&operation) {
         Some(Read::AtLeast(revision)) => store.at_least(revision).await,
         Some(Read::Local) => store.local().await,
         _ => store.linearizable().await,
     };
 
     match view {
-        Some(_) => Found::Look(ask),
-        None => Found::Answer(Answer::NoLeader(
+        Some(_) => Completion::Look(operation),
+        None => Completion::Answer(Answer::NoLeader(
             "timed out after 3 s waiting for up-to-date state; see 'skein cluster status'".into(),
         )),
     }
@@ -303,19 +310,19 @@ fn size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
-fn look(view: &View, ask: &Ask) -> Answer {
+fn read_from_view(view: &View, operation: &Ask) -> Answer {
     let revision = view.revision();
-    match ask {
+    match operation {
         Ask::Range { start, end, limit, .. } => {
-            let most = ENTRIES.min(*limit as usize);
+            let max_entries = ENTRIES.min(*limit as usize);
             let mut found = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
             let mut bytes = 0;
 
             // At least one entry, or a paging client would never finish.
-            while entries.len() < most
+            while entries.len() < max_entries
                 && let Some(entry) =
-                    found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= RESPONSE_BYTES)
+                    found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= MAX_RESPONSE_BYTES)
             {
                 bytes += size(entry);
                 entries.push(entry.clone());

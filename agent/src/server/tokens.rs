@@ -34,13 +34,13 @@ const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 /// request, so that a proxy does not pass it on.
 pub async fn authenticate(
     tokens: &Tokens,
-    presented: Option<User>,
+    connection_user: Option<User>,
     headers: &mut HeaderMap,
 ) -> Result<User, ApiError> {
     let header = headers.remove(AUTHORIZATION);
     let subprotocol = take_subprotocol(headers);
 
-    if let Some(user) = presented {
+    if let Some(user) = connection_user {
         return Ok(user);
     }
 
@@ -79,7 +79,7 @@ fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
     token
 }
 
-async fn read(
+async fn read_object(
     kind: &Kind,
     validation: FieldValidation,
     request: Request<Incoming>,
@@ -88,20 +88,14 @@ async fn read(
     objects::decoded(kind, Document::from_body(&media, &http::body(request).await?)?, validation)
 }
 
-/// Answers a TokenRequest, the `token` subresource of a service account.
+/// Handles a TokenRequest, the `token` subresource of a service account.
 pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let options = super::write_options::Write::of(objects, resource, &request)?.options;
-    let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
+    let (mut body, warnings) = read_object(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
 
-    super::connect::check(
-        objects,
-        resource,
-        api::webhooks::Operation::Create,
-        body.0.clone(),
-        options.dry_run,
-    )
-    .await?;
+    let operation = api::webhooks::Operation::Create;
+    super::connect::check(objects, resource, operation, body.0.clone(), options.dry_run).await?;
 
     let view = objects.view(Freshness::Linearizable).await?;
     let now = clock::agreed();
@@ -142,7 +136,7 @@ fn token_spec(resource: &Resource, body: &Object) -> Result<TokenSpec, ApiError>
     Ok(TokenSpec {
         namespace: target.namespace.into(),
         account: target.name.into(),
-        audiences: or_api(spec.audiences()),
+        audiences: audiences_or_default(spec.audiences()),
         lifetime_s: spec.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S),
         bound_to: Some(spec.bound_object_ref()).filter(|object| object.exists()).map(bound_to).transpose()?,
     })
@@ -161,27 +155,27 @@ fn bound_to(object: BoundObjectReference<'_>) -> Result<(BoundKind, Reference), 
 }
 
 /// The given audiences, or the API's if there are none.
-fn or_api<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
+fn audiences_or_default<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
     let audiences: Vec<String> = audiences.map(String::from).collect();
     if audiences.is_empty() { vec![ISSUER.into()] } else { audiences }
 }
 
-/// Answers a TokenReview.
+/// Handles a TokenReview.
 pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) -> Reply {
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
 
-    let (mut review, _) = read(kind, FieldValidation::Ignore, request).await?;
+    let (mut review, _) = read_object(kind, FieldValidation::Ignore, request).await?;
     let spec = TokenReview::of(&review).spec();
     if spec.token().is_empty() {
         return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
     }
 
     let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
-        let mut audiences = or_api(spec.audiences());
+        let mut audiences = audiences_or_default(spec.audiences());
         audiences.retain(|audience| verified.is_for(audience));
-        (!audiences.is_empty()).then_some((verified, audiences)).ok_or(Rejection::Audience)
+        if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified, audiences)) }
     });
 
     let status = match accepted {

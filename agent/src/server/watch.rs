@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::http::{self, Accept, Reply};
-use super::include;
 use super::lists::partial;
+use super::parse_include_object;
 use super::path::Query;
 use crate::clock::{self, spawn};
 use crate::objects::list::{CHUNK_BYTES, Selection};
@@ -32,13 +32,13 @@ use pacing::Pacing;
 /// Changes or objects scanned before a chunk is sent or the task yields.
 const SCAN_LIMIT: usize = 4_096;
 /// Chunks that wait for a slow client.
-const CHUNKS: usize = 2;
+const QUEUED_CHUNKS: usize = 2;
 
 struct Watch {
     selection: Selection,
     accept: Accept,
     include: tables::Include,
-    with_definitions: bool,
+    needs_column_definitions: bool,
     bookmarks: bool,
     /// Provides newer keys for sealed objects, and newer definitions of custom ones.
     objects: Option<Objects>,
@@ -58,20 +58,20 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
 
     // Absent and 0 both select the default timeout.
     let seconds = query.number("timeoutSeconds")?.filter(|seconds| *seconds > 0);
-    let length = seconds.map_or(timing::WATCH_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
+    let timeout = seconds.map_or(timing::WATCH_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
 
     let watch = Watch {
         selection,
         accept,
-        include: include(query.get("includeObject")),
-        with_definitions: true,
+        include: parse_include_object(query.get("includeObject")),
+        needs_column_definitions: true,
         bookmarks: query.is_true("allowWatchBookmarks"),
         objects: Some(objects.clone()),
     };
 
     let start = if initial || matches!(from, None | Some(0)) { None } else { from.map(Revision) };
-    let (sender, body) = http::chunks(CHUNKS);
-    let out = Out { sender, end: deadline(length) };
+    let (sender, body) = http::chunks(QUEUED_CHUNKS);
+    let out = EventSender { sender, deadline: deadline(timeout) };
 
     let mut views = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
@@ -84,22 +84,22 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
 }
 
 /// Sends events to a possibly slow client, until the watch times out.
-struct Out {
+struct EventSender {
     sender: mpsc::Sender<Bytes>,
-    end: Instant,
+    deadline: Instant,
 }
 
-impl Out {
+impl EventSender {
     /// Waits until the client accepts the chunk; an empty one is skipped. Fails on a disconnect or at the deadline.
-    async fn send(&mut self, chunk: Vec<u8>) -> Result<(), Gone> {
+    async fn send(&mut self, chunk: Vec<u8>) -> Result<(), WatchEnd> {
         if chunk.is_empty() {
             tokio::task::yield_now().await;
             return Ok(());
         }
 
-        match timeout_at(self.end, self.sender.send(chunk.into())).await {
+        match timeout_at(self.deadline, self.sender.send(chunk.into())).await {
             Ok(Ok(())) => Ok(()),
-            _ => Err(Gone::Client),
+            _ => Err(WatchEnd::Client),
         }
     }
 }
@@ -107,30 +107,31 @@ impl Out {
 async fn run(
     mut views: Subscription,
     mut watch: Watch,
-    now: Revision,
+    current: Revision,
     start: Option<Revision>,
     initial: bool,
-    mut out: Out,
+    mut out: EventSender,
 ) {
-    let mut seen = start.unwrap_or(now);
+    let mut seen = start.unwrap_or(current);
     let listed = match start {
         Some(_) => Ok(()),
-        None => watch.send_current(&mut views, now, initial, &mut out).await,
+        None => watch.send_current(&mut views, current, initial, &mut out).await,
     };
 
     // A client with an incomplete initial list must not resume from its revision.
-    let has_all = listed.is_ok();
+    let is_list_complete = listed.is_ok();
     let ended = match listed {
         Ok(()) => watch.follow(&mut views, &mut seen, &mut out).await,
-        gone => gone,
+        error => error,
     };
 
-    if let Err(Gone::History(floor)) = ended {
-        let mut last = if watch.bookmarks && has_all { watch.bookmark(seen, false) } else { Vec::new() };
-        last.extend(line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
+    if let Err(WatchEnd::History(floor)) = ended {
+        let mut last =
+            if watch.bookmarks && is_list_complete { watch.bookmark(seen, false) } else { Vec::new() };
+        last.extend(event_line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
         let _ = out.send(last).await;
-    } else if let Err(Gone::Failed(error)) = ended {
-        let _ = out.send(line("ERROR", error.to_status())).await;
+    } else if let Err(WatchEnd::Failed(error)) = ended {
+        let _ = out.send(event_line("ERROR", error.to_status())).await;
     }
 }
 
@@ -142,7 +143,7 @@ fn deadline(after: Duration) -> Instant {
     Instant::now() + after
 }
 
-fn line(kind: &str, object: Value) -> Vec<u8> {
+fn event_line(kind: &str, object: Value) -> Vec<u8> {
     let mut text = serde_json::to_vec(&Value::from_iter([("type", kind.into()), ("object", object)]))
         .unwrap_or_default();
     text.push(b'\n');
@@ -150,7 +151,7 @@ fn line(kind: &str, object: Value) -> Vec<u8> {
 }
 
 /// Why a watch ends early.
-enum Gone {
+enum WatchEnd {
     /// The client disconnected, or read nothing until the deadline.
     Client,
     /// The history begins after what the client has seen.
@@ -173,9 +174,9 @@ fn size(change: &Change) -> usize {
     change.before.iter().chain(&change.after).map(|entry| entry.value().len()).sum()
 }
 
-impl From<Compacted> for Gone {
-    fn from(compacted: Compacted) -> Gone {
-        Gone::History(compacted.floor)
+impl From<Compacted> for WatchEnd {
+    fn from(compacted: Compacted) -> WatchEnd {
+        WatchEnd::History(compacted.floor)
     }
 }
 
@@ -186,8 +187,8 @@ impl Watch {
         views: &mut Subscription,
         at: Revision,
         initial: bool,
-        out: &mut Out,
-    ) -> Result<(), Gone> {
+        out: &mut EventSender,
+    ) -> Result<(), WatchEnd> {
         let mut from: Option<Vec<u8>> = None;
         loop {
             let view = views.view();
@@ -212,8 +213,8 @@ impl Watch {
         &mut self,
         views: &mut Subscription,
         seen: &mut Revision,
-        out: &mut Out,
-    ) -> Result<(), Gone> {
+        out: &mut EventSender,
+    ) -> Result<(), WatchEnd> {
         // Bookmarks are sent on their own schedule, even if changes never stop.
         let mut bookmark = deadline(timing::BOOKMARK);
         loop {
@@ -221,8 +222,8 @@ impl Watch {
             self.renew_keys(&view).await;
 
             let is_served = self.renew_model(&view).await;
-            let (changes, upto) = self.pull(&view, *seen)?;
-            let is_all = upto >= view.revision();
+            let (changes, last) = self.changes_after(&view, *seen)?;
+            let is_caught_up = last >= view.revision();
 
             // Holding the view while waiting for the client would pin all of its data.
             drop(view);
@@ -230,39 +231,41 @@ impl Watch {
             let chunk = self.events(changes).await?;
             let has_events = !chunk.is_empty();
             out.send(chunk).await?;
-            *seen = upto;
+            *seen = last;
 
-            if is_all && !is_served {
+            if is_caught_up && !is_served {
                 return Ok(());
             }
 
-            if deadline(Duration::ZERO) >= bookmark.min(out.end) {
+            if deadline(Duration::ZERO) >= bookmark.min(out.deadline) {
                 if self.bookmarks {
                     out.send(self.bookmark(*seen, false)).await?;
                 }
-                if bookmark >= out.end {
+                if bookmark >= out.deadline {
                     return Ok(());
                 }
 
                 bookmark = deadline(timing::BOOKMARK);
             }
 
-            if !is_all {
+            if !is_caught_up {
                 continue;
             }
 
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
 
-            let sent = || PACING.lock().sent(clock::millis());
-            if let Some(pause @ 1..) = has_events.then(sent) {
-                tokio::time::sleep(Duration::from_millis(pause)).await;
+            if has_events {
+                let pause = PACING.lock().sent(clock::millis());
+                if pause > 0 {
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
+                }
             }
 
             tokio::select! {
-                changed = timeout_at(bookmark.min(out.end), views.changed()) => if let Ok(Err(_)) = changed {
+                changed = timeout_at(bookmark.min(out.deadline), views.changed()) => if let Ok(Err(_)) = changed {
                     return Ok(());
                 },
-                () = out.sender.closed() => return Err(Gone::Client),
+                () = out.sender.closed() => return Err(WatchEnd::Client),
             }
         }
     }
@@ -278,11 +281,13 @@ impl Watch {
 
     /// Follows a changed definition. Returns whether the kind is still served.
     async fn renew_model(&mut self, view: &View) -> bool {
-        let Some(objects) = self.objects.as_ref().filter(|_| self.selection.model.is_outdated(view)) else {
+        let Some(objects) = &self.objects else { return true };
+        if !self.selection.model.is_outdated(view) {
             return true;
-        };
+        }
+
         let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
-        self.with_definitions |= newer.columns() != self.selection.model.columns();
+        self.needs_column_definitions |= newer.columns() != self.selection.model.columns();
         self.selection.model = newer;
 
         true
@@ -311,17 +316,17 @@ impl Watch {
     }
 
     /// A chunk of the changes after a revision, and its last revision. A revision's changes are never split.
-    fn pull(&self, view: &View, after: Revision) -> Result<(Vec<Change>, Revision), Compacted> {
+    fn changes_after(&self, view: &View, after: Revision) -> Result<(Vec<Change>, Revision), Compacted> {
         let prefix = self.selection.prefix();
         let mut changes = Vec::new();
         let mut bytes = 0;
-        let mut upto = after;
+        let mut last = after;
         for (scanned, change) in view.changes(after)?.enumerate() {
-            if change.revision > upto && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
-                return Ok((changes, upto));
+            if change.revision > last && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
+                return Ok((changes, last));
             }
 
-            upto = change.revision;
+            last = change.revision;
             if change.key().starts_with(prefix.as_bytes()) {
                 bytes += size(change);
                 changes.push(change.clone());
@@ -331,7 +336,7 @@ impl Watch {
         Ok((changes, after.max(view.revision())))
     }
 
-    async fn events(&mut self, changes: Vec<Change>) -> Result<Vec<u8>, Gone> {
+    async fn events(&mut self, changes: Vec<Change>) -> Result<Vec<u8>, WatchEnd> {
         if let Some(chunk) = self.verbatim_events(&changes) {
             return Ok(chunk);
         }
@@ -345,13 +350,13 @@ impl Watch {
             .model
             .convert(changes.iter_mut().flatten().flatten().collect())
             .await
-            .map_err(Gone::Failed)?;
+            .map_err(WatchEnd::Failed)?;
 
         let mut chunk = Vec::new();
         for change in changes {
             let selected = change.map(|object| object.filter(|object| self.selection.matches(object)));
             if let Some((name, object)) = event(selected) {
-                chunk.extend(line(name, self.shown(object)));
+                chunk.extend(event_line(name, self.render(object)));
             }
         }
 
@@ -371,7 +376,7 @@ impl Watch {
             if let Some((name, object)) = event([before?, after?]) {
                 chunk.extend_from_slice(b"{\"object\":");
                 object.write(change.revision.0, false, &mut chunk);
-                for part in [",\"type\":\"", name, "\"}\n"].iter() {
+                for part in [",\"type\":\"", name, "\"}\n"] {
                     chunk.extend_from_slice(part.as_bytes());
                 }
             }
@@ -380,7 +385,7 @@ impl Watch {
         Some(chunk)
     }
 
-    fn shown(&mut self, object: Object) -> Value {
+    fn render(&mut self, object: Object) -> Value {
         let model = &self.selection.model;
         if self.accept.metadata_only {
             return partial(&object);
@@ -390,7 +395,7 @@ impl Watch {
         }
 
         let definitions =
-            if std::mem::take(&mut self.with_definitions) { model.columns() } else { json!([]) };
+            if std::mem::take(&mut self.needs_column_definitions) { model.columns() } else { json!([]) };
         let metadata = json!({"resourceVersion": object.resource_version()});
 
         tables::table(definitions, vec![model.row(&object, clock::agreed(), self.include)], metadata)
@@ -403,12 +408,12 @@ impl Watch {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         if self.accept.table {
-            return line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
+            return event_line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
         }
 
         let object =
             Object(json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}));
-        line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
+        event_line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
     }
 }
 

@@ -1,5 +1,6 @@
 //! `skein events`: lists Kubernetes events, or with one of Docker's options, follows the events of containers.
 
+use api::skein_v1::Endpoint;
 use api::typed::OwnerReference;
 use clap::Args;
 use jiff::tz::TimeZone;
@@ -108,8 +109,8 @@ impl Docker {
         let all = filters.chain(times.filter_map(|(name, time)| Some((name, time?.to_string()))));
 
         let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
-        let scope = namespace.map(|namespace| format!("/{}", escape(namespace))).unwrap_or_default();
-        let path = format!("/skein/v1/container-events{scope}?{}", query.join("&"));
+        let endpoint = namespace.map_or(Endpoint::AllContainerEvents, Endpoint::ContainerEvents);
+        let path = endpoint.with_query(&query.join("&"));
         let mut events = Lines::new(client.stream(&path, "application/json").await.map_err(needs_new_agent)?);
         while let Some(event) = events.next().await {
             let text = match &template {
@@ -129,7 +130,7 @@ impl Docker {
         if self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
             Ok(())
         } else {
-            Err(CommandError::Incomplete(
+            Err(CommandError::Failed(
                 "the event stream was interrupted: the agent stopped, or the output was read too slowly"
                     .into(),
             ))
@@ -168,7 +169,7 @@ fn line(event: &Value) -> String {
 /// Docker's forms of a time. A duration counts back from now, and a time without an offset is local.
 fn time(text: &str) -> Result<Timestamp, String> {
     let unix = || Timestamp::from_duration(SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?).ok();
-    let ago = || agent::clock::wall().checked_sub(text.parse::<SignedDuration>().ok()?).ok();
+    let ago = || agent::clock::wall().checked_sub(api::duration::parse(text)?).ok();
     let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
     let parsed = unix().or_else(ago).or_else(|| text.parse().ok()).or_else(local);
 

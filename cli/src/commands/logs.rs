@@ -110,18 +110,26 @@ impl Logs {
         match (self.existing(client).await, &self.pod) {
             // For Docker, -n is the number of lines.
             (
-                Err(CommandError::Client(ClientError::Api { code: code @ (403 | 404), message, object })),
+                Err(CommandError::Client(ClientError::Api {
+                    code: code @ (403 | 404),
+                    message,
+                    reason,
+                    object,
+                })),
                 _,
             ) if line_count(&self.scope.namespace).is_ok() => {
                 let given = &self.scope.namespace;
                 let message = format!(
                     "{message}\n  -n selects the namespace \"{given}\": for the last lines, use '--tail {given}'"
                 );
-                Err(ClientError::Api { code, message, object }.into())
+                Err(ClientError::Api { code, message, reason, object }.into())
             }
-            (Err(CommandError::Client(ClientError::Api { code: 404, message, object })), Some(word)) => {
+            (
+                Err(CommandError::Client(ClientError::Api { code: 404, message, reason, object })),
+                Some(word),
+            ) => {
                 let message = deleted::with_hint(client, &self.scope.namespace, word, message).await;
-                Err(ClientError::Api { code: 404, message, object }.into())
+                Err(ClientError::Api { code: 404, message, reason, object }.into())
             }
             (result, _) => result,
         }
@@ -171,7 +179,7 @@ impl Logs {
             tokio::time::sleep(PAUSE).await;
         }
 
-        Err(CommandError::Incomplete(format!(
+        Err(CommandError::Failed(format!(
             "the log stream was interrupted while {container} is still running: the agent on its node stopped or is unreachable"
         )))
     }
@@ -241,7 +249,7 @@ impl Logs {
                         output::warn(&format!("{label}: {error}"));
                         if matches!(&error, CommandError::Client(error) if error.code().is_none_or(|code| code >= 500))
                         {
-                            outcome = Err(CommandError::Incomplete("not all logs could be read".into()));
+                            outcome = Err(CommandError::Failed("not all logs could be read".into()));
                         }
                         failure = Some(error);
                     }
@@ -262,7 +270,7 @@ impl Logs {
 type Piece = Result<Chunk, String>;
 
 fn interrupted(what: &str) -> CommandError {
-    CommandError::Incomplete(format!(
+    CommandError::Failed(format!(
         "{what} was interrupted: the agent on the container's node stopped or is unreachable"
     ))
 }

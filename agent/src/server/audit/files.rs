@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 /// The size at which a file is rotated, and the number of older files that are kept.
-const FILE_BYTES: u64 = 20 << 20;
-const KEPT: u32 = 4;
+const MAX_FILE_BYTES: u64 = 20 << 20;
+const MAX_ROTATED_FILES: u32 = 4;
 /// Bytes that may wait for the disk. Further entries are dropped and counted.
-const QUEUE_BYTES: usize = 8 << 20;
+const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// After a write, entries are collected for this long, so that a busy API does not wake the thread for each.
-const BATCH: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// The annotation with the number of entries that were lost before this one.
-const LOST: &str = "skein.dev/entries-lost";
+const LOST_ANNOTATION: &str = "skein.dev/entries-lost";
 
 #[derive(Default)]
 struct Backlog {
@@ -29,13 +29,18 @@ struct Backlog {
     lost: AtomicU64,
 }
 
-/// A line, whether it is a denial, and the number of entries that it stands for.
-type Line = (String, bool, u64);
+struct Line {
+    text: String,
+    is_denied: bool,
+    /// This entry, and the lost ones that it reports.
+    entries: u64,
+}
 
 /// Cheap to clone. The thread ends with the last clone.
 #[derive(Clone)]
 pub struct AuditLog {
     lines: mpsc::Sender<Line>,
+    /// Of allowed and of denied requests.
     backlogs: Arc<[Backlog; 2]>,
 }
 
@@ -51,17 +56,17 @@ impl AuditLog {
         let thread = std::thread::Builder::new().name("audit".into());
         let started = thread.spawn(move || {
             let mut files =
-                ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), FILE_BYTES));
+                ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), MAX_FILE_BYTES));
             while let Ok(first) = queue.recv() {
                 let batch: Vec<Line> = std::iter::once(first).chain(queue.try_iter()).collect();
                 for (index, file) in files.iter_mut().enumerate() {
                     file.write_batch(
-                        batch.iter().filter(|line| usize::from(line.1) == index),
+                        batch.iter().filter(|line| usize::from(line.is_denied) == index),
                         &backlogs[index],
                     );
                 }
 
-                std::thread::sleep(BATCH);
+                std::thread::sleep(BATCH_DELAY);
             }
         });
 
@@ -74,21 +79,21 @@ impl AuditLog {
 
     pub(super) fn write(&self, is_denied: bool, mut event: Value) {
         let backlog = &self.backlogs[usize::from(is_denied)];
-        if backlog.bytes.load(Relaxed) > QUEUE_BYTES {
+        if backlog.bytes.load(Relaxed) > MAX_QUEUED_BYTES {
             backlog.lost.fetch_add(1, Relaxed);
             return;
         }
 
         let lost = backlog.lost.swap(0, Relaxed);
         if lost > 0 {
-            event["annotations"][LOST] = json!(lost.to_string());
+            event["annotations"][LOST_ANNOTATION] = json!(lost.to_string());
         }
 
         let mut line = serde_json::to_string(&event).unwrap_or_default();
         line.push('\n');
         backlog.bytes.fetch_add(line.len(), Relaxed);
 
-        let _ = self.lines.send((line, is_denied, lost + 1));
+        let _ = self.lines.send(Line { text: line, is_denied, entries: lost + 1 });
     }
 }
 
@@ -104,7 +109,7 @@ impl LogFile {
     }
 
     fn write_batch<'a>(&mut self, lines: impl Iterator<Item = &'a Line> + Clone, backlog: &Backlog) {
-        let text: String = lines.clone().map(|line| line.0.as_str()).collect();
+        let text: String = lines.clone().map(|line| line.text.as_str()).collect();
         if text.is_empty() {
             return;
         }
@@ -113,7 +118,7 @@ impl LogFile {
         backlog.bytes.fetch_sub(text.len(), Relaxed);
 
         if let Err(error) = &written {
-            backlog.lost.fetch_add(lines.map(|line| line.2).sum(), Relaxed);
+            backlog.lost.fetch_add(lines.map(|line| line.entries).sum(), Relaxed);
             if !self.is_failing {
                 warn!(path = %self.path.display(), %error, "cannot write the audit log: entries are lost");
             }
@@ -126,8 +131,8 @@ impl LogFile {
     fn append(&self, text: &str) -> io::Result<()> {
         if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
             let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
-            for number in (1..KEPT).rev() {
-                drop(std::fs::rename(numbered(number), numbered(number + 1)));
+            for number in (1..MAX_ROTATED_FILES).rev() {
+                let _ = std::fs::rename(numbered(number), numbered(number + 1));
             }
             std::fs::rename(&self.path, numbered(1))?;
         }
@@ -179,6 +184,9 @@ mod tests {
         }
 
         log.write(false, json!({}));
-        assert_eq!(queue.recv().unwrap().0, format!("{}\n", json!({"annotations": {LOST: "2"}})));
+        assert_eq!(
+            queue.recv().unwrap().text,
+            format!("{}\n", json!({"annotations": {LOST_ANNOTATION: "2"}}))
+        );
     }
 }

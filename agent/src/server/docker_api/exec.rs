@@ -12,14 +12,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::streams::{self, End, OnDisconnect, Streams};
-use super::{Call, Failure, NAMESPACE, Outcome, body, empty, invalid, lifecycle, ok};
+use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle, ok, read_json};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, SessionMode};
 use crate::server::http;
-use crate::server::pod_streams::{place, sessions};
+use crate::server::pod_streams::{locate_container, sessions};
 
 /// The number of commands that are remembered while they do not run.
-const REMEMBERED: usize = 1024;
+const MAX_FINISHED_EXECS: usize = 1024;
 /// The exit code of a command whose terminal was hung up because its client disconnected.
 const HUNG_UP: i32 = 129;
 /// The exit code of a command that was lost with its container.
@@ -64,9 +64,9 @@ pub(super) struct Execs(Mutex<VecDeque<Exec>>);
 
 impl Execs {
     /// Returns the command as it was before.
-    fn change(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
-        let mut all = self.0.lock();
-        let exec = all
+    fn update_state(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
+        let mut execs = self.0.lock();
+        let exec = execs
             .iter_mut()
             .find(|exec| exec.id == id)
             .ok_or_else(|| Failure(404, format!("No such exec instance: {id}")))?;
@@ -78,10 +78,12 @@ impl Execs {
 }
 
 fn check_running(pod: &Object) -> Outcome<()> {
-    let problem = match lifecycle::is_up(pod) {
-        true if containers::lifecycle::is_paused(pod) => "is paused: unpause it first",
-        true => return Ok(()),
-        false => "is not running",
+    let problem = if !lifecycle::is_up(pod) {
+        "is not running"
+    } else if containers::lifecycle::is_paused(pod) {
+        "is paused: unpause it first"
+    } else {
+        return Ok(());
     };
     Err(Failure(409, format!("container {} {problem}", containers::id(&pod.0))))
 }
@@ -100,16 +102,22 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     }
 
     check_running(pod)?;
+
     let id = containers::anonymous_name(clock::random_u64);
 
-    let mut all = call.sessions.execs.0.lock();
-    if let Some(oldest) =
-        all.iter().position(|exec| exec.state != State::Running).filter(|_| all.len() >= REMEMBERED)
+    let mut execs = call.sessions.execs.0.lock();
+    if execs.len() >= MAX_FINISHED_EXECS
+        && let Some(oldest) = execs.iter().position(|exec| exec.state != State::Running)
     {
-        all.remove(oldest);
+        execs.remove(oldest);
     }
 
-    all.push_back(Exec { id: id.clone(), container: containers::id(&pod.0), config, state: State::Created });
+    execs.push_back(Exec {
+        id: id.clone(),
+        container: containers::id(&pod.0),
+        config,
+        state: State::Created,
+    });
     Ok(http::json(201, &json!({"Id": id})))
 }
 
@@ -117,13 +125,14 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let upgrade = streams::upgrade(&mut request);
     let execs = &call.sessions.execs;
     let access = &call.server.access;
-    let options = body(request).await?;
-    let pod = call.container(&execs.change(id, |state| state)?.container).await?;
+    let options = read_json(request).await?;
+
+    let pod = call.container(&execs.update_state(id, |state| state)?.container).await?;
     check_running(&pod)?;
 
-    let place = place(&access.objects, NAMESPACE, pod.name(), None).await?;
+    let location = locate_container(&access.objects, NAMESPACE, pod.name(), None).await?;
     let Exec { config, state, .. } =
-        execs.change(id, |state| if state == State::Created { State::Running } else { state })?;
+        execs.update_state(id, |state| if state == State::Created { State::Running } else { state })?;
     if state != State::Created {
         return Err(Failure(409, format!("exec {id} has already been started")));
     }
@@ -134,7 +143,8 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
 
     let pairs = config.env.iter().flatten().filter_map(|line| line.split_once('='));
     let env = pairs.map(|(name, value)| (name.into(), value.into())).collect();
-    let [cwd, user] = [config.working_dir, config.user].map(|text| text.filter(|text| !text.is_empty()));
+    let cwd = config.working_dir.filter(|directory| !directory.is_empty());
+    let user = config.user.filter(|user| !user.is_empty());
     let is_detached = options["Detach"] == true;
     let mode = if is_detached {
         SessionMode::ExecDetached { args, env, cwd, user }
@@ -143,15 +153,15 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     };
 
     if is_detached {
-        let why = match sessions::begin(access, place, mode).await {
+        let why = match sessions::begin(access, location, mode).await {
             Ok(mut session) => match session.output.recv().await {
                 Some(ExecFrame::Stderr(why)) => String::from_utf8_lossy(&why).trim_end().to_string(),
-                _ => return execs.change(id, |_| State::Detached).and(empty(200)),
+                _ => return execs.update_state(id, |_| State::Detached).and(empty(200)),
             },
             Err(error) => error.to_string(),
         };
 
-        execs.change(id, |_| State::Exited(CANNOT_RUN))?;
+        execs.update_state(id, |_| State::Exited(CANNOT_RUN))?;
         return Err(invalid(why));
     }
 
@@ -166,13 +176,13 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     };
 
     let on_disconnect = if tty { OnDisconnect::Close } else { OnDisconnect::AwaitExit };
-    let (answer, mut client) = streams::connect(upgrade, streams);
+    let (response, mut client) = streams::connect(upgrade, streams);
 
     let call = call.clone();
     let id = id.to_string();
     clock::spawn(async move {
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
-        let code = match sessions::begin(&call.server.access, place, mode).await {
+        let code = match sessions::begin(&call.server.access, location, mode).await {
             Ok(session) => match client.relay(session, &terminal, on_disconnect).await {
                 End::Exited(code) => code,
                 End::Disconnected => HUNG_UP,
@@ -185,14 +195,14 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         };
 
         // Before the connection ends, because the client then asks for the code.
-        let _ = call.sessions.execs.change(&id, |_| State::Exited(code));
+        let _ = call.sessions.execs.update_state(&id, |_| State::Exited(code));
     });
 
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) fn inspect(call: &Call, id: &str) -> Outcome {
-    let Exec { container, config, state, .. } = call.sessions.execs.change(id, |state| state)?;
+    let Exec { container, config, state, .. } = call.sessions.execs.update_state(id, |state| state)?;
     let command = config.cmd.unwrap_or_default();
     ok(&json!({
         "ID": id, "ContainerID": container, "Running": state == State::Running, "Pid": 0,

@@ -24,10 +24,10 @@ use crate::store::shared_object;
 use crate::{clock, docker};
 
 /// Stands for a timeout of -1.
-const FOREVER: u64 = 365 * 24 * 3600;
+const NO_TIMEOUT_S: u64 = 365 * 24 * 3600;
 
 /// Waits until `decide` has a result for this version of the pod or a later one. `None` if the pod is removed first.
-pub(super) async fn until<T>(
+pub(super) async fn wait_until<T>(
     call: &Call,
     pod: &Object,
     decide: impl Fn(&Object, Status) -> Option<T>,
@@ -35,16 +35,19 @@ pub(super) async fn until<T>(
     let key = target(Pod::KIND, pod).key();
     let objects = &call.server.objects;
     let mut changes = objects.store.subscribe().key(key.clone());
-    objects
-        .view(Freshness::AtLeast(pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0)))
-        .await?;
+
+    let revision = pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0);
+    objects.view(Freshness::AtLeast(revision)).await?;
 
     loop {
-        let now =
-            changes.view().get(key.as_bytes()).and_then(shared_object).filter(|now| now.uid() == pod.uid());
-        let Some(now) = now else { return Ok(None) };
+        let current = changes
+            .view()
+            .get(key.as_bytes())
+            .and_then(shared_object)
+            .filter(|current| current.uid() == pod.uid());
+        let Some(current) = current else { return Ok(None) };
 
-        if let Some(result) = decide(&now, status_of(&now.0)) {
+        if let Some(result) = decide(&current, status_of(&current.0)) {
             return Ok(Some(result));
         }
 
@@ -61,20 +64,20 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         let view = call.view().await?;
         // A pod cannot name its image by ID.
         if find(&view, name).is_none() {
-            request["Image"] = json!(docker_compat::image::pinned_name(&images::one(&view, name)?.0));
+            request["Image"] = json!(docker_compat::image::pinned_name(&images::find_one(&view, name)?.0));
         }
     }
 
-    let name = call.text("name");
-    let platform = call.text("platform");
-
+    let name = call.parameter("name");
+    let platform = call.parameter("platform");
     let node = Some(call.node());
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
     let written = call.container_api().create(request, &options).await?;
+
     let pod = &written.object;
-    let prepared = until(call, pod, |now, status| match status {
+    let prepared = wait_until(call, pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(why)),
-        Status::Created if !is_prepared(now) => None,
+        Status::Created if !is_prepared(current) => None,
         _ => Some(Ok(())),
     });
 
@@ -83,23 +86,25 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         return Err(Failure(500, why));
     }
 
-    let of_networks = networks::warnings(&call.server.cluster.store.view(), pod);
+    let network_warnings = networks::warnings(&call.server.cluster.store.view(), pod);
     let warnings =
-        [written.warnings.clone(), of_networks, std::mem::take(&mut call.caller.notes().warnings)].concat();
+        [written.warnings.clone(), network_warnings, std::mem::take(&mut call.caller.notes().warnings)]
+            .concat();
 
     Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
 }
 
-async fn request(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
+async fn submit_action(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
     Ok(submit(&call.server.objects, target(Pod::KIND, pod), Some(pod.uid()), action).await?)
 }
 
 pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
     let seconds = call
-        .text("t")
+        .parameter("t")
         .map(|text| text.parse::<i64>().map_err(|_| invalid(format!("invalid timeout {text:?}"))));
-    let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(FOREVER));
-    match (verb, call.text("signal").map(signal).transpose()?) {
+    let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(NO_TIMEOUT_S));
+
+    match (verb, call.parameter("signal").map(signal).transpose()?) {
         ("start", _) if is_up(pod) && containers::stopped(pod).is_none() && !is_paused(pod) => {
             return empty(304);
         }
@@ -121,9 +126,13 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
         ("restart", _) => start(call, pod, Action::Restart { seconds }).await?,
         ("stop", _) => stop(call, pod, Action::Stop { seconds }).await?,
         _ => {
-            let wanted = verb == "pause";
-            let pod = request(call, pod, if wanted { Action::Pause } else { Action::Unpause }).await?;
-            until(call, &pod, |now, _| (is_paused(now) == wanted || !is_up(now)).then_some(())).await?;
+            let should_pause = verb == "pause";
+            let pod =
+                submit_action(call, pod, if should_pause { Action::Pause } else { Action::Unpause }).await?;
+            wait_until(call, &pod, |current, _| {
+                (is_paused(current) == should_pause || !is_up(current)).then_some(())
+            })
+            .await?;
         }
     }
 
@@ -132,7 +141,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
 
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    let pod = match request(call, pod, action).await {
+    let pod = match submit_action(call, pod, action).await {
         Err(refusal @ Failure(403, _)) if containers::is(pod, REMOVE) && !is_up(pod) => {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
@@ -140,13 +149,13 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
         requested => requested?,
     };
 
-    let started = until(call, &pod, |now, status| match status {
+    let started = wait_until(call, &pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(Failure(500, why))),
         Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),
         Status::Waiting => None,
-        _ if !is_current(now) => None,
+        _ if !is_current(current) => None,
         // Docker's CLI derives its exit code from these words.
-        _ => Some(cannot_run(now).map_or(Ok(()), |(code, why)| match code {
+        _ => Some(cannot_run(current).map_or(Ok(()), |(code, why)| match code {
             127 => Err(invalid(format!("executable file not found: {why}"))),
             126 => Err(invalid(format!("permission denied: {why}"))),
             _ => Err(Failure(500, why)),
@@ -154,30 +163,35 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     });
 
     let Some(Err(failure)) = started.await? else { return Ok(()) };
+
     // The reason matters more than a failed cleanup.
     if containers::is(&pod, REMOVE) {
         let _ = remove(call, &pod, true, true).await;
     } else {
-        let _ = request(call, &pod, Action::Stop { seconds: Some(0) }).await;
+        let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0) }).await;
     }
 
     Err(failure)
 }
 
 async fn stop(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    until(call, &request(call, pod, action).await?, |now, _| (!is_up(now)).then_some(())).await.map(drop)
+    let pod = submit_action(call, pod, action).await?;
+    wait_until(call, &pod, |current, _| (!is_up(current)).then_some(())).await?;
+    Ok(())
 }
 
 /// Ends a client's hold on a container's output. Its node then removes a container with `AutoRemove`.
 pub(super) async fn release(call: &Call, pod: &Object) {
     let detach = |old: &Object| {
         let mut new = old.clone();
-        new.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(ATTACHED));
+        if let Some(annotations) = new.0["metadata"]["annotations"].as_object_mut() {
+            annotations.remove(ATTACHED);
+        }
         if old.uid() == pod.uid() { Ok(new) } else { Err(target(Pod::KIND, pod).not_found()) }
     };
 
     // It may have been removed.
-    let _ = call.objects(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
+    let _ = call.writer(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
 }
 
 pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes: bool) -> Outcome<()> {
@@ -204,7 +218,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         ..DeleteOptions::default()
     };
 
-    match call.objects(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
+    match call.writer(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
         Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
         Err(error) => return Err(error.into()),
     }
@@ -223,7 +237,7 @@ pub(super) async fn prune(call: &Call) -> Outcome {
 
 /// Sends the headers at once: clients wait for them before they start the container.
 pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
-    let condition = call.text("condition").unwrap_or("not-running").to_string();
+    let condition = call.parameter("condition").unwrap_or("not-running").to_string();
     if !matches!(condition.as_str(), "not-running" | "next-exit" | "removed") {
         return Err(invalid(format!(
             "invalid condition {condition:?}: use not-running, next-exit or removed"
@@ -234,26 +248,25 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     let filter =
         Filter::parse([format!("container={}", containers::id(&pod.0)).as_str()]).map_err(invalid)?;
     let mut events = call.server.events.read(Selection { namespace: None, filter, since: None, until: None });
-    let now =
-        call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
 
-    let now = now.filter(|now| now.uid() == pod.uid());
-    let (mut code, is_idle) = match status_of(&now.as_deref().unwrap_or(pod).0) {
+    let current =
+        call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
+    let current = current.filter(|current| current.uid() == pod.uid());
+    let (mut code, is_idle) = match status_of(&current.as_deref().unwrap_or(pod).0) {
         Status::Ended(code) => (code.into(), true),
         status => (0_i64, matches!(status, Status::Created | Status::Blocked(_))),
     };
-    let is_over = now.is_none() || (is_idle && condition == "not-running");
+    let is_over = current.is_none() || (is_idle && condition == "not-running");
+
     let (sender, body) = http::chunks(1);
 
     clock::spawn(async move {
         let ended = async {
             while let Some(event) = events.next().await {
-                code = event
-                    .attributes
-                    .get("exitCode")
-                    .filter(|_| event.action == "die")
-                    .and_then(|code| code.parse().ok())
-                    .unwrap_or(code);
+                if event.action == "die" {
+                    code =
+                        event.attributes.get("exitCode").and_then(|code| code.parse().ok()).unwrap_or(code);
+                }
 
                 if event.action == "destroy" || (event.action == "die" && condition != "removed") {
                     return Value::Null;

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, body, completed, empty, invalid, no_route, ok, target};
+use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, read_json, target};
 use crate::docker::{endpoints, networks, stored};
 use crate::objects::references;
 use crate::server::http;
@@ -38,9 +38,11 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let filters = call.filters(&networks::FILTERS)?;
             ok(&networks::list(cx.scope, &call.view().await?, &filters).into())
         }
-        ("GET", [word]) => ok(&networks::inspect(cx.scope, &call.view().await?, word).map_err(failure)?),
+        ("GET", [name_or_id]) => {
+            ok(&networks::inspect(cx.scope, &call.view().await?, name_or_id).map_err(failure)?)
+        }
         ("POST", ["create"]) => {
-            let created = networks::create(cx, body(request).await?).await?;
+            let created = networks::create(cx, read_json(request).await?).await?;
             let id = api::containers::id(&created.object.0);
             Ok(http::json(201, &json!({"Id": id, "Warning": created.warnings.join("; ")})))
         }
@@ -48,22 +50,22 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let pruned = networks::prune(cx, &call.filters(&filters::OF_PRUNE)?).await?;
             ok(&json!({"NetworksDeleted": completed(pruned)?}))
         }
-        ("DELETE", [word]) => {
-            networks::remove(cx, word).await.map_err(failure)?;
+        ("DELETE", [name_or_id]) => {
+            networks::remove(cx, name_or_id).await.map_err(failure)?;
             empty(204)
         }
-        ("POST", [word, verb @ ("connect" | "disconnect")]) => {
-            change_endpoint(call, word, verb, body(request).await?).await
+        ("POST", [name_or_id, verb @ ("connect" | "disconnect")]) => {
+            change_endpoint(call, name_or_id, verb, read_json(request).await?).await
         }
         _ => Err(no_route()),
     }
 }
 
-async fn change_endpoint(call: &Call, word: &str, verb: &str, request: Value) -> Outcome {
-    let network = networks::find(&call.view().await?, word).map_err(failure)?;
+async fn change_endpoint(call: &Call, name_or_id: &str, verb: &str, request: Value) -> Outcome {
+    let network = networks::find(&call.view().await?, name_or_id).map_err(failure)?;
     let container = call.container(request["Container"].as_str().unwrap_or("")).await?;
     let pod = target(Pod::KIND, &container);
-    let objects = call.objects(Pod::KIND);
+    let objects = call.writer(Pod::KIND);
 
     if verb == "disconnect" {
         endpoints::disconnect(&objects, pod, network.name()).await?;
@@ -72,9 +74,11 @@ async fn change_endpoint(call: &Call, word: &str, verb: &str, request: Value) ->
 
     // The response has no place for warnings.
     let settings = &request["EndpointConfig"];
-    if let Some(warning) = network::endpoint(network.name(), settings.clone()).map_err(invalid)?.1.pop() {
+    let (_, mut warnings) = network::endpoint(network.name(), settings.clone()).map_err(invalid)?;
+    if let Some(warning) = warnings.pop() {
         return Err(invalid(warning));
     }
+
     endpoints::connect(&objects, pod, network.name(), settings.clone()).await?;
     empty(200)
 }

@@ -12,14 +12,14 @@ use crate::server::skein_api::containers::events::{self, Selection};
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 pub(super) fn ping() -> Answer {
-    let mut answer = http::plain(200, "OK");
+    let mut response = http::plain(200, "OK");
     for (name, value) in [("builder-version", "1"), ("swarm", "inactive"), ("cache-control", "no-store")] {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
-fn kernel() -> String {
+fn kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().into()
 }
 
@@ -32,7 +32,7 @@ pub(super) fn capacity() -> (u64, u64) {
 
 pub(super) fn version() -> Value {
     let oldest = format!("1.{}", VERSIONS.start());
-    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel()});
+    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
     version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
     version["Version"] = json!(RELEASE);
     version["Platform"] = json!({"Name": "skein"});
@@ -48,7 +48,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
     let state = |pod: &api::Object| {
         docker_compat::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
     };
-    let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
+    let count = |states: &[&str]| pods.iter().filter(|pod| states.contains(&state(pod))).count();
     let cgroup_version = runtime::CgroupVersion::of_host().map(|version| version.number().to_string());
 
     let mut security_options = vec!["name=seccomp,profile=builtin"];
@@ -60,7 +60,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["exited", "created"]), "Images": images::by_id(&view).len(),
-        "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel(),
+        "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel_release(),
         "NCPU": cpus, "MemTotal": memory, "DockerRootDir": cluster.config.data, "SystemTime": crate::clock::wall().to_string(),
         "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": cgroup_version,
         "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
@@ -71,14 +71,14 @@ pub(super) async fn info(call: &Call) -> Outcome {
 }
 
 pub(super) fn events(call: &Call) -> Outcome {
-    let wanted = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
-    let texts: Vec<String> = wanted.texts().chain([format!("node={}", call.node())]).collect();
+    let filters = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
+    let texts: Vec<String> = filters.texts().chain([format!("node={}", call.node())]).collect();
     let filter = docker_compat::events::Filter::parse(texts.iter().map(String::as_str)).map_err(invalid)?;
     let selection = Selection {
         namespace: Some(NAMESPACE.into()),
         filter,
-        since: call.time("since")?,
-        until: call.time("until")?,
+        since: call.time_parameter("since")?,
+        until: call.time_parameter("until")?,
     };
 
     Ok(events::stream(call.server.events.read(selection)))

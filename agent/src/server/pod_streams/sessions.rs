@@ -13,14 +13,14 @@ use tokio::sync::mpsc;
 use super::files::Transfer;
 use super::logs::Lines;
 use super::process::Process;
-use super::{Place, check, node_of};
+use super::{ContainerLocation, node_of, read_acceptance};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, ExecFrame, Response, SessionMode};
 use crate::server::pod_streams::PodAccess;
 
 /// Frames that wait for a slow reader.
-const WAITING: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 /// The client's ends of a session, which is over after an `Exit` or `Failed`. They close independently: dropping
 /// `output` reports that the client is gone, and frames in `input` are delivered even then.
@@ -29,42 +29,49 @@ pub(crate) struct Session {
     pub output: mpsc::Receiver<ExecFrame>,
 }
 
-/// The far ends of a client's session.
-pub(super) struct Far {
+/// The ends of a session's channels on the side of the process.
+pub(super) struct ProcessEnds {
     pub input: mpsc::Receiver<ExecFrame>,
     pub output: mpsc::Sender<ExecFrame>,
 }
 
-fn session() -> (Session, Far) {
-    let (to_client, from_process) = mpsc::channel(WAITING);
-    let (to_process, from_client) = mpsc::channel(WAITING);
-    (Session { input: to_process, output: from_process }, Far { input: from_client, output: to_client })
+fn channels() -> (Session, ProcessEnds) {
+    let (to_client, from_process) = mpsc::channel(QUEUE_LENGTH);
+    let (to_process, from_client) = mpsc::channel(QUEUE_LENGTH);
+    (
+        Session { input: to_process, output: from_process },
+        ProcessEnds { input: from_client, output: to_client },
+    )
 }
 
 /// Whether the pod's node can be asked for [`SessionMode::Log`] and [`SessionMode::Files`].
-pub(super) fn has_container_modes(access: &PodAccess, place: &Place) -> bool {
-    place.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
+pub(super) fn has_container_modes(access: &PodAccess, location: &ContainerLocation) -> bool {
+    location.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
 }
 
 /// Starts the requested session on the container's node.
-pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -> Result<Session, ApiError> {
+pub(crate) async fn begin(
+    access: &PodAccess,
+    location: ContainerLocation,
+    mode: SessionMode,
+) -> Result<Session, ApiError> {
     let cluster = &access.cluster;
-    let (session, far) = session();
+    let (session, process_ends) = channels();
 
-    if place.node == cluster.name() {
+    if location.node == cluster.name() {
         let started =
-            start(access, &place.uid, &place.container, mode).await.map_err(ApiError::BadRequest)?;
-        spawn(started.run(far));
+            start(access, &location.uid, &location.container, mode).await.map_err(ApiError::BadRequest)?;
+        spawn(started.run(process_ends));
         return Ok(session);
     }
 
-    let member = node_of(&cluster.roster, &place)?;
-    let Place { uid, container, node } = place;
+    let member = node_of(&cluster.roster, &location)?;
+    let ContainerLocation { uid, container, node } = location;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
     let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
     let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
 
-    let wanted = match mode {
+    let request = match mode {
         mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },
         SessionMode::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
         _ => {
@@ -76,16 +83,16 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
 
     let mut tries_left = u8::from(may_repeat);
     let (send, receive) = loop {
-        let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
+        let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
         let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
-        match check(&mut receive).await {
+        match read_acceptance(&mut receive).await {
             // The connection may have led to an agent that has since restarted.
             Err(ApiError::Unavailable(_)) if tries_left > 0 => tries_left -= 1,
             checked => break checked.map(|()| (send, receive))?,
         }
     };
 
-    spawn(relay(send, receive, far.input, far.output));
+    spawn(relay(send, receive, process_ends.input, process_ends.output));
     Ok(session)
 }
 
@@ -136,13 +143,15 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
 
 impl Started {
     /// Runs until the process has exited and its output is sent.
-    async fn run(self, far: Far) {
-        let Far { input, output } = far;
+    async fn run(self, process_ends: ProcessEnds) {
+        let ProcessEnds { input, output } = process_ends;
         match self {
             Started::Process(process) => process.run(input, output).await,
             Started::Log(lines) => lines.send(output).await,
-            Started::Files(transfer) => transfer.run(Far { input, output }).await,
-            Started::Detached => drop(output.send(ExecFrame::Exit(0)).await),
+            Started::Files(transfer) => transfer.run(ProcessEnds { input, output }).await,
+            Started::Detached => {
+                let _ = output.send(ExecFrame::Exit(0)).await;
+            }
             Started::CannotRun { code, message } => {
                 let _ = output.send(ExecFrame::Stderr(format!("{message}\n").into())).await;
                 let _ = output.send(ExecFrame::Exit(code)).await;
@@ -218,7 +227,7 @@ pub(crate) async fn serve(
         return;
     }
 
-    let (Session { input, output }, far) = session();
-    spawn(started.run(far));
+    let (Session { input, output }, process_ends) = channels();
+    spawn(started.run(process_ends));
     relay(send, receive, output, input).await;
 }

@@ -5,7 +5,7 @@
 const MAX_TAG_BYTES: usize = 8 << 10;
 const ATTRIBUTES: [&str; 8] = ["action", "background", "cite", "data", "formaction", "href", "poster", "src"];
 
-pub struct Links {
+pub struct LinkRewriter {
     prefix: String,
     /// From `<` on. Empty between tags.
     tag: Vec<u8>,
@@ -14,9 +14,9 @@ pub struct Links {
     in_script: bool,
 }
 
-impl Links {
-    pub fn new(prefix: String) -> Links {
-        Links { prefix, tag: Vec::new(), quote: None, in_script: false }
+impl LinkRewriter {
+    pub fn new(prefix: String) -> LinkRewriter {
+        LinkRewriter { prefix, tag: Vec::new(), quote: None, in_script: false }
     }
 
     /// The output for the next bytes of the page.
@@ -55,7 +55,8 @@ impl Links {
 
     fn end_tag(&mut self, out: &mut Vec<u8>) {
         let tag = std::mem::take(&mut self.tag);
-        let is = |start: &[u8]| tag.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+        let starts_with =
+            |start: &[u8]| tag.get(..start.len()).is_some_and(|head| head.eq_ignore_ascii_case(start));
 
         for (at, &byte) in tag.iter().enumerate() {
             if byte == b'/' && !self.in_script && starts_link(&tag[..at]) && self.is_local(&tag[at..]) {
@@ -64,7 +65,7 @@ impl Links {
             out.push(byte);
         }
 
-        self.in_script = if self.in_script { !is(b"</script") } else { is(b"<script") };
+        self.in_script = if self.in_script { !starts_with(b"</script") } else { starts_with(b"<script") };
     }
 
     /// `//host/path` names another server.
@@ -91,7 +92,7 @@ mod tests {
         let page = "<!-- it's --><A title='a>b' HREF = \"@/x/y\">1 < 2 href=/z</a><img\nsrc=@/i><a href='//host/'><a href=y>\
             <script src='@/s'>if (a<b) x = '<a href=\"/t\">'</script><a href='/p/done' data-x=/v><form action='@/'><a href=";
         for size in [1, 2, 7, page.len()] {
-            let mut links = Links::new("/p".into());
+            let mut links = LinkRewriter::new("/p".into());
             let sent = page.replace('@', "");
             let mut out: Vec<u8> =
                 sent.as_bytes().chunks(size).flat_map(|chunk| links.rewrite(chunk)).collect();

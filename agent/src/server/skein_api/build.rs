@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use images::build::{LineError, Recipe};
 use serde_json::json;
 
-use super::read;
+use super::read_json;
 use crate::builds;
 use crate::builds::{Builder, commit};
 use crate::clock;
@@ -25,12 +25,12 @@ use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Target, write_error};
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
-use crate::server::pod_streams::{Place, node_of, place};
+use crate::server::pod_streams::{ContainerLocation, locate_container, node_of};
 
 /// Progress lines buffered for the client.
-const LINES: usize = 64;
+const BUFFERED_LINES: usize = 64;
 
-pub fn check_tag(tag: &String) -> Result<(), ApiError> {
+pub fn check_tag(tag: &str) -> Result<(), ApiError> {
     match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
         Some(_) => Err(ApiError::BadRequest(format!(
             "{tag}: the name of a new image must be NAME:TAG, without a digest"
@@ -40,14 +40,18 @@ pub fn check_tag(tag: &String) -> Result<(), ApiError> {
 }
 
 fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
-    result
-        .map_or_else(|LineError { line, why }| BuildOutcome::Failed { error: why, line }, BuildOutcome::Done)
+    match result {
+        Ok(value) => BuildOutcome::Done(value),
+        Err(LineError { line, why }) => BuildOutcome::Failed { error: why, line },
+    }
 }
 
 /// Checks a build without running it, and lists the images that it needs.
 pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
-    let BuildRequest { options, tags, .. } = read(request).await?;
-    tags.iter().try_for_each(check_tag)?;
+    let BuildRequest { options, tags, .. } = read_json(request).await?;
+    for tag in &tags {
+        check_tag(tag)?;
+    }
 
     if std::fs::metadata(&options.context).ok().map(|context| context.ino()) != query.number("inode")? {
         let why = "the agent cannot access the build context at the same path: run the build on the agent's node, outside any container";
@@ -63,7 +67,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
     // The build must see what other nodes have just pulled or built.
     builder.images.objects.view(Freshness::Linearizable).await?;
 
-    let (lines, body) = http::chunks(LINES);
+    let (lines, body) = http::chunks(BUFFERED_LINES);
     let builder = builder.clone();
     clock::spawn(async move {
         let built = builds::run(builder.clone(), request, lines.clone()).await;
@@ -85,34 +89,50 @@ pub async fn prune(builder: &Builder) -> Reply {
 
 pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request: CommitRequest) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    request.tag.iter().try_for_each(check_tag)?;
+    if let Some(tag) = &request.tag {
+        check_tag(tag)?;
+    }
 
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
-    let place = place(&images.objects, namespace, name, container).await?;
+    let location = locate_container(&images.objects, namespace, name, container).await?;
     let pod = images.objects.get(Target { kind: Pod::KIND, namespace, name }, Freshness::Any).await?.0;
-    request.container.clone_from(&place.container);
+    request.container.clone_from(&location.container);
 
     let body = json!(commit::PodCommit { pod, request }).to_string().into_bytes();
-    call_node(&images.cluster, &place, Request::Commit(body.clone()), commit::commit(runtime, images, &body))
-        .await
+    call_node(
+        &images.cluster,
+        &location,
+        Request::Commit(body.clone()),
+        commit::commit(runtime, images, &body),
+    )
+    .await
 }
 
 pub async fn changes(builder: &Builder, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    let place = place(&images.objects, namespace, name, container).await?;
-    let request = Request::Changes { uid: place.uid.clone(), container: place.container.clone() };
-    call_node(&images.cluster, &place, request, commit::changes(runtime, &place.uid, &place.container)).await
+    let location = locate_container(&images.objects, namespace, name, container).await?;
+    let request = Request::Changes { uid: location.uid.clone(), container: location.container.clone() };
+    call_node(
+        &images.cluster,
+        &location,
+        request,
+        commit::changes(runtime, &location.uid, &location.container),
+    )
+    .await
 }
 
-/// Sends the request to the container's node, or awaits `here` if that is this node.
+/// Sends the request to the container's node, or awaits `local` if that is this node.
 async fn call_node(
     cluster: &Cluster,
-    place: &Place,
+    location: &ContainerLocation,
     request: Request,
-    here: impl Future<Output = Response>,
+    local: impl Future<Output = Response>,
 ) -> Reply {
-    let node = node_of(&cluster.roster, place)?;
-    match if node == cluster.me() { Ok(here.await) } else { cluster.mesh.request_bulk(node, request).await } {
+    let node = node_of(&cluster.roster, location)?;
+    let response =
+        if node == cluster.me() { Ok(local.await) } else { cluster.mesh.request_bulk(node, request).await };
+
+    match response {
         Ok(Response::Committed(id)) => http::reply(201, &ImageId { id }),
         Ok(Response::Differences(changes)) => http::reply(200, &FileChanges { changes }),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),

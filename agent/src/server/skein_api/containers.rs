@@ -13,54 +13,48 @@ use crate::objects::Target;
 use crate::objects::container_requests::{Action, signal, submit};
 use crate::pods::pods;
 use crate::server::http::{self, Reply};
-use crate::server::path::Query;
-use crate::server::pod_streams::{PodAccess, node_of, place};
+use crate::server::pod_streams::{PodAccess, locate_container, node_of};
 
 const KILL: i32 = nix::sys::signal::Signal::SIGKILL as i32;
 
-pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str, query: &Query) -> Reply {
-    let seconds = query.number("t")?;
-    let action = match verb {
-        "start" => Action::Start { attached: query.is_true("attach") },
-        "stop" => Action::Stop { seconds },
-        "restart" => Action::Restart { seconds },
-        "pause" => Action::Pause,
-        "unpause" => Action::Unpause,
-        "kill" => match query.get("signal").map(signal).transpose()? {
-            None | Some(KILL) => Action::Kill,
-            Some(signal) => {
-                send(access, namespace, name, signal).await?;
-                return Ok(http::json(200, &json!({"signalled": name})));
-            }
-        },
-        _ => return Err(ApiError::NoSuchPath),
-    };
-
+/// Records an action for the container's node, and responds with the pod.
+pub async fn act(access: &PodAccess, namespace: &str, name: &str, action: Action) -> Reply {
     let pod = submit(&access.objects, Target { kind: pods(), namespace, name }, None, action).await?;
     Ok(http::json(200, &pod.0))
+}
+
+/// SIGKILL, the default, is recorded like a stop. Any other signal is sent at once.
+pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: Option<&str>) -> Reply {
+    match signal_name.map(signal).transpose()? {
+        None | Some(KILL) => act(access, namespace, name, Action::Kill).await,
+        Some(signal) => {
+            send(access, namespace, name, signal).await?;
+            Ok(http::json(200, &json!({"signalled": name})))
+        }
+    }
 }
 
 /// Sends a signal to a container's first process, on any node.
 pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) -> Result<(), ApiError> {
     let cluster = &access.cluster;
-    let place = place(&access.objects, namespace, name, None).await?;
-    let node = node_of(&cluster.roster, &place)?;
-    let uid = place.uid;
-    let container = place.container;
+    let location = locate_container(&access.objects, namespace, name, None).await?;
+    let node = node_of(&cluster.roster, &location)?;
+    let uid = location.uid;
+    let container = location.container;
 
     // Other pods, and a container whose start has not been reported yet, get the signal without an event.
     let _ =
         submit(&access.objects, Target { kind: pods(), namespace, name }, Some(&uid), Action::Signal(signal))
             .await;
 
-    let told = if node == cluster.me() {
+    let response = if node == cluster.me() {
         here(&access.runtime, &uid, &container, signal).await
     } else {
-        let asked = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
+        let result = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
+        result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
 
-    match told {
+    match response {
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
         _ => Ok(()),
     }
@@ -80,19 +74,19 @@ pub async fn here(runtime: &Runtime, uid: &str, container: &str, signal: i32) ->
 /// A container's resource usage, on any node.
 pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: Option<&str>) -> Reply {
     let cluster = &access.cluster;
-    let place = place(&access.objects, namespace, name, container).await?;
-    let node = node_of(&cluster.roster, &place)?;
+    let location = locate_container(&access.objects, namespace, name, container).await?;
+    let node = node_of(&cluster.roster, &location)?;
 
-    let uid = place.uid;
-    let container = place.container;
-    let told = if node == cluster.me() {
-        usage_here(&access.runtime, &uid, &container).await
+    let uid = location.uid;
+    let container = location.container;
+    let response = if node == cluster.me() {
+        local_usage(&access.runtime, &uid, &container).await
     } else {
-        let asked = cluster.mesh.request(node, Request::Usage { uid, container }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
+        let result = cluster.mesh.request(node, Request::Usage { uid, container }).await;
+        result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
 
-    match told {
+    match response {
         Response::Usage(usage) => Ok(http::text(200, "application/json", usage)),
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
         _ => Err(ApiError::Internal("invalid response from the pod's node".into())),
@@ -100,7 +94,7 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
 }
 
 /// The same for a container on this node.
-pub async fn usage_here(runtime: &Runtime, uid: &str, container: &str) -> Response {
+pub async fn local_usage(runtime: &Runtime, uid: &str, container: &str) -> Response {
     let names = (runtime::ids::PodUid::new(uid), runtime::ids::ContainerName::new(container));
     let (Ok(uid), Ok(container)) = names else { return Response::Refused("no such container".into()) };
     let usage = runtime.usage(&uid, &container).await;

@@ -22,7 +22,7 @@ pub async fn status(cluster: &Cluster) -> Reply {
 }
 
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
-    let EncryptionRequest { action, port } = super::read(request).await?;
+    let EncryptionRequest { action, port } = super::read_json(request).await?;
     if port.is_some() && action != EncryptionAction::On {
         return Err(ApiError::BadRequest("a port can be chosen only when encryption is turned on".into()));
     }
@@ -74,10 +74,10 @@ pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<Str
         return Vec::new();
     }
 
-    let asked = in_view(&view).into_iter().map(async |member| {
+    let checks = in_view(&view).into_iter().map(async |member| {
         let follows = draining::follows(cluster, fabric, member.node_id(), view.revision());
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), follows).await.is_err().then_some(member.name)
     });
 
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(checks).await.into_iter().flatten().collect()
 }

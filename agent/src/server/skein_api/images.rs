@@ -15,16 +15,17 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
+use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderValue};
-use hyper::{Method, Request};
 use raft_store::View;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, Sender};
 use tracing::debug;
 
 use crate::clock;
-use crate::docker::images::{details, image_error, remove, tag};
+use crate::docker;
+use crate::docker::images::image_error;
 use crate::images;
 use crate::images::Images;
 use crate::images::progress::Progress;
@@ -32,43 +33,27 @@ use crate::images::pulls::PullRequest;
 use crate::objects::{Freshness, Objects};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::passwords::Passwords;
-use crate::server::path::Query;
 
 /// Interval between a transfer's progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Chunks buffered between the client and the store.
 const BUFFERED_CHUNKS: usize = 16;
 
-/// Answers one request; `verb` is the path below `images`.
-pub async fn answer(
-    images: &Arc<Images>,
-    passwords: &Passwords,
-    verb: &[&str],
-    query: &Query,
-    request: Request<Incoming>,
-) -> Reply {
-    let name = query.get("name").unwrap_or("");
-    match (request.method().clone(), verb) {
-        (Method::POST, []) => load(images, query.get("name").map(String::from), request).await,
-        (Method::DELETE, []) => {
-            http::reply(200, &remove(&images.objects, name, query.is_true("force")).await?)
-        }
-        (Method::GET, ["inspect"]) => {
-            http::reply(200, &details(images, &newest(&images.objects).await?, name).await?)
-        }
-        (Method::GET, ["mirrors"]) => mirrors(name),
-        (Method::GET, ["save"]) => save(images, query.get("names").unwrap_or("")).await,
-        (Method::POST, ["login"]) => login(&images.objects, passwords, name, keys(request).await?).await,
-        (Method::POST, ["pull"]) => pull(images, name, query.is_true("progress"), keys(request).await?).await,
-        (Method::POST, ["push"]) => push(images, name, keys(request).await?).await,
-        (Method::POST, ["tag"]) => {
-            Ok(http::json(201, &tag(&images.objects, query.get("from").unwrap_or(""), name).await?.0))
-        }
-        _ => Err(ApiError::NoSuchPath),
-    }
+pub async fn inspect(images: &Images, name: &str) -> Reply {
+    let view = newest_view(&images.objects).await?;
+    http::reply(200, &docker::images::details(images, &view, name).await?)
 }
 
-async fn newest(objects: &Objects) -> Result<View, ApiError> {
+pub async fn remove(images: &Images, name: &str, force: bool) -> Reply {
+    http::reply(200, &docker::images::remove(&images.objects, name, force).await?)
+}
+
+pub async fn tag(images: &Images, source: &str, target: &str) -> Reply {
+    let image = docker::images::tag(&images.objects, source, target).await?;
+    Ok(http::json(201, &image.0))
+}
+
+async fn newest_view(objects: &Objects) -> Result<View, ApiError> {
     objects.view(Freshness::Linearizable).await
 }
 
@@ -121,7 +106,7 @@ impl std::io::Read for ChunkReader {
 }
 
 /// Reads credentials from a body that is Docker's `config.json` or empty.
-async fn keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
+pub async fn read_keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
     let body = http::body(request).await?;
     if body.is_empty() {
         return Ok(Vec::new());
@@ -130,7 +115,7 @@ async fn keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
 }
 
 /// The mirrors of an image's registry, whose credentials a client must send too.
-fn mirrors(name: &str) -> Reply {
+pub fn mirrors(name: &str) -> Reply {
     let reference = images::named(name).map_err(image_error)?;
     // An invalid configuration is reported by the pull.
     let mirrors = ::images::registry::mirrors(Path::new(PLACES), reference.registry()).unwrap_or_default();
@@ -142,14 +127,14 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
         return Err(image_error(why));
     }
 
-    let needed = || ApiError::BadRequest("a user name and a password are required".into());
-    let key = keys.first().ok_or_else(needed)?;
+    let missing_credentials = || ApiError::BadRequest("a user name and a password are required".into());
+    let key = keys.first().ok_or_else(missing_credentials)?;
     let checked = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
-        let view = newest(objects).await?;
-        let value = HeaderValue::from_str(&key.basic()).map_err(|_| needed())?;
-        let known = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
-        known.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
+        let view = newest_view(objects).await?;
+        let value = HeaderValue::from_str(&key.basic()).map_err(|_| missing_credentials())?;
+        let user = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
+        user.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
     } else {
         Registry::check_user(registry, Path::new(PLACES), key).await
     };
@@ -163,13 +148,14 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
     let pull_request =
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
 
-    let known = images::find(&images.cluster.store.view(), reference);
+    let existing = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let images = images.clone();
         let pull_request = pull_request.clone();
         async move {
             let image = images.pull(&pull_request).await.map_err(image_error)?;
-            let is_new = known.is_none_or(|known| known.text("/spec/digest") != image.text("/spec/digest"));
+            let is_new =
+                existing.is_none_or(|existing| existing.text("/spec/digest") != image.text("/spec/digest"));
             Ok(json!(PulledImage { image: image.0, is_new }))
         }
     };
@@ -187,7 +173,7 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
 }
 
 pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
-    let mut found = images::meant(&newest(&images.objects).await?, name).map_err(image_error)?;
+    let mut found = images::meant(&newest_view(&images.objects).await?, name).map_err(image_error)?;
     if found.len() > 1 {
         let names: Vec<&str> = found.iter().map(|image| image.text("/spec/reference")).collect();
         let why = format!("image {name} has several names: push it by one of them ({})", names.join(", "));
@@ -228,21 +214,21 @@ where
         let mut work = std::pin::pin!(work);
         let mut last = Value::Null;
         let line = |value: &Value| Bytes::from(format!("{value}\n"));
-        let ended = loop {
-            let now = tokio::select! {
-                ended = &mut work => break ended,
-                now = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => now,
+        let result = loop {
+            let current = tokio::select! {
+                result = &mut work => break result,
+                current = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => current,
             };
 
-            let event = || json!(TransferEvent { layers: Some(now.clone()), error: None });
-            if now != last && sender.send(line(&event())).await.is_err() {
+            let event = || json!(TransferEvent { layers: Some(current.clone()), error: None });
+            if current != last && sender.send(line(&event())).await.is_err() {
                 return;
             }
 
-            last = now;
+            last = current;
         };
 
-        let end = ended
+        let end = result
             .unwrap_or_else(|error| json!(TransferEvent { layers: None, error: Some(error.to_status()) }));
 
         // The client may have disconnected.
@@ -254,43 +240,43 @@ where
 
 /// An archive of images, by comma-separated names or IDs.
 pub async fn save(images: &Images, names: &str) -> Reply {
-    let view = newest(&images.objects).await?;
+    let view = newest_view(&images.objects).await?;
     let mut saved = BTreeMap::<Digest, Vec<String>>::new();
     for name in names.split(',') {
         let found = images::meant(&view, name).map_err(image_error)?;
         let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
-        let named = saved.entry(digest).or_default();
+        let image_names = saved.entry(digest).or_default();
 
         // By its id an image is saved without a name, as docker does.
         if images::find(&view, name).is_some() {
             let full = found[0].text("/spec/reference").to_string();
-            if !full.contains('@') && !named.contains(&full) {
-                named.push(full);
+            if !full.contains('@') && !image_names.contains(&full) {
+                image_names.push(full);
             }
         }
     }
 
     let saved: Vec<Saved> = saved.into_iter().map(|(manifest, names)| Saved { manifest, names }).collect();
     let store = images.store.clone();
-    let saving = clock::blocking(move || store.save(&saved)).await;
-    let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
-    let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
-    let length = saving.length();
+    let archive = clock::blocking(move || store.save(&saved)).await;
+    let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
+    let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
+    let length = archive.length();
 
     let store = images.store.clone();
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
-        let written = clock::blocking(move || saving.write(&store, ChunkWriter(sender)));
+        let written = clock::blocking(move || archive.write(&store, ChunkWriter(sender)));
         if let Ok(Err(error)) = written.await {
             debug!(%error, "an image archive download was interrupted");
         }
     });
 
-    let mut answer = http::stream("application/x-tar", body.boxed());
+    let mut response = http::stream("application/x-tar", body.boxed());
     // Lets the client detect a truncated response.
-    answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
 
-    Ok(answer)
+    Ok(response)
 }
 
 /// A blocking writer of a response body.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use api::errors::ApiError;
 use api::keys;
-use api::skein_v1::{ClusterStatus, FeedStatus, KeyringStatus, MemberStatus, StoreSize, member_state};
+use api::skein_v1::{
+    ClusterStatus, FeedStatus, KeyringStatus, MemberRole, MemberState, MemberStatus, StoreSize,
+};
 use api::typed::Node;
 use control::health::{Health, nodes_with_health};
 use raft_store::{NodeId, View};
@@ -26,39 +28,39 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         cluster.store.status().await.ok_or_else(|| ApiError::Internal("the store has stopped".into()))?;
     let view = cluster.store.view();
     let suspects = cluster.suspects();
-    let in_health = |wanted| nodes_with_health(&view, |health| health == wanted);
+    let in_health = |expected| nodes_with_health(&view, |health| health == expected);
     let dead = in_health(Health::Dead);
-    let away = in_health(Health::AgentDown);
+    let agent_down = in_health(Health::AgentDown);
 
-    let listed = in_view(&view);
-    let full = cluster.store.full_disks();
+    let roster = in_view(&view);
+    let full_disk_nodes = cluster.store.full_disks();
     let name_of = |id: NodeId| {
-        let member = listed.iter().find(|member| member.node_id() == id);
+        let member = roster.iter().find(|member| member.node_id() == id);
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
 
     let state_of = |member: &Member| {
         if dead.contains(&member.name) {
-            member_state::DEAD
-        } else if away.contains(&member.name) {
-            member_state::AGENT_AWAY
+            MemberState::Dead
+        } else if agent_down.contains(&member.name) {
+            MemberState::AgentAway
         } else if suspects.contains(&member.node_id()) {
-            member_state::SUSPECTED
+            MemberState::Suspected
         } else {
-            member_state::ALIVE
+            MemberState::Alive
         }
     };
 
-    let members = listed.iter().map(|member| {
+    let members = roster.iter().map(|member| {
         let id = member.node_id();
         let role = if replica.leader == Some(id) {
-            "leader"
+            MemberRole::Leader
         } else if view.members().is_voter(id) {
-            "voter"
+            MemberRole::Voter
         } else if view.members().learners.contains(&id) {
-            "learner"
+            MemberRole::Learner
         } else {
-            "observer"
+            MemberRole::Observer
         };
 
         let entry = view.get(keys::object(Node::KIND, "", &member.name).as_bytes());
@@ -68,11 +70,11 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             id: id.to_string(),
             address: member.address.to_string(),
             pod_cidr: member.pod_cidr(cluster.network()),
-            state: state_of(member).into(),
-            role: role.into(),
+            state: state_of(member),
+            role,
             no_voter: member.no_voter,
             versions: member.versions,
-            disk_full: full.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
+            disk_full: full_disk_nodes.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
             network_blocked: node.as_ref().is_some_and(crate::node::is_blocked),
             peers_unreachable: node.as_ref().is_some_and(crate::node::has_unreachable_peers),
             clock_problem: node.as_ref().and_then(crate::node::clock_problem),
@@ -80,10 +82,10 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     });
 
-    let alive = listed.iter().filter(|member| state_of(member) == member_state::ALIVE);
+    let alive = roster.iter().filter(|member| state_of(member) == MemberState::Alive);
     let alive: BTreeSet<_> = alive.map(Member::node_id).collect();
 
-    let is_listed = |id| listed.iter().any(|member| member.node_id() == id);
+    let is_listed = |id| roster.iter().any(|member| member.node_id() == id);
     let voters = view.members().voters.iter().chain(&view.members().voters_outgoing).copied();
     let gone = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
     let advice = match replica.leader {
@@ -132,7 +134,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         timeout_factor: crate::members::timeout_factor::in_view(&view),
         advice,
         images: ImageHealth::of(&view, &suspects),
-        keyring: keyring(&view, replica.leader, name_of),
+        keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),
         epoch: recovery::number(cluster.identity.epoch),
         recoveries: recoveries.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect(),
@@ -144,7 +146,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     http::reply(200, &status)
 }
 
-fn keyring(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
+fn keyring_status(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> KeyringStatus {
     let ring = Ring::in_view(view);
     KeyringStatus {
         holders: ring.iter().flat_map(|ring| ring.holders().into_keys()).map(&name).collect(),

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use agent::doctor::{self, Finding};
+use api::skein_v1::Endpoint;
 use clap::Args;
 
 use crate::client::{Client, ClientError};
@@ -29,11 +30,11 @@ impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if client.is_remote() && self.address.is_some() {
             let why = "an address is checked from this machine: omit --kubeconfig and --context";
-            return Err(CommandError::Usage(why.into()));
+            return Err(CommandError::Failed(why.into()));
         }
 
         if !client.is_remote() && !nix::unistd::geteuid().is_root() {
-            return Err(CommandError::Environment(
+            return Err(CommandError::Failed(
                 "these checks require root: run the command with 'sudo', or check a cluster with --kubeconfig".into(),
             ));
         }
@@ -123,5 +124,5 @@ fn with_line_apart(text: &str) -> String {
 }
 
 async fn of_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
-    client.fetch(&format!("/skein/v1/doctor?joined={is_new}")).await
+    client.fetch(&Endpoint::Doctor.with_query(&format!("joined={is_new}"))).await
 }

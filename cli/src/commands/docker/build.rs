@@ -13,7 +13,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::skein_v1::{BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, ImageId, PrunedCache};
+use api::skein_v1::{
+    BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, Endpoint, ImageId, PrunedCache,
+};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::Deserialize;
@@ -139,7 +141,7 @@ impl Builder {
             Builder::Build(build) => build.run(client).await?,
             Builder::Prune { force, .. } => {
                 if force || output::is_confirmed("This will remove the build cache.")? {
-                    let PrunedCache { steps } = client.delete("/skein/v1/build-cache").await?;
+                    let PrunedCache { steps } = client.delete(&Endpoint::PruneBuildCache.path()).await?;
                     println!("Cached steps removed: {steps}");
                 }
             }
@@ -155,7 +157,7 @@ impl Build {
         self.tag.extend(name);
 
         if push && self.tag.is_empty() {
-            return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
+            return Err(CommandError::Failed("pushing needs a name for the image: add --tag".into()));
         }
 
         self.warn_about_ignored_flags();
@@ -172,7 +174,7 @@ impl Build {
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
         request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
 
-        let path = format!("/skein/v1/build-plan?inode={}", context.directory.metadata()?.ino());
+        let path = Endpoint::PlanBuild.with_query(&format!("inode={}", context.directory.metadata()?.ino()));
         let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
         for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
             output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
@@ -236,7 +238,7 @@ impl Build {
         let mut contexts = Vec::new();
         for text in &self.build_context {
             let wrong = || {
-                CommandError::Usage(format!(
+                CommandError::Failed(format!(
                     "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
                 ))
             };
@@ -279,7 +281,7 @@ impl Build {
             (Some(file), _)
                 if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() =>
             {
-                return Err(CommandError::Usage(
+                return Err(CommandError::Failed(
                     "standard input cannot be both the context and the Dockerfile".into(),
                 ));
             }
@@ -343,8 +345,9 @@ async fn follow(
     request: &BuildRequest,
     style: Style,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
-    let make =
-        || client::build(Method::POST, "/skein/v1/build").body(client::full(json!(request).to_string()));
+    let make = || {
+        client::build(Method::POST, &Endpoint::Build.path()).body(client::full(json!(request).to_string()))
+    };
     let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
     let mut progress = Progress::new(style);
     let mut tick = tokio::time::interval(TICK);
@@ -375,7 +378,7 @@ async fn follow(
 }
 
 fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
-    let wrong = |why: &str| CommandError::Usage(format!("--secret {text}: {why}"));
+    let wrong = |why: &str| CommandError::Failed(format!("--secret {text}: {why}"));
     let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
     let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
 
@@ -406,7 +409,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
 
     match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
         0..=FILE_MAX => Ok(bytes),
-        _ => Err(CommandError::Input(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
+        _ => Err(CommandError::Failed(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
     }
 }
 
@@ -414,7 +417,7 @@ fn text(path: &Path) -> Result<String, CommandError> {
     let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.ok_or_else(|| {
-        CommandError::Input(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
+        CommandError::Failed(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
     })
 }
 
@@ -436,7 +439,7 @@ impl Dockerfile {
     /// An error with the file and line in the format that editors recognize, and that line's text.
     fn error_at(&self, line: usize, why: &str) -> CommandError {
         let name = self.name.strip_prefix(".").unwrap_or(&self.name).display();
-        CommandError::Input(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
+        CommandError::Failed(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
             Some((number, text)) => format!("{name}:{number}: {why}\n{number:>5} | {text}"),
             None => format!("{name}: {why}"),
         })

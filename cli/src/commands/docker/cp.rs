@@ -9,6 +9,7 @@ mod with_tar;
 use std::os::unix::net::UnixStream as Pipe;
 use std::path::Path;
 
+use api::errors::Reason;
 use clap::Args;
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
@@ -57,7 +58,7 @@ impl Cp {
                 (Some(from), None) => (from.settled().await?, &self.to, true),
                 (None, Some(to)) => (to.settled().await?, &self.from, false),
                 _ => {
-                    return Err(CommandError::Usage(
+                    return Err(CommandError::Failed(
                         "one argument must be a local path, and the other POD:PATH".into(),
                     ));
                 }
@@ -66,14 +67,14 @@ impl Cp {
         match remote.stat(remote.path).await {
             Err(CommandError::Client(ClientError::Api { code: 404, object: None, .. })) => {}
             // An earlier release does not know the route, for which it then requires every permission.
-            Err(CommandError::Client(ClientError::Api { code: 403, message, .. }))
-                if !message.contains("PodSecurity") && !self.needs_agent(local) => {}
+            Err(CommandError::Client(ClientError::Api { code: 403, reason, .. }))
+                if reason != Some(Reason::PodSecurity) && !self.needs_agent(local) => {}
             stat if is_download => return remote.download(stat?, &self).await,
             stat => return remote.upload(stat?, &self).await,
         }
 
         if self.needs_agent(local) {
-            Err(CommandError::Usage(
+            Err(CommandError::Failed(
                 "-a, -L and - need a container from 'skein run' or 'skein create', in a cluster whose nodes are all upgraded: run tar with 'skein exec -i' instead".into(),
             ))
         } else if is_download {

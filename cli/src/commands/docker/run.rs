@@ -13,6 +13,7 @@ mod values;
 use std::io::Write;
 use std::process::ExitCode;
 
+use api::skein_v1::Endpoint;
 use clap::{ArgAction, Args};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -106,7 +107,7 @@ impl Flags {
 
     /// Returns the new pod. `start` holds the query parameters that say how it starts.
     async fn create(&self, client: &Client, is_detached: bool, start: &str) -> Result<Value, CommandError> {
-        let mut request = self.request(client, is_detached).map_err(CommandError::Usage)?;
+        let mut request = self.request(client, is_detached).map_err(CommandError::Failed)?;
         for warning in self.unsupported.warnings.iter() {
             output::warn(warning);
         }
@@ -118,19 +119,19 @@ impl Flags {
             request["Image"] = json!(reference);
         }
 
-        let mut path = format!("/skein/v1/containers/{}?{start}", escape(&self.namespace));
-        path += &format!(
-            "&pull={}&nodePulls={}&reschedule={}",
+        let query = format!(
+            "{start}&pull={}&nodePulls={}&reschedule={}",
             escape(&self.pull),
             reference.is_none(),
             self.reschedule
         );
+        let mut path = Endpoint::CreateContainer(&self.namespace).with_query(&query);
 
         for (name, value) in [("name", &self.name), ("node", &node), ("platform", &self.platform)] {
             path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));
         }
 
-        let unwritable = |error| CommandError::Usage(format!("--cidfile must name a new file: {error}"));
+        let unwritable = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
         let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
         let created =
             client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::kinds::Kind;
+use api::skein_v1::Endpoint;
 use api::typed::{
     ConfigMap, DaemonSet, Deployment, Job, Network, PersistentVolumeClaim, Pod, Secret, Service,
 };
@@ -134,8 +135,8 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
         let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
         let (have, want) = counts(&workload);
-        *all = *all + 1;
-        *ready = *ready + usize::from(have >= want);
+        *all += 1;
+        *ready += usize::from(have >= want);
     }
 
     let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
@@ -250,8 +251,8 @@ impl Deployed<'_> {
 
     async fn delete_network(self, network: &Object) -> Result<(), CommandError> {
         // By its ID, which spares a newer network with the same name.
-        let route = format!("networks?name={}", pods::id(&network.0));
-        match operations::call::<Value>(self.client, Method::DELETE, &route, None).await {
+        let query = format!("name={}", pods::id(&network.0));
+        match operations::call::<Value>(self.client, Endpoint::RemoveNetwork, &query, None).await {
             Ok(_) | Err(CommandError::Client(ClientError::Api { code: 404, .. })) => {
                 println!("{} deleted", resources::title(Network::KIND, network.name()));
                 Ok(())

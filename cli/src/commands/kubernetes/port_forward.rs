@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 
 use agent::server::pod_streams::splice;
+use api::skein_v1::Endpoint;
 use api::typed::Pod;
 use clap::Args;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::resources;
-use crate::client::{Client, escape, start};
+use crate::client::{Client, start};
 use crate::commands::{CommandError, Scope, pods};
 
 #[derive(Debug, Args)]
@@ -35,7 +36,7 @@ impl PortForward {
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
         if phase != "Running" {
             let text = format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}'");
-            return Err(CommandError::Conflict(text));
+            return Err(CommandError::Failed(text));
         }
 
         let service = match self.pod.split_once('/') {
@@ -55,16 +56,15 @@ impl PortForward {
                 text if text == spec => remote.asked,
                 text => text
                     .parse()
-                    .map_err(|_| CommandError::Usage(format!("{spec}: {text} is not a valid port")))?,
+                    .map_err(|_| CommandError::Failed(format!("{spec}: {text} is not a valid port")))?,
             };
 
             let listener = TcpListener::bind((self.address, local)).await.map_err(|error| {
-                CommandError::Environment(format!("cannot listen on {}:{local}: {error}", self.address))
+                CommandError::Failed(format!("cannot listen on {}:{local}: {error}", self.address))
             })?;
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
 
-            let path =
-                format!("/skein/v1/port-forward/{}/{}?port={}", escape(namespace), escape(&pod), remote.port);
+            let path = Endpoint::PortForward(namespace, &pod).with_query(&format!("port={}", remote.port));
             start(forward(client.clone(), listener, path));
         }
 

@@ -4,7 +4,6 @@
 //! Docker, the history begins when the agent starts.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::errors::ApiError;
@@ -21,7 +20,7 @@ use crate::server::path::Query;
 use crate::store::{Store, shared_object};
 
 /// The history's limit, which allows a few thousand events.
-const HISTORY_BYTES: usize = 1 << 20;
+const MAX_HISTORY_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 struct History {
@@ -39,11 +38,11 @@ fn size(event: &Event) -> usize {
 impl History {
     /// Drops old events first, so that readers see all of the new ones.
     fn extend(&mut self, events: Vec<Event>) {
-        while self.bytes > HISTORY_BYTES
+        while self.bytes > MAX_HISTORY_BYTES
             && let Some(oldest) = self.events.pop_front()
         {
-            self.bytes = self.bytes - size(&oldest);
-            self.dropped = self.dropped + 1;
+            self.bytes -= size(&oldest);
+            self.dropped += 1;
         }
 
         self.bytes += events.iter().map(size).sum::<usize>();
@@ -83,9 +82,9 @@ impl ContainerEvents {
             let view = changes.view();
             for change in view.changes(seen).into_iter().flatten() {
                 if change.key().starts_with(prefix.as_bytes()) {
-                    let [before, after] =
-                        [&change.before, &change.after].map(|entry| entry.as_ref().and_then(shared_object));
-                    self.add(between(before.as_ref().map(Arc::as_ref), after.as_deref(), clock::wall()));
+                    let before = change.before.as_ref().and_then(shared_object);
+                    let after = change.after.as_ref().and_then(shared_object);
+                    self.add(between(before.as_deref(), after.as_deref(), clock::wall()));
                 }
             }
 
@@ -130,9 +129,9 @@ impl Reader {
                 }
             }
 
-            let left = self.selection.until.map(|until| until.duration_since(clock::wall()));
-            let left = left.map_or(Ok(Duration::MAX), Duration::try_from).ok()?;
-            tokio::time::timeout(left, self.history.changed()).await.ok()?.ok()?;
+            let remaining = self.selection.until.map(|until| until.duration_since(clock::wall()));
+            let remaining = remaining.map_or(Ok(Duration::MAX), Duration::try_from).ok()?;
+            tokio::time::timeout(remaining, self.history.changed()).await.ok()?.ok()?;
         }
     }
 }

@@ -1,15 +1,13 @@
 //! `skein volume restore`.
 
 use api::containers::names;
-use api::skein_v1::{BackupStatus, RestoringVolume, VolumeRestore, VolumeRestoring};
+use api::skein_v1::{BackupStatus, Endpoint, RestoringVolume, VolumeRestore, VolumeRestoring};
 use clap::Args;
 
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::volume::moves;
 use crate::output;
-
-const RESTORES: &str = "/skein/v1/volume-restores";
 
 #[derive(Debug, Args)]
 pub struct Restore {
@@ -43,17 +41,18 @@ fn describe(RestoringVolume { claim, backup, copy, .. }: &RestoringVolume) -> St
 impl Restore {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Restore { names, backup, node, from, yes, detach, namespace } = self;
-        let claim = |name: &String| names::of_object(name).map_err(CommandError::Usage);
+        let claim = |name: &String| names::of_object(name).map_err(CommandError::Failed);
         let claims = names.iter().map(claim).collect::<Result<_, _>>()?;
         let from = from.map(|from| if from.contains('/') { Ok(from) } else { claim(&from) }).transpose()?;
 
         let mut request = VolumeRestore { namespace, claims, from, backup, node, dry_run: true };
         if !yes {
-            let VolumeRestoring { volumes, .. } = client.post(RESTORES, &request).await?;
+            let VolumeRestoring { volumes, .. } =
+                client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
             let replaced: Vec<_> = volumes.iter().filter(|volume| volume.replaces).map(describe).collect();
             let warning = format!("This resets {}. The current data is deleted.", replaced.join(" and "));
             if !replaced.is_empty() && !output::is_confirmed(&warning)? {
-                return Err(CommandError::Usage(
+                return Err(CommandError::Failed(
                     "nothing was restored. To proceed without a prompt, add --yes".into(),
                 ));
             }
@@ -67,7 +66,8 @@ impl Restore {
         }
 
         request.dry_run = false;
-        let VolumeRestoring { volumes, replacement } = client.post(RESTORES, &request).await?;
+        let VolumeRestoring { volumes, replacement } =
+            client.post(&Endpoint::RestoreVolumes.path(), &request).await?;
         for volume in volumes.iter() {
             println!("Restoring {}.", describe(volume));
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use api::skein_v1::{DrillRequest, member_state};
+use api::skein_v1::{DrillRequest, Endpoint, MemberState};
 use clap::Args;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -32,8 +32,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Client, start};
 use crate::commands::CommandError;
+use crate::commands::cluster::ClusterStatus;
 use crate::commands::cluster::chaos;
-use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
 use crate::output;
 use endpoints::Endpoints;
 use installed::Installed;
@@ -84,7 +84,7 @@ impl Run {
             remove_old_report(&self.directory)?;
         }
 
-        let status: ClusterStatus = client.fetch(STATUS_PATH).await?;
+        let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
         let facts = facts(client, &status)?;
         let site = Site {
             nodes: NodeNames::Listed(facts.nodes.iter().map(|node| node.name.clone()).collect()),
@@ -92,7 +92,7 @@ impl Run {
             skein: None,
         };
 
-        let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Input(e.to_string()))?;
+        let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Failed(e.to_string()))?;
         let mut objects = Objects::new(client.namespace().unwrap_or("default"));
         let plan = Plan::new(&scenario, &facts, &mut objects, self.force).map_err(|all| self.refuse(all))?;
 
@@ -138,7 +138,7 @@ impl Run {
     fn refuse(&self, mut refusals: Vec<Refusal>) -> CommandError {
         refusals.sort_by_key(|refusal| refusal.line);
         let located = |Refusal { line, message }| format!("{}:{line}: {message}", self.file.display());
-        CommandError::Input(refusals.into_iter().map(located).collect::<Vec<_>>().join("\n"))
+        CommandError::Failed(refusals.into_iter().map(located).collect::<Vec<_>>().join("\n"))
     }
 
     /// Plays the scenario, and cleans up however that ends.
@@ -213,12 +213,12 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
     let mut nodes = Vec::new();
     for member in &status.members {
         let Ok(IpAddr::V4(address)) = member.address.parse().map(|address: SocketAddr| address.ip()) else {
-            return Err(CommandError::Conflict(format!("{} has no IPv4 address to probe", member.name)));
+            return Err(CommandError::Failed(format!("{} has no IPv4 address to probe", member.name)));
         };
 
-        let state = match member.state.as_str() {
-            member_state::ALIVE => NodeState::Running,
-            member_state::AGENT_AWAY => NodeState::AgentStopped,
+        let state = match member.state {
+            MemberState::Alive => NodeState::Running,
+            MemberState::AgentAway => NodeState::AgentStopped,
             _ => NodeState::Down,
         };
 
@@ -254,7 +254,7 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
     }
 
     if let Some(drill) = chaos::list(client).await?.drills.first() {
-        return Err(CommandError::Conflict(format!(
+        return Err(CommandError::Failed(format!(
             "a {} drill is running on {}: wait {}s, or end it with 'skein chaos stop'",
             drill.kind, drill.node, drill.remaining_seconds
         )));
@@ -281,7 +281,7 @@ fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
     let is_report = report.parse::<Value>().is_ok_and(|report| report["failover"].is_array());
     if let Some(file) = files.iter().find(|file| !is_report && !file.ends_with(EVIDENCE_FILE)) {
         let why = format!("{} is not from an earlier run: choose another --directory", file.display());
-        return Err(CommandError::Usage(why));
+        return Err(CommandError::Failed(why));
     }
 
     files

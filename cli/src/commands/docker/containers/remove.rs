@@ -8,7 +8,7 @@ use clap::Args;
 use docker_compat::lookup;
 use serde_json::Value;
 
-use super::{AT_ONCE, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
+use super::{AT_ONCE, Action, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
 use crate::client::Client;
 use crate::commands::docker::run::{is_lost, select_node};
 use crate::commands::kubernetes::resources;
@@ -62,7 +62,7 @@ impl Rm {
             return Ok(());
         }
 
-        Err(CommandError::Usage(
+        Err(CommandError::Failed(
             "nothing was removed: 'skein ps -aq --node' lists only this node's containers".into(),
         ))
     }
@@ -72,21 +72,21 @@ impl Rm {
         let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
 
         if is_lost(pod) && !self.force {
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "container {name} is on node {node}, which is unreachable: wait for the node, or use 'skein rm -f {name}'"
             )));
         }
 
         if is_up(pod) && !self.force {
             let state = if lifecycle::is_paused(&Object(pod.clone())) { "paused" } else { "running" };
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Failed(format!(
                 "container {name} is {state}: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
             )));
         }
 
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
-            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
+            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, Action::Kill)).await;
             if killed.is_err() || is_lost(pod) {
                 output::warn(&format!(
                     "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::{read_frame, write_frame};
+use api::skein_v1::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Remote, beside, ended, tokio_end};
@@ -80,7 +81,7 @@ impl Remote<'_> {
     }
 
     fn failed(&self, code: i32, said: &str) -> CommandError {
-        CommandError::Remote(match code {
+        CommandError::Failed(match code {
             126 | 127 => format!(
                 "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",
                 self.pod
@@ -96,9 +97,8 @@ impl Remote<'_> {
         input: Option<Pipe>,
         output: Option<Pipe>,
     ) -> Result<(i32, String), CommandError> {
-        let namespace = escape(self.namespace);
-        let pod = escape(&self.pod);
-        let mut path = format!("/skein/v1/exec/{namespace}/{pod}?stdin={}", input.is_some());
+        let mut path =
+            Endpoint::Exec(self.namespace, &self.pod).with_query(&format!("stdin={}", input.is_some()));
         for word in args.iter() {
             path.push_str(&format!("&command={}", escape(word)));
         }
@@ -131,7 +131,7 @@ impl Remote<'_> {
                 (ExecFrame::Stdout(bytes), Some(output)) => drop(output.write_all(&bytes).await),
                 (ExecFrame::Stderr(bytes), _) => said.extend_from_slice(&bytes),
                 (ExecFrame::Exit(code), _) => return Ok((code, String::from_utf8_lossy(&said).into())),
-                (ExecFrame::Failed(why), _) => return Err(CommandError::Remote(why)),
+                (ExecFrame::Failed(why), _) => return Err(CommandError::Failed(why)),
                 _ => {}
             }
         }

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use api::reference::Reference;
-use api::skein_v1::LoadedImages;
+use api::skein_v1::{Endpoint, LoadedImages};
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::BodyExt;
@@ -59,7 +59,7 @@ impl Load {
     async fn load(self, client: &Client) -> Result<Vec<Value>, CommandError> {
         // Validate the name before uploading a large archive.
         if let Some(Err(why)) = self.name.as_deref().map(Reference::parse) {
-            return Err(CommandError::Usage(format!("--name is not a valid image name: {why}")));
+            return Err(CommandError::Failed(format!("--name is not a valid image name: {why}")));
         }
 
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
@@ -70,7 +70,7 @@ impl Load {
 
         let mut count = archive.read(&mut buffer).await.map_err(failed)?;
         if count == 0 {
-            return Err(CommandError::Input(format!("{}: the archive is empty", shown.display())));
+            return Err(CommandError::Failed(format!("{}: the archive is empty", shown.display())));
         }
 
         // The archive can be read only once, so first wait until the agent has started.
@@ -99,8 +99,8 @@ impl Load {
             }
         });
 
-        let query = self.name.map(|name| format!("?name={}", escape(&name))).unwrap_or_default();
-        let request = build(Method::POST, &format!("/skein/v1/images{query}")).body(body.boxed());
+        let query = self.name.map(|name| format!("name={}", escape(&name))).unwrap_or_default();
+        let request = build(Method::POST, &Endpoint::LoadImages.with_query(&query)).body(body.boxed());
         let response = client.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await;
 
         if width.is_some() {
@@ -129,7 +129,7 @@ async fn open(path: Option<&Path>) -> Result<Box<dyn AsyncRead + Send + Unpin>, 
     let Some(path) = path else {
         if std::io::stdin().is_terminal() {
             let how = "no archive specified: use 'skein load FILE', or a pipe such as 'docker save IMAGE | skein load'";
-            return Err(CommandError::Usage(how.into()));
+            return Err(CommandError::Failed(how.into()));
         }
         return Ok(Box::new(tokio::io::stdin()));
     };

@@ -1,9 +1,10 @@
 //! Selects the node for `skein run`.
 
+use api::skein_v1::Endpoint;
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
+use crate::commands::cluster::ClusterStatus;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, if_allowed};
 
@@ -15,14 +16,14 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 pub async fn select_node(client: &Client, requested: Option<&str>) -> Result<Option<String>, CommandError> {
     let name = match requested {
         None if client.is_remote() => return Ok(None),
-        None => return Ok(Some(client.fetch::<ClusterStatus>(STATUS_PATH).await?.node)),
+        None => return Ok(Some(client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await?.node)),
         Some("any") => return Ok(None),
         Some(name) => name,
     };
 
     let Some(nodes) = if_allowed(client.get(&resources::kind("nodes")?.path(None)).await)? else {
         // A pod for a mistyped node would wait forever.
-        return Err(CommandError::Usage(
+        return Err(CommandError::Failed(
             "--node needs the permission to list nodes: omit it, or ask an administrator for the role skein:cluster-viewer".into(),
         ));
     };

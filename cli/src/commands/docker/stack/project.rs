@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use api::skein_v1::ImageDetails;
+use api::skein_v1::{Endpoint, ImageDetails};
 use clap::{Args, Parser};
 use docker_compat::stack::{Build, Service, Source};
 use serde_json::Value;
@@ -41,13 +41,13 @@ impl Project {
             .output()?;
 
         if !output.status.success() {
-            return Err(CommandError::Input(
+            return Err(CommandError::Failed(
                 "Compose could not read the project: see its message above".into(),
             ));
         }
 
         serde_json::from_str(&String::from_utf8_lossy(&output.stdout)).map_err(|error| {
-            CommandError::Environment(format!(
+            CommandError::Failed(format!(
                 "Compose printed invalid JSON ({error}): install version 2 or later"
             ))
         })
@@ -98,7 +98,7 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
     }
 
     let line = Line::try_parse_from(words.iter().chain(&build.arguments));
-    line.map_err(|error| CommandError::Input(format!("invalid build: {error}")))?.build.run(client).await
+    line.map_err(|error| CommandError::Failed(format!("invalid build: {error}")))?.build.run(client).await
 }
 
 /// The digest and the `Config` of each image that the cluster has.
@@ -108,7 +108,7 @@ pub async fn inspect_images(
 ) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
     let mut all = BTreeMap::new();
     for Service { image: name, .. } in services {
-        match client.fetch(&format!("/skein/v1/images/inspect?name={}", escape(name))).await {
+        match client.fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(name)))).await {
             Ok(ImageDetails { image, mut config, .. }) => {
                 all.insert(
                     name.clone(),

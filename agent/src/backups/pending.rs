@@ -45,7 +45,7 @@ pub fn of(volume: &Object) -> Option<VolumeCopy> {
 /// Makes a volume wait for a copy, at a new path in `parent`. `unique` must not have been used for this volume before.
 pub fn mark(volume: &mut Object, parent: &str, unique: &str, copy: VolumeCopy) {
     let name = format!("{}_{}", volume.name(), selection::label(volume).replace('/', "_"));
-    let path = format!("{}/{name:.NAME_MAX$}_{unique:.8}", parent.trim_end_matches('/'));
+    let path = format!("{}/{name:.MAX_NAME_LEN$}_{unique:.8}", parent.trim_end_matches('/'));
     PersistentVolume::edit(volume).spec().local().path().set(&path);
     volume.set_annotation(RESTORE_ANNOTATION, &json!(Pending { path, copy }).to_string());
 }

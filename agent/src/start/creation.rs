@@ -161,7 +161,7 @@ async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
 
 /// Where the data keys of a restored state come from.
 #[derive(Clone, Copy)]
-pub(super) enum SealKeys<'a> {
+pub(super) enum Keys<'a> {
     /// Its own keyring. Without a recovery key, they are lost.
     Recovery(Option<&'a SealKey>),
     Repository(&'a FetchedBackup),
@@ -175,8 +175,7 @@ pub(super) async fn restore_from_repository(
     let state = Upload(config.data.join("uploads").join(clock::uuid()));
     let span = debug_span!("restore", backup = request.backup);
     let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
-    let (server, answer) =
-        restore_cluster(config, &state, Some(name), SealKeys::Repository(&fetched)).await?;
+    let (server, answer) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
     Ok((server, SetupResponse { backup: fetched.id().into(), ..answer }))
 }
 
@@ -184,7 +183,7 @@ pub(super) async fn restore_cluster(
     config: &Config,
     upload: &Upload,
     name: Option<String>,
-    keys: SealKeys<'_>,
+    keys: Keys<'_>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let backup = restore::Backup::read(&upload.0)?;
     let mut warnings = host_network::check(backup.network(), Origin::Cluster).await?;
@@ -199,7 +198,7 @@ pub(super) async fn restore_cluster(
 
     let mut new = generate(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
-    if let SealKeys::Repository(fetched) = keys {
+    if let Keys::Repository(fetched) = keys {
         warnings.extend(fetched.restore_images(&config.data).await?);
         warnings.extend(fetched.warnings());
         new.secrets.import_data_keys(&fetched.keys, keyring::fresh());
@@ -208,7 +207,7 @@ pub(super) async fn restore_cluster(
     }
 
     let restored = backup.restore(&config.data, &new.identity, changes.build())?;
-    if let SealKeys::Recovery(Some(key)) = keys {
+    if let Keys::Recovery(Some(key)) = keys {
         let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old = ring.open_by_recovery(&restored.cluster, key)?;
         new.secrets.import_data_keys(&old, keyring::fresh());
@@ -239,7 +238,7 @@ pub(super) async fn restore_cluster(
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
 
     answer.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
-    answer.secrets_kept = Some(!matches!(keys, SealKeys::Recovery(None)));
+    answer.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
     answer.warnings = warnings;
     answer.from = restored.cluster;
     answer.objects = Some(restored.objects);

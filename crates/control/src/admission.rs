@@ -86,11 +86,14 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
 
     // In a simulation, a mutating webhook is assumed to do what it did for the running pods.
     let is_checked = new.kind == Pod::KIND && !cx.is_simulation;
-    let insecure =
-        is_checked.then(|| pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object)));
-    let outside = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
+    let insecure = if is_checked {
+        pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object))
+    } else {
+        None
+    };
+    let limit_violation = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
 
-    if let Some(message) = insecure.flatten().or_else(|| outside().map(|why| forbidden(new.kind, &why))) {
+    if let Some(message) = insecure.or_else(|| limit_violation().map(|why| forbidden(new.kind, &why))) {
         step.admission.refuse(namespace, message);
         return None;
     }
@@ -113,9 +116,9 @@ fn is_matched(
     object: &Object,
 ) -> bool {
     let configurations = configurations.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    let mut all = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+    let mut hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
 
-    all.any(|webhook| matches(cx, webhook, namespace, kind, object))
+    hooks.any(|webhook| matches(cx, webhook, namespace, kind, object))
 }
 
 /// Whether a webhook's rules and selectors match the creation of this object.

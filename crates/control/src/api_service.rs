@@ -48,9 +48,10 @@ pub fn setting(view: &View) -> Setting {
 pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let desired = endpoints_by_port(cx, view);
-    let Some((&port, _)) = desired.first_key_value().filter(|_| cx.is_namespace_active(NAMESPACE)) else {
+    let Some((&port, _)) = desired.first_key_value() else { return step };
+    if !cx.is_namespace_active(NAMESPACE) {
         return step;
-    };
+    }
 
     let address = cx.network.api_address().to_string();
     match cx.cached(key) {
@@ -70,7 +71,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 pub(crate) fn is_stable(cx: &Context<'_>, key: &ObjectKey) -> bool {
     *key == stable_key()
         && (setting(cx.view).address.is_some()
-            || cx.cached(key).is_some_and(|found| is_own(cx, &found.object)))
+            || cx.cached(key).is_some_and(|cached| is_own(cx, &cached.object)))
 }
 
 fn is_own(cx: &Context<'_>, service: &Object) -> bool {

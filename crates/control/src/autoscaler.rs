@@ -183,18 +183,22 @@ impl Autoscaler {
     }
 
     /// Limits the change to what the direction's scaling policies allow.
-    fn rate_limited(&mut self, autoscaler: &Object, current: i64, wanted: i64, now: Now) -> i64 {
+    fn rate_limited(&mut self, autoscaler: &Object, current: i64, desired: i64, now: Now) -> i64 {
         self.scalings.retain(|(at, _)| now.millis - at < MEMORY_MS);
         let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
         let behavior = autoscaler.spec().behavior();
-        let sign = (wanted - current).signum();
+        let sign = (desired - current).signum();
         let rules = if sign > 0 { behavior.scale_up() } else { behavior.scale_down() };
 
-        let mut policies: Vec<_> =
-            rules.policies().map(|one| (one.type_(), one.value(), one.period_seconds())).collect();
+        let mut policies: Vec<_> = rules
+            .policies()
+            .map(|policy| (policy.type_(), policy.value(), policy.period_seconds()))
+            .collect();
         if policies.is_empty() {
-            policies =
-                [("Percent", 100, 15)].into_iter().chain((sign > 0).then_some(("Pods", 4, 15))).collect();
+            policies.push(("Percent", 100, 15));
+            if sign > 0 {
+                policies.push(("Pods", 4, 15));
+            }
         }
 
         let inherited = autoscaler.status().last_scale_time().timestamp().filter(|_| !self.has_scaled);
@@ -204,8 +208,9 @@ impl Autoscaler {
                 return 0;
             }
 
-            let within = self.scalings.iter().filter(|(at, _)| now.millis - at < period.max(0) as u64 * 1000);
-            let changed: i64 = within.map(|(_, difference)| difference).sum();
+            let in_period =
+                self.scalings.iter().filter(|(at, _)| now.millis - at < period.max(0) as u64 * 1000);
+            let changed: i64 = in_period.map(|(_, difference)| difference).sum();
             let start = (current - changed).max(0);
             let allowed = if unit == "Pods" { value } else { (start * value + 99) / 100 };
 
@@ -218,6 +223,6 @@ impl Autoscaler {
             _ => steps.max(),
         };
 
-        current + sign * step.unwrap_or(0).min((wanted - current).abs())
+        current + sign * step.unwrap_or(0).min((desired - current).abs())
     }
 }

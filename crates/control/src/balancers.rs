@@ -45,19 +45,19 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
 
     let mut allocations = Vec::new();
     let mut sharers: BTreeMap<Ipv4Addr, Vec<_>> = BTreeMap::new();
-    for service in services {
-        let allocation = needs_address(&service.1.object).then(|| addresses.allocate(&service.1.object));
+    for (key, cached) in services {
+        let allocation = needs_address(&cached.object).then(|| addresses.allocate(&cached.object));
         if let Some(Ok(Allocation { address, .. })) = allocation {
-            sharers.entry(address).or_default().push(service);
+            sharers.entry(address).or_default().push((key, cached));
         }
-        allocations.push((service, allocation));
+        allocations.push(((key, cached), allocation));
     }
 
-    let held: BTreeMap<_, _> =
+    let current_holders: BTreeMap<_, _> =
         allocations.iter().filter_map(|((_, cached), _)| balancer::given(&cached.object)).collect();
 
     let mut loads = BTreeMap::new();
-    for holder in held.values() {
+    for holder in current_holders.values() {
         *loads.entry(*holder).or_default() += 1;
     }
 
@@ -67,7 +67,7 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
         let assigned = allocation.map(|allocation| {
             let allocation = allocation?;
             let services = &sharers[&allocation.address];
-            let current = held.get(&allocation.address).copied();
+            let current = current_holders.get(&allocation.address).copied();
             let holder = holders
                 .entry(allocation.address)
                 .or_insert_with(|| holder(cx, services, current, &mut loads, &mut step));
@@ -107,19 +107,22 @@ fn with_status(
                 .load_balancer()
                 .set_json(json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
 
-            let held = format!("{address} is held by node {holder}");
+            let summary = format!("{address} is held by node {holder}");
             if is_kept {
-                (True, KEPT, format!("{held}; {}", request::not_applied(&service)))
+                (True, KEPT, format!("{summary}; {}", request::not_applied(&service)))
             } else {
-                (True, "AddressHeld", held)
+                (True, "AddressHeld", summary)
             }
         }
         Some(Err(message)) => (False, "AddressPending", message),
     };
 
     conditions::set(&mut service, &Condition { name: READY, status, reason, message: &message }, &cx.time());
-    let record_event = if status == True && reason != KEPT { Step::record_event } else { Step::warn };
-    record_event(step, (cached.kind, &cached.object), reason, message);
+    if status == True && reason != KEPT {
+        step.record_event((cached.kind, &cached.object), reason, message);
+    } else {
+        step.warn((cached.kind, &cached.object), reason, message);
+    }
 
     service
 }
@@ -153,7 +156,9 @@ fn holder<'a>(
     let agent_down = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);
 
     // The node's kernel keeps forwarding with the last rules.
-    if let Some(agent_down) = agent_down.filter(|_| !any(balancer::is_served_by_agents)) {
+    if let Some(agent_down) = agent_down
+        && !any(balancer::is_served_by_agents)
+    {
         let mut inputs = slices().chain(services.iter().map(|(_, cached)| *cached));
         let is_outdated = inputs.any(|changed| changed.revision > agent_down.revision);
         let limit = health::unreachable_since(&agent_down.object)

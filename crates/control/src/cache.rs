@@ -143,9 +143,9 @@ impl Cache {
         let pod = (kind == Pod::KIND).then(|| PodInfo::read(&object));
         let node = (kind == Node::KIND).then(|| NodeSummary::read(&object));
         let cached = Cached { kind, object, revision, pod, node };
+
         self.add_to_indexes(&key, &cached);
         self.objects.insert(key, cached);
-
         before
     }
 
@@ -331,8 +331,10 @@ impl Cache {
 
     fn add_to_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
         self.by_uid.insert(Uid::new(cached.object.uid()), key.clone());
-        if cached.kind == CustomResourceDefinition::KIND {
-            self.custom_kinds.extend(definitions::stored(&cached.object).map(|kind| (key.clone(), kind)));
+        if cached.kind == CustomResourceDefinition::KIND
+            && let Some(kind) = definitions::stored(&cached.object)
+        {
+            self.custom_kinds.insert(key.clone(), kind);
         }
 
         for owner in owner_uids(&cached.object) {
@@ -425,7 +427,9 @@ impl Cache {
         }
 
         remove_from_index(&mut self.pods_by_node, &pod.node, key);
-        if let Some(load) = self.loads.get_mut(&pod.node).filter(|_| !pod.is_terminated()) {
+        if let Some(load) = self.loads.get_mut(&pod.node)
+            && !pod.is_terminated()
+        {
             load.subtract(pod);
             self.count_affinity(pod, -1);
             self.count_priority(pod, -1);
@@ -492,7 +496,11 @@ pub fn service_of_slice(cached: &Cached) -> Option<ObjectKey> {
 
 /// A Service's selector.
 fn selector(cached: &Cached) -> Option<&Map<String, Value>> {
-    Service::of((cached.kind == Service::KIND).then_some(&cached.object)?).spec().selector().as_object()
+    if cached.kind != Service::KIND {
+        return None;
+    }
+
+    Service::of(&cached.object).spec().selector().as_object()
 }
 
 fn selector_keys(cached: &Cached) -> impl Iterator<Item = String> {

@@ -187,12 +187,19 @@ fn start(
     }
 
     let due = due.filter(|due| is_within_deadline(cx, cron, *due))?;
-    let before = (running.clone(), step.writes.len(), step.events.len());
+
+    let running_before = running.clone();
+    let write_count = step.writes.len();
+    let event_count = step.events.len();
 
     match spec.concurrency_policy() {
         // The run starts when the previous one has finished, if it is still within its deadline.
         ConcurrencyPolicy::Forbid if !running.is_empty() => return None,
-        ConcurrencyPolicy::Replace => running.drain(..).for_each(|job| remove(cx, cron, job, step)),
+        ConcurrencyPolicy::Replace => {
+            for job in running.drain(..) {
+                remove(cx, cron, job, step);
+            }
+        }
         _ => {}
     }
 
@@ -203,9 +210,9 @@ fn start(
     let job = create(cx, cron, due, &zone, step);
     // The run stays due, and replaces nothing yet.
     if step.admission.is_held() {
-        *running = before.0;
-        step.writes.truncate(before.1);
-        step.events.truncate(before.2);
+        *running = running_before;
+        step.writes.truncate(write_count);
+        step.events.truncate(event_count);
         admission::report(cron, "FailedCreate", step);
         return None;
     }

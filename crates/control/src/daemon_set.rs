@@ -70,7 +70,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     reconciler.adopt(&mut step);
 
     // Old pods keep running while their replacements would be rejected.
-    let rejection = reconciler.lacks_pods().then(|| template_rejection(cx, set)).flatten();
+    let rejection = if reconciler.lacks_pods() { template_rejection(cx, set) } else { None };
 
     // Adoption changes the pod list, so the rest waits for the next step.
     if step.writes.is_empty() {
@@ -120,10 +120,10 @@ impl<'a> Reconciler<'a> {
         let sample_pod = Object(template.clone());
 
         let mut by_node: BTreeMap<&str, Vec<PodRef<'a>>> = BTreeMap::new();
-        for pod in cx.cache.pods_of(set.object.uid()) {
-            let bound =
-                if pod.2.node.is_empty() { pinned_node(&pod.1.object) } else { Some(pod.2.node.as_str()) };
-            by_node.entry(bound.unwrap_or("")).or_default().push(pod);
+        for (key, cached, info) in cx.cache.pods_of(set.object.uid()) {
+            let node =
+                if info.node.is_empty() { pinned_node(&cached.object) } else { Some(info.node.as_str()) };
+            by_node.entry(node.unwrap_or("")).or_default().push((key, cached, info));
         }
 
         let nodes = cx.cache.of_kind(Node::KIND).map(|(key, cached)| {
@@ -191,9 +191,8 @@ impl<'a> Reconciler<'a> {
 
     fn replace_terminated(&self, target: &NodePods<'_>, pod: &PodRef<'_>, step: &mut Step) {
         let created = pod.1.object.meta().creation_timestamp().timestamp();
-        match created
-            .and_then(|created| wrong_clock::pending_until(created, FAILED_POD_BACKOFF, self.cx.now.wall))
-        {
+        let now = self.cx.now.wall;
+        match created.and_then(|created| wrong_clock::pending_until(created, FAILED_POD_BACKOFF, now)) {
             Some(due) => step.wake_at(due),
             None => {
                 let name = pod.1.object.name();
@@ -271,12 +270,9 @@ impl<'a> Reconciler<'a> {
         };
         let states: Vec<NodeState> = eligible
             .iter()
-            .map(|target| {
-                let [new, old] = [true, false].map(|is_new| active(target, is_new));
-                NodeState {
-                    new: new.map(|pod| self.is_available(&pod)),
-                    old: old.map(|pod| self.is_available(&pod)),
-                }
+            .map(|target| NodeState {
+                new: active(target, true).map(|pod| self.is_available(&pod)),
+                old: active(target, false).map(|pod| self.is_available(&pod)),
             })
             .collect();
 
@@ -296,11 +292,8 @@ impl<'a> Reconciler<'a> {
     /// The effective `minReadySeconds`, which has a lower bound for new pods during an update.
     fn min_ready_seconds(&self, pod: &PodRef<'_>) -> i64 {
         let is_updating = self.is_new(pod) && self.pods().any(|pod| !self.is_new(pod));
-        DaemonSet::of(&self.set.object).spec().min_ready_seconds().max(if is_updating {
-            MIN_READY_SECONDS
-        } else {
-            0
-        })
+        let floor = if is_updating { MIN_READY_SECONDS } else { 0 };
+        DaemonSet::of(&self.set.object).spec().min_ready_seconds().max(floor)
     }
 
     fn available_from(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
@@ -315,8 +308,8 @@ impl<'a> Reconciler<'a> {
 
     /// Writes the status from the existing pods. This step's own changes are counted by the next reconciliation.
     fn write_status(&self, object: &mut Object, step: &mut Step) {
-        for at in self.pods().filter(|pod| !self.is_available(pod)).filter_map(|pod| self.available_from(pod))
-        {
+        let unavailable = self.pods().filter(|pod| !self.is_available(pod));
+        for at in unavailable.filter_map(|pod| self.available_from(pod)) {
             step.wake_at(at);
         }
 
@@ -334,7 +327,6 @@ impl<'a> Reconciler<'a> {
         status.desired_number_scheduled().set(eligible.len() as i64);
         status.number_misscheduled().set(count(&ineligible, &is_active));
         status.number_ready().set(count(&eligible, &|pod| self.is_ready(pod)));
-
         status
             .updated_number_scheduled()
             .set_or_omit(count(&eligible, &|pod| pod.2.is_active() && self.is_new(pod)));

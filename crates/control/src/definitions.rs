@@ -26,10 +26,12 @@ pub fn is_summarized(kind: &Kind) -> bool {
 
 /// Reads a stored object as the cache holds it.
 pub fn read(kind: &Kind, stored: &[u8]) -> Option<Object> {
-    match is_summarized(kind) {
-        true if kind.is_custom() => summary::of_custom(stored),
-        true => summary::of_definition(stored),
-        false => Object::from_slice(stored).ok(),
+    if kind.is_custom() {
+        summary::of_custom(stored)
+    } else if is_summarized(kind) {
+        summary::of_definition(stored)
+    } else {
+        Object::from_slice(stored).ok()
     }
 }
 
@@ -92,7 +94,9 @@ pub fn on_change(cache: &Cache, changed: &Cached, queue: &mut Queue) {
         queue.extend(group_of(cache, &changed.object).map(|(key, _)| Work::Definition(key.clone())));
     } else if changed.kind.is_custom() || changed.kind.group == definitions::CERT_MANAGER {
         let key = ObjectKey::stored(&definitions::key(changed.kind.group, changed.kind.plural));
-        queue.extend(cache.get(&key).filter(|own| own.object.is_deleting()).map(|_| Work::Definition(key)));
+        if cache.get(&key).is_some_and(|definition| definition.object.is_deleting()) {
+            queue.extend([Work::Definition(key)]);
+        }
     }
 }
 
@@ -115,16 +119,16 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
         .custom_kind(key.as_str())
         .filter(|kind| is_established || kind.group != definitions::CERT_MANAGER);
 
-    let is_patient = cached.object.finalizers().contains(&CLEANUP);
+    let waits_for_finalizers = cached.object.finalizers().contains(&CLEANUP);
     let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
     if objects.peek().is_some() {
-        let pending = objects.filter(|(_, one)| !is_patient || !one.object.is_deleting());
-        let delete = |(key, one): (&ObjectKey, &Cached)| {
+        let pending = objects.filter(|(_, instance)| !waits_for_finalizers || !instance.object.is_deleting());
+        let delete = |(key, instance): (&ObjectKey, &Cached)| {
             let mut step = Step::default();
-            if is_patient {
-                removal::remove(cx, key, one, &mut step)
+            if waits_for_finalizers {
+                removal::remove(cx, key, instance, &mut step)
             } else {
-                removal::finish(key, one, &mut step)
+                removal::finish(key, instance, &mut step)
             }
 
             step

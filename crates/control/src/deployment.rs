@@ -46,10 +46,8 @@ impl Set {
 
     fn change_spec(&mut self, change: impl FnOnce(Edit<'_, ReplicaSetSpec<'_>>)) {
         change(ReplicaSet::edit(&mut self.object).spec());
-        self.object
-            .edit_meta()
-            .generation()
-            .set_if_present(self.before.as_ref().map(|old| old.generation() + 1));
+        let generation = self.before.as_ref().map(|old| old.generation() + 1);
+        self.object.edit_meta().generation().set_if_present(generation);
     }
 
     fn revision(&self) -> i64 {
@@ -137,8 +135,8 @@ impl<'a> Rollout<'a> {
     /// Adopts matching ReplicaSets that have no controller.
     fn adopt(&mut self) {
         for (key, set) in self.cx.cache.in_namespace(ReplicaSet::KIND, self.object.namespace()) {
-            let orphan = set.object.controller_uid().is_none() && !set.object.is_deleting();
-            if orphan && queue::selects(self.cached, &set.object) {
+            let is_orphan = set.object.controller_uid().is_none() && !set.object.is_deleting();
+            if is_orphan && queue::selects(self.cached, &set.object) {
                 self.sets.push(self.read_set(key, set, template::adopted(&set.object, self.cached)));
             }
         }

@@ -19,13 +19,21 @@ struct Expected {
     healthy: i64,
 }
 
+struct Counts {
+    healthy: i64,
+    expected: Result<Expected, String>,
+    /// The number of disruptions that the budget allows.
+    allowed: i64,
+}
+
 /// Reconciles a budget's status with its pods.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(budget) = cx.cached(key).filter(|budget| !budget.object.is_deleting()) else { return step };
 
     let pods = pods(cx, budget);
-    let (healthy, expected, allowed) = count(cx, budget, &pods);
+    let Counts { healthy, expected, allowed } = count(cx, budget, &pods);
+
     let mut object = budget.object.clone();
     let mut edit = PodDisruptionBudget::edit(&mut object);
     edit.status().observed_generation().set(budget.object.generation());
@@ -57,11 +65,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
 /// The disruptions that a budget allows now. Its status may lag behind.
 pub fn allowed(cx: &Context<'_>, budget: &Cached) -> i64 {
-    count(cx, budget, &pods(cx, budget)).2
+    count(cx, budget, &pods(cx, budget)).allowed
 }
 
-/// The healthy pods, the expected ones, and the allowed disruptions.
-fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> (i64, Result<Expected, String>, i64) {
+fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> Counts {
     let info = pods.iter().filter_map(|pod| pod.pod.as_ref());
     let healthy = info.filter(|pod| is_serving(cx, pod)).count() as i64;
     let expected = expected(cx, PodDisruptionBudget::of(&budget.object).spec(), pods);
@@ -70,7 +77,7 @@ fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> (i64, Result<Ex
         _ => 0,
     };
 
-    (healthy, expected, allowed)
+    Counts { healthy, expected, allowed }
 }
 
 fn pods<'a>(cx: &Context<'a>, budget: &Cached) -> Vec<&'a Cached> {

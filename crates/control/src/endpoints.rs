@@ -51,7 +51,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     let spec = Service::of(&service.object).spec();
     let selector = spec.selector().as_object().filter(|labels| !labels.is_empty());
-    let Some(selector) = selector.filter(|_| spec.type_() != ServiceType::ExternalName) else { return step };
+    let Some(selector) = selector else { return step };
+    if spec.type_() == ServiceType::ExternalName {
+        return step;
+    }
 
     let pods = cx.cache.pods_with_labels(service.object.namespace(), selector);
     let mut desired_slices =
@@ -130,10 +133,12 @@ fn group_by_ports<'a>(
         let endpoint = endpoint(cx, service, pod, conditions(cx, service, info, avoids_unfit_nodes));
         group.endpoints.insert(pod.uid().to_string(), endpoint);
     }
+
     if by_ports.is_empty() {
         let ports = ports(service, None);
         by_ports.insert(json!(ports).to_string(), EndpointGroup { ports, endpoints: BTreeMap::new() });
     }
+
     by_ports
 }
 
@@ -222,11 +227,8 @@ fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&Objec
     };
 
     let mut ports = Pod::of(pod?).spec().ports();
-    Some(
-        ports
-            .find(|port| port.name() == name && port.protocol().or(Protocol::TCP) == protocol)?
-            .container_port(),
-    )
+    let port = ports.find(|port| port.name() == name && port.protocol().or(Protocol::TCP) == protocol)?;
+    Some(port.container_port())
 }
 
 fn endpoint(cx: &Context<'_>, service: &Object, pod: &Object, conditions: Value) -> Value {
@@ -271,7 +273,6 @@ pub fn with_endpoints(slice: &Cached, ports: Vec<Value>, endpoints: Vec<Value>) 
 fn create(cx: &Context<'_>, service: &Cached, ports: Vec<Value>, endpoints: Vec<Value>, step: &mut Step) {
     let kind = EndpointSlice::KIND;
     let name = service.object.name();
-
     let namespace = service.object.namespace();
     if !cx.is_namespace_active(namespace) {
         return;

@@ -48,10 +48,13 @@ impl Forecaster {
             Control::load(&view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
         for entry in view.prefix(services.as_bytes(), None) {
             // Without their owner, its dependents would be garbage.
-            let owns = |service: Object| {
-                control.cache.dependents(service.uid()).any(|(_, one)| one.kind != EndpointSlice::KIND)
+            let has_dependents = |service: Object| {
+                control
+                    .cache
+                    .dependents(service.uid())
+                    .any(|(_, dependent)| dependent.kind != EndpointSlice::KIND)
             };
-            if Object::from_slice(entry.value()).is_ok_and(owns) {
+            if Object::from_slice(entry.value()).is_ok_and(has_dependents) {
                 control.update_cache(entry.key(), Some(entry));
             }
         }
@@ -66,27 +69,29 @@ impl Forecaster {
             if is_serving(cache, pod) {
                 *ready.entry(workload(cache, &pod.object)).or_default() += 1;
             }
-            terminating.extend(pod.object.is_deleting().then(|| key.clone()));
+            if pod.object.is_deleting() {
+                terminating.push(key.clone());
+            }
         }
 
         Forecaster { control, view, now, ready, terminating }
     }
 
     /// Completes a forecast that has its node, its quorum and its data.
-    pub fn predict(&mut self, given: NodeForecast) -> NodeForecast {
-        if nodes::is_lost(&self.control.cache, &given.node) {
+    pub fn predict(&mut self, partial: NodeForecast) -> NodeForecast {
+        if nodes::is_lost(&self.control.cache, &partial.node) {
             return NodeForecast {
-                node: given.node,
+                node: partial.node,
                 is_down: true,
-                quorum: given.quorum,
+                quorum: partial.quorum,
                 ..Default::default()
             };
         }
 
-        let outcome = if given.quorum.holds {
-            simulation::run(&mut self.control, &self.view, self.now, &given.node, &self.terminating)
+        let outcome = if partial.quorum.holds {
+            simulation::run(&mut self.control, &self.view, self.now, &partial.node, &self.terminating)
         } else {
-            self.without_quorum(&given.node)
+            self.without_quorum(&partial.node)
         };
 
         let cache = &self.control.cache;
@@ -99,11 +104,11 @@ impl Forecaster {
         };
 
         let mut forecast = NodeForecast {
-            pods: cache.pods_on(&given.node).filter(|(_, _, pod)| !pod.is_terminated()).count(),
-            workloads: self.workloads(&given, &outcome),
+            pods: cache.pods_on(&partial.node).filter(|(_, _, pod)| !pod.is_terminated()).count(),
+            workloads: self.workloads(&partial, &outcome),
             unschedulable: outcome.unschedulable.iter().map(describe).collect(),
             displaced: outcome.displaced.iter().map(describe).collect(),
-            ..given
+            ..partial
         };
 
         forecast.risks = risks(&forecast);
@@ -125,12 +130,12 @@ impl Forecaster {
         outcome
     }
 
-    fn workloads(&self, given: &NodeForecast, outcome: &Outcome) -> Vec<WorkloadForecast> {
+    fn workloads(&self, partial: &NodeForecast, outcome: &Outcome) -> Vec<WorkloadForecast> {
         let cache = &self.control.cache;
         let displaced = outcome.displaced.iter().filter(|(pod, _)| conditions::is_true(pod, "Ready"));
-        let own = cache.pods_on(&given.node).filter(|(_, pod, _)| is_serving(cache, pod));
+        let on_node = cache.pods_on(&partial.node).filter(|(_, pod, _)| is_serving(cache, pod));
         let mut affected: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
-        for pod in own.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
+        for pod in on_node.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
             let forecast = affected.entry(workload(cache, pod)).or_insert_with_key(|workload| {
                 let ready = self.ready.get(workload).copied().unwrap_or(0);
                 let Workload { namespace, kind, name } = workload.clone();
@@ -163,12 +168,12 @@ impl Forecaster {
             forecast.surviving == 0
                 || (forecast.recovered < forecast.ready && forecast.kind != DaemonSet::KIND.kind)
         };
-        let mut notable: Vec<_> = affected.into_values().filter(is_notable).collect();
 
-        for forecast in
-            notable.iter_mut().filter(|forecast| !given.quorum.holds && forecast.reason.is_empty())
-        {
-            forecast.reason = NO_QUORUM.into();
+        let mut notable: Vec<_> = affected.into_values().filter(is_notable).collect();
+        for forecast in &mut notable {
+            if !partial.quorum.holds && forecast.reason.is_empty() {
+                forecast.reason = NO_QUORUM.into();
+            }
         }
 
         notable
@@ -177,13 +182,13 @@ impl Forecaster {
 
 fn risks(forecast: &NodeForecast) -> Vec<String> {
     let stopped = || forecast.workloads.iter().filter(|workload| workload.surviving == 0);
-    let lacks_room = !forecast.unschedulable.is_empty() || !forecast.displaced.is_empty();
+    let lacks_capacity = !forecast.unschedulable.is_empty() || !forecast.displaced.is_empty();
     let loses_data =
         !forecast.volumes.is_empty() || !forecast.images.is_empty() || forecast.backup_repository.is_some();
     let risks = [
         (risk::QUORUM, !forecast.quorum.holds),
         (risk::OUTAGE, stopped().any(|workload| workload.recovered == 0)),
-        (risk::CAPACITY, lacks_room && forecast.quorum.holds),
+        (risk::CAPACITY, lacks_capacity && forecast.quorum.holds),
         (risk::DATA, loses_data),
         (risk::INTERRUPTION, stopped().any(|workload| workload.recovered > 0)),
     ];

@@ -39,13 +39,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     } else if cached.object.is_deleting() {
         release_dependents(cx, key, cached, &mut step);
     } else if is_collectable(cx, &cached.object) {
-        removal::remove_because(
-            cx,
-            key,
-            &with_foreground_finalizer(cx, cached),
-            DeletionCause::OwnerDeleted,
-            &mut step,
-        );
+        let cached = with_foreground_finalizer(cx, cached);
+        removal::remove_because(cx, key, &cached, DeletionCause::OwnerDeleted, &mut step);
     } else if let Some((owner_key, owner)) =
         non_matching_controller(cx, cached).or_else(|| foreground_owner(cx, &cached.object))
     {
@@ -99,9 +94,11 @@ fn non_matching_controller<'a>(
 
     let selecting =
         [Deployment::ID, ReplicaSet::ID, ReplicationController::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
-    let selects = selecting.contains(&owner.kind.id()) && !owner.object.is_deleting();
-    let selector = selects.then(|| queue::selector(owner)).flatten()?;
+    if !selecting.contains(&owner.kind.id()) || owner.object.is_deleting() {
+        return None;
+    }
 
+    let selector = queue::selector(owner)?;
     (!selector.matches(object.labels())).then_some((key, owner))
 }
 

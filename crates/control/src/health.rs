@@ -84,6 +84,7 @@ pub fn with_health(node: &Object, health: Health, now: Timestamp) -> Object {
                 .push(json!({"key": UNREACHABLE, "effect": effect, "timeAdded": duration::rfc3339(now)}));
         }
     }
+
     new
 }
 
@@ -105,6 +106,7 @@ pub fn with_verdict(node: &Object, verdict: Option<Cause>, now: Timestamp) -> Ob
     if is_in_service(node) {
         set_ready(&mut new, Health::Healthy, now);
     }
+
     new
 }
 
@@ -208,14 +210,14 @@ mod tests {
             assert_eq!(Health::of(&unfit) == Health::Stale, cause.is_stale());
             assert!(!conditions::is_true(&unfit, "Ready"));
 
-            let away = with_health(&unfit, Health::AgentDown, now);
-            let returned = with_health(&away, Health::Healthy, now);
+            let agent_down = with_health(&unfit, Health::AgentDown, now);
+            let returned = with_health(&agent_down, Health::Healthy, now);
             assert_eq!(Cause::of(&returned), Some(cause));
             assert!(!conditions::is_true(&returned, "Ready"));
             assert_eq!(with_health(&returned, Health::Healthy, now), returned, "the node rewrites nothing");
 
             assert!(conditions::is_true(&with_verdict(&returned, None, now), "Ready"));
-            assert_eq!(Health::of(&with_verdict(&away, None, now)), Health::AgentDown);
+            assert_eq!(Health::of(&with_verdict(&agent_down, None, now)), Health::AgentDown);
         }
     }
 

@@ -61,15 +61,15 @@ impl<'a> Hosts<'a> {
     }
 
     /// The conflicts that serving these hosts for an Ingress would add.
-    pub fn conflicts(&self, ingress: &Object, mut wanted: BTreeSet<&'a str>) -> Vec<Conflict<'a>> {
+    pub fn conflicts(&self, ingress: &Object, mut requested: BTreeSet<&'a str>) -> Vec<Conflict<'a>> {
         let namespace = ingress.namespace();
-        for own in self.served().filter(|claim| claim.ingress.namespace() == namespace) {
-            wanted.retain(|host| host.is_empty() || !own.hosts.contains(host));
+        for sibling in self.served().filter(|claim| claim.ingress.namespace() == namespace) {
+            requested.retain(|host| host.is_empty() || !sibling.hosts.contains(host));
         }
 
         let mut conflicts = Vec::new();
         for other in self.0.iter().filter(|claim| claim.ingress.namespace() != namespace) {
-            for &host in &wanted {
+            for &host in &requested {
                 let mut overlapping = other.hosts.iter().filter(|taken| overlaps(host, taken));
                 if overlapping.any(|taken| other.is_served || self.reserves(other.ingress, taken, ingress)) {
                     conflicts.push(Conflict { host, other: other.ingress });
@@ -101,13 +101,13 @@ pub fn withhold(
     after: &[&Object],
     is_external: impl Fn(&str, &str) -> bool,
 ) -> Vec<Object> {
-    let all = Hosts::new(ingresses, before);
+    let all_hosts = Hosts::new(ingresses, before);
     let will_be_served = |ingress: &Object| is_served(ingress, after.iter().copied());
 
     let mut withheld = Vec::new();
-    for claim in all.0.iter().filter(|claim| !claim.is_served && will_be_served(claim.ingress)) {
+    for claim in all_hosts.0.iter().filter(|claim| !claim.is_served && will_be_served(claim.ingress)) {
         let ingress = claim.ingress;
-        let mut conflicts = all.conflicts(ingress, claim.hosts.clone()).into_iter();
+        let mut conflicts = all_hosts.conflicts(ingress, claim.hosts.clone()).into_iter();
         // A catch-all takes nothing from the Ingresses of another controller.
         let conflict = conflicts.find(|conflict| !conflict.host.is_empty() || will_be_served(conflict.other));
         let external = backends(ingress).into_iter().find(|name| is_external(ingress.namespace(), name));
@@ -143,10 +143,11 @@ pub fn withheld_message(ingress: &Object) -> Option<String> {
 /// Whether a Service has an external name other than that of a Service in its namespace.
 pub fn leaves_namespace(service: &Object) -> bool {
     let name = external_name(service);
-    let inside = name.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
-    let home = inside.and_then(|inside| inside.split_once('.')).map(|(_, home)| home);
+    let service_name = name.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
+    let namespace =
+        service_name.and_then(|service_name| service_name.split_once('.')).map(|(_, namespace)| namespace);
 
-    !name.is_empty() && home != Some(service.namespace())
+    !name.is_empty() && namespace != Some(service.namespace())
 }
 
 /// The proxy follows it whatever the Service's type is.

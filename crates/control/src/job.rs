@@ -32,6 +32,8 @@ const INITIAL_BACKOFF_SECONDS: i64 = 10;
 const MAX_BACKOFF_SECONDS: i64 = 360;
 /// How far the leader's clock may be behind that of the node that created a Job.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
+/// A finished Job is kept at least this long, so that a client that has just created it can still read its result.
+const MIN_TTL_SECONDS: i64 = 5;
 
 /// Reconciles a Job's pods and status with its spec.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
@@ -232,10 +234,12 @@ fn is_index_backoff_over(cx: &Context<'_>, pods: &Pods<'_>, index: i64, step: &m
 
 /// Whether the backoff after this many failures has elapsed. Otherwise sets a timer for its end.
 fn is_backoff_over(cx: &Context<'_>, last: Option<Timestamp>, failures: u32, step: &mut Step) -> bool {
-    match last.and_then(|last| wrong_clock::pending_until(last, backoff(failures), cx.now.wall)) {
-        Some(at) => step.wake_at(at),
-        None => return true,
-    }
+    let Some(at) = last.and_then(|last| wrong_clock::pending_until(last, backoff(failures), cx.now.wall))
+    else {
+        return true;
+    };
+
+    step.wake_at(at);
     false
 }
 
@@ -290,17 +294,10 @@ fn update_suspended_condition(cx: &Context<'_>, job: &Cached, object: &mut Objec
         _ => return,
     };
 
-    step.record_event(
-        (job.kind, &job.object),
-        if status == True { "Suspended" } else { "Resumed" },
-        message.into(),
-    );
-
+    let event_reason = if status == True { "Suspended" } else { "Resumed" };
+    step.record_event((job.kind, &job.object), event_reason, message.into());
     conditions::set(object, &Condition { name: "Suspended", status, reason, message }, &cx.time());
 }
-
-/// A finished Job is kept at least this long, so that a client that has just created it can still read its result.
-const MIN_TTL_SECONDS: i64 = 5;
 
 /// Deletes a finished Job after `ttlSecondsAfterFinished`. The garbage collector deletes its pods.
 fn delete_after_ttl(cx: &Context<'_>, key: &ObjectKey, job: &Cached, step: &mut Step) {

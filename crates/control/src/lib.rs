@@ -124,7 +124,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Loads the whole state and queues every object. `authority` is the certificate of the cluster's CA.
+    /// Loads the whole state and queues every object. `ca_certificate` is that of the cluster's CA.
     pub fn new(view: &View, seed: u64, ca_certificate: &str, network: ClusterNetwork) -> Control {
         Control::load(view, seed, ca_certificate, network, |_| true)
     }
@@ -185,7 +185,9 @@ impl Control {
     /// Processes one change of the state. An object with a write in flight is reloaded when that write completes.
     pub fn observe(&mut self, change: &Change) {
         self.outages.observe(change);
-        self.work_queue.queue.extend(self.rebalancer.get_mut().observe(change).then_some(Work::Rebalance));
+        if self.rebalancer.get_mut().observe(change) {
+            self.work_queue.queue.insert(Work::Rebalance);
+        }
         self.work_queue.queue.extend(quota::affected_by(&self.cache, change).map(Work::Quota));
 
         if change.key().starts_with(key::MEMBERS.as_bytes()) {
@@ -343,11 +345,11 @@ impl Control {
             Work::Endpoints(key) if api_service::is_stable(&cx, key) => {
                 vec![api_service::reconcile_stable(&cx, key)]
             }
-            Work::Endpoints(key) => {
-                [endpoints::reconcile, endpoints::legacy::reconcile, endpoints::network::reconcile]
-                    .map(|reconcile| reconcile(&cx, key))
-                    .into()
-            }
+            Work::Endpoints(key) => vec![
+                endpoints::reconcile(&cx, key),
+                endpoints::legacy::reconcile(&cx, key),
+                endpoints::network::reconcile(&cx, key),
+            ],
             Work::DisruptionBudget(key) => vec![disruption_budget::reconcile(&cx, key)],
             Work::Namespace(name) if cx.is_namespace_active(name) => {
                 vec![default_objects::of_namespace(&cx, name)]
@@ -425,11 +427,10 @@ impl Control {
 
     /// Updates the cache from one key of the store.
     fn update_cache(&mut self, key: &[u8], entry: Option<&Entry>) {
-        let Some((key, kind)) =
-            definitions::parse_key(&self.cache, key).filter(|(_, kind)| queue::is_cached(kind))
-        else {
+        let Some((key, kind)) = definitions::parse_key(&self.cache, key) else { return };
+        if !queue::is_cached(kind) {
             return;
-        };
+        }
 
         let object =
             entry.and_then(|entry| Some((definitions::read(kind, entry.value())?, entry.mod_revision())));
@@ -465,7 +466,7 @@ impl Control {
             self.update_cache(key.as_str().as_bytes(), view.get(key.as_str().as_bytes()));
 
             // While the deletion of a definition was in flight, it was created again, and its new objects were skipped.
-            if let Some(kind) = self.cache.custom_kind(key.as_str()).filter(|_| !was_known) {
+            if !was_known && let Some(kind) = self.cache.custom_kind(key.as_str()) {
                 let prefix = keys::prefix(kind, None);
                 for entry in view.prefix(prefix.as_bytes(), None) {
                     self.update_cache(entry.key(), Some(entry));
@@ -501,13 +502,15 @@ impl Control {
     fn fire_timer(&mut self, work: Work) {
         match work {
             Work::Node(node) => queue::on_node(&self.cache, &node, &mut self.work_queue.queue),
-            work => drop(self.work_queue.queue.insert(work)),
+            work => {
+                self.work_queue.queue.insert(work);
+            }
         }
     }
 }
 
 /// Converts a wall-clock time to the monotonic clock. The result is always in the future.
 fn monotonic(now: Now, at: Timestamp) -> u64 {
-    let clock_offset = at.as_millisecond() - now.wall.as_millisecond();
-    now.millis + u64::try_from(clock_offset).unwrap_or(0).max(1)
+    let delay_ms = at.as_millisecond() - now.wall.as_millisecond();
+    now.millis + u64::try_from(delay_ms).unwrap_or(0).max(1)
 }

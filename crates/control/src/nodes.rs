@@ -141,26 +141,20 @@ fn evict(
     // A pod that has not started has no work to continue.
     let seconds = if pod.phase == PodPhase::Pending { 0 } else { tolerated_seconds(&cached.object)? };
     let due = since.checked_add(SignedDuration::from_secs(seconds)).ok()?;
-    match () {
-        () if due > cx.now.wall => step.wake_at(due),
-        () if is_paused => step.wake_at(cx.now.wall.checked_add(PAUSE_INTERVAL).ok()?),
-        () if !may_evict(cx, (key, cached, pod), &mut step) => {}
-        () => {
-            removal::remove_because(
-                cx,
-                key,
-                &taints::disrupted(cx, cached),
-                DeletionCause::NodeFailure,
-                &mut step,
-            );
-            step.read(self::key(&pod.node));
+    if due > cx.now.wall {
+        step.wake_at(due);
+    } else if is_paused {
+        step.wake_at(cx.now.wall.checked_add(PAUSE_INTERVAL).ok()?);
+    } else if may_evict(cx, (key, cached, pod), &mut step) {
+        let disrupted = taints::disrupted(cx, cached);
+        removal::remove_because(cx, key, &disrupted, DeletionCause::NodeFailure, &mut step);
+        step.read(self::key(&pod.node));
 
-            let text = match Health::of(&node.object) {
-                Health::Stale => format!("Node {} is unfit: replacing the pod", pod.node),
-                _ => format!("The agent of node {} is unreachable: replacing the pod", pod.node),
-            };
-            step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
-        }
+        let text = match Health::of(&node.object) {
+            Health::Stale => format!("Node {} is unfit: replacing the pod", pod.node),
+            _ => format!("The agent of node {} is unreachable: replacing the pod", pod.node),
+        };
+        step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
     }
 
     Some(step)

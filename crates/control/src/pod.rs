@@ -165,10 +165,6 @@ impl PodInfo {
     }
 }
 
-pub fn has_ended(pod: &Object) -> bool {
-    matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed)
-}
-
 fn ready_since(pod: &Object) -> Option<Timestamp> {
     let ready = Pod::of(pod).status().conditions().find(|condition| condition.type_() == "Ready")?;
     (ready.status() == True)
@@ -195,6 +191,7 @@ fn affinity_rules(pod: &Object) -> Option<String> {
     Pod::edit(&mut reduced).spec().affinity().pod_affinity().set(affinity.pod_affinity());
     Pod::edit(&mut reduced).spec().affinity().pod_anti_affinity().set(affinity.pod_anti_affinity());
 
+    // The substring matches both `matchLabelKeys` and `mismatchLabelKeys`.
     if reduced.0.to_string().contains("atchLabelKeys") {
         reduced.edit_meta().labels().set(pod.meta().labels());
     }

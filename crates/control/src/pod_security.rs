@@ -12,9 +12,13 @@ use crate::features;
 /// Why a pod may not be created in this namespace. The text has no generated name in it, so it is the same on
 /// every attempt.
 pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) -> Option<String> {
-    let namespace =
-        cx.cached(&namespace_key(namespace)).filter(|_| cx.version >= features::ACCESS_CONTROL)?;
-    Some(format!("pods is forbidden: violates {}", Policy::of(&namespace.object).enforce.violation(pod)?))
+    if cx.version < features::ACCESS_CONTROL {
+        return None;
+    }
+
+    let namespace = cx.cached(&namespace_key(namespace))?;
+    let violation = Policy::of(&namespace.object).enforce.violation(pod)?;
+    Some(format!("pods is forbidden: violates {violation}"))
 }
 
 /// Like [`rejection`], before the pod exists. A pod that a webhook may change is checked later, by [`admission`].

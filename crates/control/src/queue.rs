@@ -178,9 +178,9 @@ pub fn on_change(
 
     match cached.kind.id() {
         Pod::ID => {
-            queue.extend(
-                after.filter(|pod| priority::is_unresolved(pod)).map(|_| Work::Priority(key.clone())),
-            );
+            if after.is_some_and(priority::is_unresolved) {
+                queue.insert(Work::Priority(key.clone()));
+            }
             on_pod_change(cache, before, after, queue);
         }
         Node::ID => {
@@ -202,7 +202,9 @@ pub fn on_change(
                 on_unreachable_nodes(cache, queue);
             }
         }
-        ResourceQuota::ID => drop(queue.insert(Work::Quota(cached.object.namespace().into()))),
+        ResourceQuota::ID => {
+            queue.insert(Work::Quota(cached.object.namespace().into()));
+        }
         // A mutating webhook may make rejected pods acceptable.
         MutatingWebhookConfiguration::ID => {
             let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
@@ -277,18 +279,22 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
             queue.insert(Work::Balancers);
         }
         Service::ID => {
-            queue.extend(super::service::is_balanced(object).then_some(Work::Balancers));
+            if super::service::is_balanced(object) {
+                queue.insert(Work::Balancers);
+            }
             queue.insert(Work::Endpoints(key.clone()));
         }
         EndpointSlice::ID => {
             let service = service_of_slice(cached);
             let cached = service.as_ref().and_then(|key| cache.get(key));
-            queue.extend(
-                cached.filter(|cached| super::service::is_balanced(&cached.object)).map(|_| Work::Balancers),
-            );
+            if cached.is_some_and(|cached| super::service::is_balanced(&cached.object)) {
+                queue.insert(Work::Balancers);
+            }
             queue.extend(service.map(Work::Endpoints));
         }
-        Ingress::ID => drop(queue.insert(Work::Ingress(key.clone()))),
+        Ingress::ID => {
+            queue.insert(Work::Ingress(key.clone()));
+        }
         Endpoints::ID => {
             queue.insert(Work::Endpoints(ObjectKey::new(Service::KIND, object.namespace(), object.name())));
         }
@@ -296,7 +302,9 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
             queue.insert(Work::Classes);
             let unresolved = cache.of_kind(Pod::KIND).filter(|(_, pod)| priority::is_unresolved(pod));
             queue.extend(unresolved.map(|(key, _)| Work::Priority(key.clone())));
-            queue.extend(cache.has_unscheduled().then_some(Work::Schedule));
+            if cache.has_unscheduled() {
+                queue.insert(Work::Schedule);
+            }
         }
         _ if default_objects::is_default_object(cached.kind, object.name()) => {
             queue.insert(Work::Namespace(object.namespace().to_string()));
@@ -361,20 +369,23 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         && scheduling_class(&new) != scheduling_class(&old);
 
     let occupies_node = |pod: &PodInfo| !pod.node.is_empty() && !pod.is_terminated();
-    let freed = old.as_ref().is_some_and(occupies_node) && !new.as_ref().is_some_and(occupies_node);
+    let frees_capacity = old.as_ref().is_some_and(occupies_node) && !new.as_ref().is_some_and(occupies_node);
     let labels = |version: Option<&Cached>| version.and_then(|cached| cached.object.labels().cloned());
     let occupied_node =
         |pod: &Option<PodInfo>| pod.as_ref().filter(|pod| occupies_node(pod)).map(|pod| pod.node.clone());
-    let changed = cache.has_dependent_pods()
+    let affects_dependent_pods = cache.has_dependent_pods()
         && (occupied_node(&old) != occupied_node(&new) || labels(before) != labels(after));
 
     // A nomination holds capacity, and a new priority can make a pod a victim.
-    let released = old.as_ref().is_some_and(|old| {
+    let releases_capacity = old.as_ref().is_some_and(|old| {
         (!old.nominated_node.is_empty() && scheduling_class(&new).is_none())
             || new.as_ref().is_some_and(|new| new.priority != old.priority)
     });
 
-    if needs_scheduling || changed || ((freed || released) && cache.has_unscheduled()) {
+    if needs_scheduling
+        || affects_dependent_pods
+        || ((frees_capacity || releases_capacity) && cache.has_unscheduled())
+    {
         queue.insert(Work::Schedule);
     }
 

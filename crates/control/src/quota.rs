@@ -31,6 +31,14 @@ pub struct Transition<'a> {
     pub new: Option<&'a Object>,
 }
 
+/// A resource of which a write would use more than the quota allows.
+struct Excess<'a> {
+    name: &'a str,
+    requested: Quantity,
+    used: Quantity,
+    limit: Quantity,
+}
+
 fn decode(entry: &Entry) -> Option<Object> {
     Object::from_slice(entry.value()).ok()
 }
@@ -42,7 +50,7 @@ pub fn meter(view: &View, now: Timestamp) -> Meter {
 }
 
 fn hard(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
-    ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, most)| Some((name, most.quantity()?)))
+    ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, limit)| Some((name, limit.quantity()?)))
 }
 
 /// The quota with the writes added to its status; `None` if they do not increase its usage. `recount` is called for a
@@ -62,7 +70,7 @@ pub fn charge(
 
     let mut charged = None;
     let mut exceeded = Vec::new();
-    for (name, most) in hard(quota) {
+    for (name, limit) in hard(quota) {
         let usage = |kind, object: Option<&Object>| {
             object
                 .filter(|object| in_scope(kind, object))
@@ -81,9 +89,9 @@ pub fn charge(
         let recorded = ResourceQuota::of(quota).status().used().quantity(name);
 
         let used =
-            recorded.filter(|used| plus_demand(*used) <= most).unwrap_or_else(|| recount(name, recorded));
-        if plus_demand(used) > most {
-            exceeded.push((name, [Quantity(demand), used, most]));
+            recorded.filter(|used| plus_demand(*used) <= limit).unwrap_or_else(|| recount(name, recorded));
+        if plus_demand(used) > limit {
+            exceeded.push(Excess { name, requested: Quantity(demand), used, limit });
         }
 
         // The value has to change: writing the same bytes would not make a concurrent write conflict.
@@ -96,10 +104,15 @@ pub fn charge(
         return Ok(charged);
     }
 
-    let [requested, used, limited] = [0, 1, 2].map(|column| {
-        let items = exceeded.iter().map(|(name, all)| format!("{name}={}", quota::format(name, all[column])));
+    let list = |amount: fn(&Excess<'_>) -> Quantity| {
+        let items = exceeded
+            .iter()
+            .map(|excess| format!("{}={}", excess.name, quota::format(excess.name, amount(excess))));
         items.collect::<Vec<_>>().join(",")
-    });
+    };
+    let requested = list(|excess| excess.requested);
+    let used = list(|excess| excess.used);
+    let limited = list(|excess| excess.limit);
 
     Err(format!("exceeded quota: {}, requested: {requested}, used: {used}, limited: {limited}", quota.name()))
 }
@@ -162,7 +175,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
         (Some(before), Some(after)) if is_of(Pod::KIND) => {
             let state = |entry| {
                 let pod = decode(entry)?;
-                let has_ended = crate::pod::has_ended(&pod);
+                let has_ended = Pod::of(&pod).has_ended();
                 Some((has_ended, quota::released_at(&pod), pod.generation(), pod.uid().to_string()))
             };
             state(before) != state(after)

@@ -2,7 +2,7 @@
 //! whole cluster.
 //!
 //! [`settling`] decides which nodes may receive pods, [`eligibility`] which Deployments may move, [`choice`]
-//! picks the next move, and [`moving`] carries it out. Moves that make [`room`] for a pending pod come first. A move
+//! picks the next move, and [`moving`] carries it out. Moves that free [`room`] for a pending pod come first. A move
 //! is recorded in its new pod, so a new leader continues it. Everything else is kept in memory, and a new leader
 //! waits the full time again.
 
@@ -41,7 +41,7 @@ pub const DEFAULT: RebalancingSetting = RebalancingSetting { enabled: true, afte
 const MOVE_INTERVAL_MS: u64 = 1_000;
 /// Milliseconds between checks of Deployments that cannot move yet.
 const RETRY_MS: u64 = 30_000;
-/// Milliseconds between searches for room for stranded pods. A node must also be healthy for this long to receive pods
+/// Milliseconds between searches for capacity for stranded pods. A node must also be healthy for this long to receive pods
 /// for that purpose. It is short, because a workload is down in the meantime.
 const ROOM_INTERVAL_MS: u64 = 10_000;
 /// How often a ReplicaSet's new pod may disappear before the set is left alone.
@@ -63,9 +63,9 @@ pub(crate) struct Rebalancer {
     not_before: u64,
     /// The move that was in progress at the last reconciliation.
     watched: Option<Watched>,
-    /// When to search for room again. Set while pods are stranded.
+    /// When to search for capacity again. Set while pods are stranded.
     next_search: Option<u64>,
-    /// The nodes on which the last search found room being freed.
+    /// The nodes on which the last search found capacity being freed.
     reserved: Vec<String>,
 }
 
@@ -117,8 +117,12 @@ impl Rebalancer {
         match current.advance(cx, step) {
             Progress::Waiting => self.watched = Some(current.watch()),
             Progress::Released => {}
-            Progress::Finished => drop(self.attempts.remove(set)),
-            Progress::Failed => drop(self.attempts.insert(set.into(), MAX_ATTEMPTS)),
+            Progress::Finished => {
+                self.attempts.remove(set);
+            }
+            Progress::Failed => {
+                self.attempts.insert(set.into(), MAX_ATTEMPTS);
+            }
         }
 
         self.pause(cx, MOVE_INTERVAL_MS)
@@ -155,6 +159,7 @@ impl Rebalancer {
             is_deferred |=
                 skipped.iter().any(|skip| skip.reason.is_temporary() && balance.is_uneven(cx, skip.set));
         }
+
         if is_requested {
             step.raw_deletes.push(REQUEST.into());
             return self.pause(cx, MOVE_INTERVAL_MS);
@@ -163,14 +168,15 @@ impl Rebalancer {
             return self.pause(cx, RETRY_MS.min(delay_ms).max(MOVE_INTERVAL_MS));
         }
 
-        // A failed move must not be repeated by every search for room.
+        // A failed move must not be repeated by every search for capacity.
         if !targets.is_empty() || self.next_search.is_none() {
             self.attempts.clear();
         }
+
         self.settling.next_settled(delay_ms).into_iter().chain(self.next_search).min()
     }
 
-    /// The next move that makes room for a stranded pod.
+    /// The next move that frees capacity for a stranded pod.
     fn search_room<'a>(
         &mut self,
         cx: &'a Context<'a>,
@@ -199,13 +205,13 @@ impl Rebalancer {
             self.settling.settled(now, delay_ms.min(ROOM_INTERVAL_MS))
         };
         let (movable, _) = self.survey(cx, Purpose::Room);
-        let room = room::search(cx, &stranded, &movable, receivers);
+        let found = room::search(cx, &stranded, &movable, receivers);
 
-        self.reserved = room.reserved;
-        if room.next_move.is_some() {
+        self.reserved = found.reserved;
+        if found.next_move.is_some() {
             self.next_search = Some(now);
         }
-        room.next_move
+        found.next_move
     }
 
     /// Like [`eligibility::survey`], without the ReplicaSets whose moves have failed.
@@ -227,6 +233,7 @@ impl Rebalancer {
             (Some(_), false) => *attempts = MAX_ATTEMPTS,
             (None, false) => *attempts += 1,
         }
+
         self.pause(cx, MOVE_INTERVAL_MS)
     }
 
@@ -282,9 +289,9 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
     plan.skipped.extend(uneven.map(skipped_deployment));
 
-    // A Deployment is listed once, and not as skipped if it moves to make room.
+    // A Deployment is listed once, and not as skipped if it moves to free capacity.
     let mut listed: BTreeSet<(String, String)> =
-        plan.moves.iter().map(|one| (one.namespace.clone(), one.deployment.clone())).collect();
+        plan.moves.iter().map(|planned| (planned.namespace.clone(), planned.deployment.clone())).collect();
     plan.skipped.retain(|skip| listed.insert((skip.namespace.clone(), skip.deployment.clone())));
 
     plan

@@ -31,7 +31,9 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
     }
 
     // If the node has returned in the meantime, the transaction fails.
-    step.reads.extend(cached.pod.as_ref().filter(|_| is_lost).map(|pod| nodes::key(&pod.node)));
+    if is_lost && let Some(pod) = &cached.pod {
+        step.read(nodes::key(&pod.node));
+    }
 }
 
 /// Like [`remove`], and explains the deletion if the object is a pod that was not being deleted yet.

@@ -42,10 +42,10 @@ fn check(cx: &Context<'_>, (_, pod, info): PodRef<'_>, step: &mut Step) -> Resul
 
 /// Whether a node that shuts down keeps a pod for its next boot, because a replacement would lack the pod's data.
 pub fn stays_during_shutdown(view: &View, pod: &Object) -> bool {
-    let is_impatient = matches!(policy::toleration(pod), Tolerance::Seconds(..=0));
+    let has_zero_toleration = matches!(policy::toleration(pod), Tolerance::Seconds(..=0));
 
     // The shutdown ends a Job's work anyway.
-    !is_impatient && matches!(policy::delay(view, pod), Some(Delay::LosesData | Delay::Requested))
+    !has_zero_toleration && matches!(policy::delay(view, pod), Some(Delay::LosesData | Delay::Requested))
 }
 
 /// Whether a pod may be evicted from a node whose agent is down. If not, it keeps running there.
@@ -61,8 +61,10 @@ pub(crate) fn permits_eviction(cx: &Context<'_>, pod: PodRef<'_>, step: &mut Ste
         step.admission.event = step.events.pop();
         step.admission.refusal = Some(message);
     }
+
     if let Ok(at) = cx.now.wall.checked_add(RECHECK_INTERVAL) {
         step.wake_at(at);
     }
+
     false
 }

@@ -4,6 +4,7 @@
 //! The pods and the ReplicaSet's status are written in one transaction that compares its revision, so a plan
 //! cannot be applied twice.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::Object;
@@ -107,9 +108,8 @@ pub fn set_replica_failure(
         None => return conditions::remove(updated, REPLICA_FAILURE),
     };
 
-    let status = True;
     let reason = "FailedCreate";
-    let condition = Condition { name: REPLICA_FAILURE, status, reason, message };
+    let condition = Condition { name: REPLICA_FAILURE, status: True, reason, message };
     if conditions::set(updated, &condition, &cx.time()) {
         step.warn((set.kind, &set.object), reason, message.into());
     }
@@ -134,9 +134,12 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
     let is_below_desired = is_live && counts.active < Workload::of(&set.object).spec().replicas();
     let is_at_limit = created >= unscheduled_allowance(cx, set.object.uid());
-    let failure = is_below_desired
-        .then(|| template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message)));
-    set_replica_failure(cx, set, &mut updated, failure.flatten().as_deref(), &mut step);
+    let failure = if is_below_desired {
+        template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message))
+    } else {
+        None
+    };
+    set_replica_failure(cx, set, &mut updated, failure.as_deref(), &mut step);
 
     // A step that creates or deletes pods must write or compare the set, even if its status is unchanged.
     if updated == set.object && !step.writes.is_empty() {
@@ -174,8 +177,8 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
 
     match missing {
         1.. => {
-            let wanted = missing - stopping_fenced_pods(cx, uid);
-            created += create(cx, set, wanted.min(allowance - created), step);
+            let needed = missing - stopping_fenced_pods(cx, uid);
+            created += create(cx, set, needed.min(allowance - created), step);
         }
         0 => {}
         -1 if Move::of(cx, set).is_some() => {}
@@ -291,40 +294,37 @@ fn is_outdated(cx: &Context<'_>, set: &Cached) -> bool {
     })
 }
 
-type Rank = (
-    bool,
-    bool,
-    bool,
-    bool,
-    i64,
-    std::cmp::Reverse<i64>,
-    std::cmp::Reverse<Timestamp>,
-    std::cmp::Reverse<String>,
-    ObjectKey,
-);
+/// The pod with the lowest rank is deleted first. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_scheduled: bool,
+    is_running: bool,
+    is_ready: bool,
+    is_available: bool,
+    deletion_cost: i64,
+    replicas_on_node: Reverse<i64>,
+    ready_since: Reverse<Timestamp>,
+    created: Reverse<String>,
+    key: ObjectKey,
+}
 
-/// The pod with the lowest rank is deleted first: unscheduled, not running, not ready, not available, lowest deletion cost, on the node
-/// with the most replicas, newest.
 fn deletion_rank(
     cx: &Context<'_>,
     set: &Cached,
     (key, cached, pod): PodRef<'_>,
     per_node: &BTreeMap<&str, i64>,
 ) -> Rank {
-    let is_available = is_available(cx, pod, ReplicaSet::of(&set.object).spec().min_ready_seconds());
-    let pods_on_node = per_node.get(pod.node.as_str()).copied().unwrap_or(0);
-    let ready = pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node);
-    (
-        !pod.node.is_empty(),
-        pod.phase == PodPhase::Running,
-        ready,
-        is_available,
-        deletion_cost(cached),
-        std::cmp::Reverse(pods_on_node),
-        std::cmp::Reverse(pod.ready_since.unwrap_or(Timestamp::MAX)),
-        std::cmp::Reverse(cached.object.meta().creation_timestamp().as_str().to_string()),
-        key.clone(),
-    )
+    Rank {
+        is_scheduled: !pod.node.is_empty(),
+        is_running: pod.phase == PodPhase::Running,
+        is_ready: pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node),
+        is_available: is_available(cx, pod, ReplicaSet::of(&set.object).spec().min_ready_seconds()),
+        deletion_cost: deletion_cost(cached),
+        replicas_on_node: Reverse(per_node.get(pod.node.as_str()).copied().unwrap_or(0)),
+        ready_since: Reverse(pod.ready_since.unwrap_or(Timestamp::MAX)),
+        created: Reverse(cached.object.meta().creation_timestamp().as_str().to_string()),
+        key: key.clone(),
+    }
 }
 
 /// Pods with a lower cost are deleted first.

@@ -59,8 +59,9 @@ impl<'a> History<'a> {
         let stored =
             self.revisions.iter().map(|revision| ControllerRevision::of(&revision.object).data().json());
         let is_same = |data: &Value| {
-            let [one, other] = [data, &desired].map(|data| Workload::new(data).spec().template().json());
-            api::canonical::is_same_template(one, other)
+            let stored_template = Workload::new(data).spec().template().json();
+            let desired_template = Workload::new(&desired).spec().template().json();
+            api::canonical::is_same_template(stored_template, desired_template)
         };
         let found =
             stored.clone().rposition(|data| *data == desired).or_else(|| stored.clone().rposition(is_same));

@@ -69,6 +69,23 @@ struct Pass<'a> {
     wake: Option<Timestamp>,
 }
 
+/// A node that accepts a pod regardless of other pods.
+#[derive(Clone, Copy)]
+struct FeasibleNode {
+    /// The index in [`Pass::nodes`].
+    index: usize,
+    /// The number of soft taints that the pod does not tolerate.
+    taints: i64,
+    /// The weight of the pod's node affinity preferences that the node matches.
+    preferred: i64,
+}
+
+impl FeasibleNode {
+    fn new(index: usize, node: &NodeInfo<'_>, pod: &api::Object) -> FeasibleNode {
+        FeasibleNode { index, taints: node.soft_taints(pod), preferred: node.preferred(pod) }
+    }
+}
+
 /// What the pods of one scheduling class share.
 struct Group<'a> {
     first: PodRef<'a>,
@@ -76,8 +93,7 @@ struct Group<'a> {
     claims: Claims<'a>,
     pod_rules: PodRules,
     network: Option<api::network::Network>,
-    /// The nodes that accept the pods regardless of other pods, each with its soft taints and preference weight.
-    feasible: Vec<(usize, i64, i64)>,
+    feasible: Vec<FeasibleNode>,
     /// The number of related pods on each node.
     spread: BTreeMap<String, i64>,
 }
@@ -101,8 +117,8 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
     let mut pass = Pass::new(cx);
     pass.nominated_nodes = groups.iter().map(|(_, _, first, _)| first.2.nominated_node.as_str()).collect();
 
-    for equals in groups.chunk_by_mut(|a, b| a.0 == b.0) {
-        let classes = equals.iter_mut().map(|(_, _, first, rest)| (*first, rest));
+    for same_priority in groups.chunk_by_mut(|a, b| a.0 == b.0) {
+        let classes = same_priority.iter_mut().map(|(_, _, first, rest)| (*first, rest));
         let (nominees, others): (Vec<_>, Vec<_>) =
             classes.partition(|(first, _)| !first.2.nominated_node.is_empty());
         let nominees: Vec<_> =
@@ -115,8 +131,8 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
                 break;
             }
 
-            for pods in pass.split_by_labels(once(first).chain(rest).collect()).iter() {
-                pass.place_group(pods);
+            for pods in pass.split_by_labels(once(first).chain(rest).collect()) {
+                pass.place_group(&pods);
             }
         }
     }
@@ -156,11 +172,11 @@ impl<'a> Group<'a> {
 
         let feasible = candidates.map(|index| (index, &pass.nodes[index])).filter_map(|(index, node)| {
             if is_plain && node.is_open() {
-                return Some((index, 0, 0));
+                return Some(FeasibleNode { index, taints: 0, preferred: 0 });
             }
 
             let is_accepted = node.rejection_reason(pod).is_none() && claims.rejection_reason(node).is_none();
-            is_accepted.then(|| (index, node.soft_taints(pod), node.preferred(pod)))
+            is_accepted.then(|| FeasibleNode::new(index, node, pod))
         });
 
         let feasible = feasible.collect();
@@ -258,14 +274,16 @@ impl<'a> Pass<'a> {
     }
 
     fn place_group(&mut self, pods: &[PodRef<'a>]) {
-        let Some(first) = pods.first().filter(|_| !self.is_full()) else { return };
+        let Some(first) = pods.first() else { return };
+        if self.is_full() {
+            return;
+        }
+
         let mut group = match Group::read(self, *first) {
             Ok(group) => group,
             Err(message) => {
-                return self.mark_unschedulable(
-                    pods,
-                    &format!("0/{} nodes are available: {message}.", self.nodes.len()),
-                );
+                let message = format!("0/{} nodes are available: {message}.", self.nodes.len());
+                return self.mark_unschedulable(pods, &message);
             }
         };
 
@@ -274,7 +292,11 @@ impl<'a> Pass<'a> {
             // A nomination can allow further placements, as under a spread constraint.
             rest = &rest[self.place(rest, &mut group)..];
 
-            let Some(next) = rest.first().filter(|_| !self.is_full()) else { return };
+            let Some(next) = rest.first() else { return };
+            if self.is_full() {
+                return;
+            }
+
             let may_preempt = self.may_preempt(&group);
             if !may_preempt || !self.preempt(*next, &mut group) {
                 let mut message = self.unschedulable_message(next, &group.claims, &group.pod_rules);
@@ -300,12 +322,17 @@ impl<'a> Pass<'a> {
                 ranking = Ranking::new(group.feasible.iter().map(|node| score(self, group, *node)).collect());
             }
 
-            let Some(best) = ranking.best().filter(|_| !self.is_full()) else { return position };
-            let index = group.feasible[best].0;
+            let Some(best) = ranking.best() else { return position };
+            if self.is_full() {
+                return position;
+            }
+
+            let index = group.feasible[best].index;
             let explanation = self.cx.is_explaining.then(|| self.explain(pod, index, group));
             let mut step = self.assign(pod.0, pod.1, index, &group.claims);
             step.explanations.extend(explanation);
             self.placed.push(step);
+
             self.assume(*pod, index);
             group.add(&self.nodes[index]);
             ranking.update_best(score(self, group, group.feasible[best]));
@@ -338,7 +365,7 @@ impl<'a> Pass<'a> {
     /// A node's score inputs; `None` if the pod does not fit there.
     fn score_inputs(
         &self,
-        (index, taints, preferred): (usize, i64, i64),
+        FeasibleNode { index, taints, preferred }: FeasibleNode,
         pod: &PodInfo,
         network: Option<&api::network::Network>,
         pod_rules: &PodRules,

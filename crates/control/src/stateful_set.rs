@@ -297,9 +297,8 @@ impl<'a> Reconciler<'a> {
         }
 
         edit.spec().hostname().set(&name);
-        edit.spec()
-            .subdomain()
-            .set_if_present(Some(self.spec().service_name()).filter(|name| !name.is_empty()));
+        let service_name = Some(self.spec().service_name()).filter(|name| !name.is_empty());
+        edit.spec().subdomain().set_if_present(service_name);
 
         let volumes = claims::volumes(self.set, &name, edit.view().spec());
         edit.spec().volumes().set_json(volumes);
@@ -308,7 +307,11 @@ impl<'a> Reconciler<'a> {
 
     /// Why Pod Security would reject the replacement of an active pod, which then keeps running.
     fn rejected_replacement(&self, ordinal: i64) -> Option<String> {
-        self.pods.get(&ordinal).filter(|pod| pod.2.is_active() && self.is_desired(ordinal))?;
+        let (_, _, pod) = self.pods.get(&ordinal)?;
+        if !pod.is_active() || !self.is_desired(ordinal) {
+            return None;
+        }
+
         let template = self.pod_template(ordinal)?;
         pod_security::of_template(self.cx, self.set.object.namespace(), PodTemplateSpec::new(&template))
     }
@@ -384,7 +387,6 @@ impl<'a> Reconciler<'a> {
         status.replicas().set(pods.len() as i64);
         status.ready_replicas().set_or_omit(count(&is_ready) as i64);
         status.available_replicas().set(count(&|state| state == State::Available) as i64);
-
         status.current_replicas().set_or_omit(with_revision(current) as i64);
         status.updated_replicas().set_or_omit(with_revision(update) as i64);
         status.current_revision().set(current);

@@ -242,37 +242,37 @@ impl Step {
         self.wake = Some(self.wake.map_or(at, |other| other.min(at)));
     }
 
-    pub fn record_event(&mut self, cached: (&'static Kind, &Object), reason: &'static str, message: String) {
-        self.events.push(record(cached, false, reason, message));
+    pub fn record_event(&mut self, subject: (&'static Kind, &Object), reason: &'static str, message: String) {
+        self.events.push(record(subject, false, reason, message));
     }
 
     /// Records an event about one of many pods. The first few are named, and the rest share one event.
     pub fn record_pod(
         &mut self,
-        cached: (&'static Kind, &Object),
+        subject: (&'static Kind, &Object),
         reason: &'static str,
         verb: &str,
         pod: &Object,
     ) {
         match self.events.iter().filter(|event| event.reason == reason).count() {
-            0..MAX_NAMED_PODS => self.record_event(cached, reason, format!("{verb} pod: {}", pod.name())),
-            MAX_NAMED_PODS => self.record_event(cached, reason, format!("{verb} more pods")),
+            0..MAX_NAMED_PODS => self.record_event(subject, reason, format!("{verb} pod: {}", pod.name())),
+            MAX_NAMED_PODS => self.record_event(subject, reason, format!("{verb} more pods")),
             _ => {}
         }
     }
 
-    pub fn warn(&mut self, cached: (&'static Kind, &Object), reason: &'static str, message: String) {
-        self.events.push(record(cached, true, reason, message));
+    pub fn warn(&mut self, subject: (&'static Kind, &Object), reason: &'static str, message: String) {
+        self.events.push(record(subject, true, reason, message));
     }
 }
 
 /// Keeps only the object's metadata, which is all that an event needs.
 fn record(
-    cached: (&'static Kind, &Object),
+    (kind, object): (&'static Kind, &Object),
     warning: bool,
     reason: &'static str,
     message: String,
 ) -> EventRecord {
-    let object = Object(serde_json::json!({ "metadata": cached.1.meta().json() }));
-    EventRecord { kind: cached.0, object, warning, reason, message }
+    let object = Object(serde_json::json!({ "metadata": object.meta().json() }));
+    EventRecord { kind, object, warning, reason, message }
 }

@@ -64,12 +64,8 @@ pub fn instantiate(name: &str, metadata: ObjectMeta<'_>, spec: &Value) -> Object
 
 /// A pod from the template in its owner's spec.
 pub fn pod(cx: &Context<'_>, owner: &Cached) -> NewObject {
-    generated_pod(
-        cx,
-        owner,
-        Workload::of(&owner.object).spec().template(),
-        &format!("{}-", owner.object.name()),
-    )
+    let prefix = format!("{}-", owner.object.name());
+    generated_pod(cx, owner, Workload::of(&owner.object).spec().template(), &prefix)
 }
 
 /// A pod from a template, with a generated name.

@@ -23,15 +23,14 @@ use super::key::ObjectKey;
 use super::step::{Context, Step};
 use super::{garbage, removal};
 use binding::{Binding, CLAIM_PROTECTION, VOLUME_PROTECTION};
-use class::Class;
+use class::{Class, PendingEvent};
 use directory::DIRECTORY_FINALIZER;
 
 enum BindingState<'a> {
     Bound(ObjectKey, &'a Cached),
     Bindable(Box<Binding>),
     Lost(String),
-    /// Whether the event is a warning, its reason and its message.
-    Pending(bool, &'static str, String),
+    Pending(PendingEvent),
 }
 
 /// Sets a claim's defaults and binds it, or completes its deletion.
@@ -72,12 +71,12 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
                 format!("Bound claim has lost its PersistentVolume {volume}. Data on the volume is lost!");
             step.warn((cached.kind, &claim), "ClaimLost", text);
         }
-        BindingState::Pending(warning, reason, message) => {
+        BindingState::Pending(PendingEvent { is_warning, reason, message }) => {
             PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Pending);
-            match warning {
-                _ if !is_new => {}
-                true => step.warn((cached.kind, &claim), reason, message),
-                false => step.record_event((cached.kind, &claim), reason, message),
+            if is_new && is_warning {
+                step.warn((cached.kind, &claim), reason, message);
+            } else if is_new {
+                step.record_event((cached.kind, &claim), reason, message);
             }
         }
     }
@@ -100,7 +99,7 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     let node = placed.find(|node| !node.is_empty());
     if class.waits_for_consumer() && node.is_none() {
         let text = "waiting for first consumer to be created before binding";
-        return BindingState::Pending(false, "WaitForFirstConsumer", text.into());
+        return BindingState::Pending(PendingEvent::normal("WaitForFirstConsumer", text.into()));
     }
 
     let mut candidates = matching::candidates(cx.cache, claim).into_iter();
@@ -109,19 +108,18 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
         return BindingState::Bindable(Box::new(binding::bind_existing(cx, (key, claim), volume)));
     }
 
-    if let Some((warning, reason, message)) = class.provisioning_error(claim) {
-        return BindingState::Pending(warning, reason, message);
+    if let Some(event) = class.provisioning_error(claim) {
+        return BindingState::Pending(event);
     }
 
     match placement::choose(cx.cache, node) {
         Some(location) => {
             BindingState::Bindable(Box::new(binding::provision(cx, (key, claim), class, location)))
         }
-        None => BindingState::Pending(
-            true,
-            "ProvisioningFailed",
-            "no node is currently available for new volumes".into(),
-        ),
+        None => {
+            let text = "no node is currently available for new volumes";
+            BindingState::Pending(PendingEvent::warning("ProvisioningFailed", text.into()))
+        }
     }
 }
 
@@ -133,6 +131,7 @@ fn named_volume_state<'a>(
     name: &str,
 ) -> BindingState<'a> {
     let volume_key = ObjectKey::new(PersistentVolume::KIND, "", name);
+    let phase = PersistentVolumeClaim::of(claim).status().phase();
     match cx.cached(&volume_key) {
         Some(volume) if matching::is_bound(&volume.object, claim) => BindingState::Bound(volume_key, volume),
         Some(volume) if matching::fits(claim, &volume.object) => {
@@ -142,16 +141,13 @@ fn named_volume_state<'a>(
             let text = format!(
                 "volume \"{name}\" is not available, or does not match the claim's class, size or access modes"
             );
-            BindingState::Pending(true, "VolumeMismatch", text)
+            BindingState::Pending(PendingEvent::warning("VolumeMismatch", text))
         }
-        None if matches!(
-            PersistentVolumeClaim::of(claim).status().phase(),
-            ClaimPhase::Bound | ClaimPhase::Lost
-        ) =>
-        {
-            BindingState::Lost(name.into())
+        None if matches!(phase, ClaimPhase::Bound | ClaimPhase::Lost) => BindingState::Lost(name.into()),
+        None => {
+            let text = format!("volume \"{name}\" not found");
+            BindingState::Pending(PendingEvent::warning("FailedBinding", text))
         }
-        None => BindingState::Pending(true, "FailedBinding", format!("volume \"{name}\" not found")),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-/// The beginning of 2020. A machine without a hardware clock boots long before it.
+/// The beginning of 2020. A host without a hardware clock boots long before it.
 const EARLIEST_PLAUSIBLE: Timestamp = Timestamp::constant(1_577_836_800, 0);
 /// A time that is less far ahead is waited for, so that a small step of a clock repeats nothing.
 const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(1);
@@ -21,9 +21,9 @@ pub fn is_implausible(stored: Timestamp, now: Timestamp) -> bool {
 }
 
 /// The end of a delay that began at a stored time, unless it is over. One that began far in the future is over.
-pub fn pending_until(began: Timestamp, delay: SignedDuration, now: Timestamp) -> Option<Timestamp> {
-    if is_in_future(began, now) {
+pub fn pending_until(started_at: Timestamp, delay: SignedDuration, now: Timestamp) -> Option<Timestamp> {
+    if is_in_future(started_at, now) {
         return None;
     }
-    began.checked_add(delay).ok().filter(|end| *end > now)
+    started_at.checked_add(delay).ok().filter(|end| *end > now)
 }

@@ -32,8 +32,8 @@ pub fn refusal(
     leaving: &BTreeSet<&str>,
 ) -> Option<String> {
     let configurations = webhooks::KINDS.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    let all = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
-    let outages: Vec<Outage<'_>> = all.filter_map(|webhook| outage(cx, webhook, leaving)).collect();
+    let hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+    let outages: Vec<Outage<'_>> = hooks.filter_map(|webhook| outage(cx, webhook, leaving)).collect();
 
     let first =
         outages.iter().position(|outage| matches(cx, outage.webhook, object.namespace(), kind, object))?;

@@ -40,8 +40,8 @@ impl Tickets {
         let version = (owner.object.uid().to_string(), owner.object.generation());
         let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
-        let own = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
-        let mut admitted = own().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
+        let matching = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
+        let mut admitted = matching().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
 
         // A StatefulSet's replacement is admitted while the old pod still has its name.
         let is_usable = |object: &Object| key(object) == new.key || cx.cached(&key(object)).is_none();
@@ -50,7 +50,7 @@ impl Tickets {
             return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
         }
 
-        let pending = own().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
+        let pending = matching().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
         let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
         let refusal = self.refusals.get(&version);
         let current = self.by_id.values().filter(|ticket| ticket.owner == version);
@@ -133,9 +133,8 @@ impl Admissions {
             self.requests.push(Request { id: self.last_id, ..request });
         }
 
-        if let Some(event) =
-            notes.event.take().filter(|event| tickets.reported.as_ref() != Some(&event.message))
-        {
+        let is_new = |event: &EventRecord| tickets.reported.as_ref() != Some(&event.message);
+        if let Some(event) = notes.event.take().filter(is_new) {
             tickets.reported = Some(event.message.clone());
             self.events.push(event);
         }

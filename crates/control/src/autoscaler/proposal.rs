@@ -24,6 +24,13 @@ pub struct Measured<'a> {
     pub since: Timestamp,
 }
 
+/// A number of pods, and the sum of their bases (see [`Metric::base`]).
+#[derive(Default)]
+struct PodGroup {
+    count: f64,
+    base: f64,
+}
+
 struct Metric<'a> {
     resource: &'a str,
     container: Option<&'a str>,
@@ -76,13 +83,15 @@ pub fn of_all(
 
 impl<'a> Metric<'a> {
     fn of(spec: MetricSpec<'a>) -> Result<Metric<'a>, String> {
-        let whole = spec.resource();
-        let part = spec.container_resource();
+        let per_pod = spec.resource();
+        let per_container = spec.container_resource();
         let metric = match spec.type_() {
-            "Resource" => Metric { resource: whole.name(), container: None, target: whole.target() },
-            "ContainerResource" => {
-                Metric { resource: part.name(), container: Some(part.container()), target: part.target() }
-            }
+            "Resource" => Metric { resource: per_pod.name(), container: None, target: per_pod.target() },
+            "ContainerResource" => Metric {
+                resource: per_container.name(),
+                container: Some(per_container.container()),
+                target: per_container.target(),
+            },
             other => return Err(format!("metrics of type {other} are not supported: use cpu or memory")),
         };
 
@@ -101,8 +110,9 @@ impl<'a> Metric<'a> {
     }
 
     fn usage(&self, pod: &Measured<'_>) -> Option<f64> {
-        let own = pod.usage.iter().filter(|(name, _)| self.container.is_none_or(|wanted| wanted == *name));
-        own.map(|(_, usage)| usage[usize::from(!self.is_cpu())] as f64).reduce(|a, b| a + b)
+        let containers =
+            pod.usage.iter().filter(|(name, _)| self.container.is_none_or(|container| container == *name));
+        containers.map(|(_, usage)| usage[usize::from(!self.is_cpu())] as f64).reduce(|a, b| a + b)
     }
 
     /// What the pod's usage is relative to: its requests, or the target value.
@@ -118,7 +128,7 @@ impl<'a> Metric<'a> {
         let containers = spec
             .containers()
             .chain(sidecars)
-            .filter(|one| self.container.is_none_or(|name| name == one.name()));
+            .filter(|container| self.container.is_none_or(|name| name == container.name()));
 
         let request = |container: api::typed::Container<'_>| {
             let resources = container.resources();
@@ -158,20 +168,16 @@ impl<'a> Metric<'a> {
         tolerated: &RangeInclusive<f64>,
         now: Timestamp,
     ) -> Result<(i64, Value), String> {
-        let is_active = |one: &&Measured<'_>| {
-            !one.pod.is_deleting()
-                && !matches!(Pod::of(one.pod).status().phase(), PodPhase::Failed | PodPhase::Succeeded)
-        };
+        let is_active =
+            |measured: &&Measured<'_>| !measured.pod.is_deleting() && !Pod::of(measured.pod).has_ended();
 
-        // The number of pods and the sum of their bases, for each group.
-        let mut known = (0.0, 0.0);
-        let mut missing = (0.0, 0.0);
-        let mut starting = (0.0, 0.0);
+        let mut known = PodGroup::default();
+        let mut missing = PodGroup::default();
+        let mut starting = PodGroup::default();
         let mut used = 0.0;
-
-        for one in pods.iter().filter(is_active) {
-            let group = match self.usage(one) {
-                _ if self.is_starting(one, now) => &mut starting,
+        for measured in pods.iter().filter(is_active) {
+            let group = match self.usage(measured) {
+                _ if self.is_starting(measured, now) => &mut starting,
                 None => &mut missing,
                 Some(usage) => {
                     used += usage;
@@ -179,33 +185,33 @@ impl<'a> Metric<'a> {
                 }
             };
 
-            *group = (group.0 + 1.0, group.1 + self.base(one.pod)?);
+            group.count += 1.0;
+            group.base += self.base(measured.pod)?;
         }
 
         let target = self.target.average_utilization().map_or(1.0, |percent| percent as f64 / 100.0);
-        if known.0 == 0.0 {
+        if known.count == 0.0 {
             return Err("no ready pod has reported its usage yet".into());
-        } else if known.1 * target <= 0.0 {
+        }
+        if known.base * target <= 0.0 {
             return Err(format!("the {} request and the target must be above zero", self.resource));
         }
 
+        let unit = if self.is_cpu() { "m" } else { "" };
+        let utilization = self.target.average_utilization().map(|_| (100.0 * used / known.base) as i64);
         let mut value = Value::Null;
         let mut edit = MetricValueStatus::edit_json(&mut value);
-        edit.average_value().set_json(format!(
-            "{}{}",
-            (used / known.0) as i64,
-            if self.is_cpu() { "m" } else { "" }
-        ));
+        edit.average_value().set_json(format!("{}{unit}", (used / known.count) as i64));
+        edit.average_utilization().set_if_present(utilization);
 
-        edit.average_utilization()
-            .set_if_present(self.target.average_utilization().map(|_| (100.0 * used / known.1) as i64));
-
-        let is_up = used > known.1 * target;
         // Unknown pods count as idle when scaling up, and as fully used when scaling down.
+        let is_up = used > known.base * target;
         let (count, ratio) = if is_up {
-            (known.0 + missing.0 + starting.0, used / ((known.1 + missing.1 + starting.1) * target))
+            let base = known.base + missing.base + starting.base;
+            (known.count + missing.count + starting.count, used / (base * target))
         } else {
-            (known.0 + missing.0, (used + missing.1 * target.max(1.0)) / ((known.1 + missing.1) * target))
+            let assumed_usage = used + missing.base * target.max(1.0);
+            (known.count + missing.count, assumed_usage / ((known.base + missing.base) * target))
         };
 
         // Without the subtraction, a rounding error could add a replica.

@@ -36,7 +36,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
         state.decide(autoscaler, Some(&Object(json!({"spec": {"replicas": current}}))), &measured, now);
     *autoscaler = decision.updated;
 
-    for (replicas, _) in decision.scale.iter() {
+    if let Some((replicas, _)) = &decision.scale {
         state.record_scaling(replicas - current, now);
     }
 
@@ -76,19 +76,19 @@ fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
 #[test]
 fn policies_limit_the_change_in_each_period() {
     let policies = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}, {"type": "Percent", "value": 25, "periodSeconds": 60}]);
-    let with = |select: &str| {
+    let with_policy = |select: &str| {
         let rules = json!({"policies": policies, "selectPolicy": select, "stabilizationWindowSeconds": 0});
         autoscaler(json!({"scaleUp": rules, "scaleDown": rules}))
     };
 
     for (select, up, down) in [("Max", 13, 7), ("Min", 11, 9), ("Disabled", 10, 10)] {
         let sizes =
-            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with(select), 0, &[usage; 10]));
+            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with_policy(select), 0, &[usage; 10]));
         assert_eq!(sizes, [up, down], "{select}");
     }
 
     let mut state = Autoscaler::default();
-    let mut object = with("Min");
+    let mut object = with_policy("Min");
     assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);
     assert_eq!(step(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]), 11, "a new leader");
     assert_eq!([59, 60].map(|second| step(&mut state, &mut object, second, &[500; 11])), [11, 12]);

@@ -33,7 +33,7 @@ impl<'a> Addresses<'a> {
     /// Of Services that have the same address and cannot share it, the first keeps it.
     pub fn new(cx: &Context<'a>, services: impl Iterator<Item = &'a Object>) -> Addresses<'a> {
         let pools = cx.cache.of_kind(AddressPool::KIND).map(|(_, pool)| &pool.object);
-        let mut all = Addresses {
+        let mut allocator = Addresses {
             pools: pools.flat_map(|pool| balancer::ranges(pool).map(move |range| (range, pool))).collect(),
             owners: BTreeMap::new(),
             api: api_service::setting(cx.view).address,
@@ -42,18 +42,19 @@ impl<'a> Addresses<'a> {
 
         for node in cx.cache.of_kind(Node::KIND).map(|(_, node)| &node.object) {
             let addresses = Node::of(node).status().addresses();
-            all.owners
+            allocator
+                .owners
                 .extend(addresses.filter_map(|entry| Some((entry.address().parse().ok()?, vec![node]))));
         }
 
         for service in services {
             let current = balancer::given(service).map(|(address, _)| address);
-            if let Some(address) = current.filter(|address| all.conflict(service, *address).is_none()) {
-                all.owners.entry(address).or_default().push(service);
+            if let Some(address) = current.filter(|address| allocator.conflict(service, *address).is_none()) {
+                allocator.owners.entry(address).or_default().push(service);
             }
         }
 
-        all
+        allocator
     }
 
     pub fn request(&self, service: &'a Object) -> Request<'a> {
@@ -63,20 +64,20 @@ impl<'a> Addresses<'a> {
     pub fn allocate(&mut self, service: &'a Object) -> Result<Allocation, String> {
         let current = balancer::given(service).map(|(address, _)| address);
         let current = current.filter(|address| self.pool_of(*address).is_some());
-        let wanted = self.choose(service, self.request(service), current);
-        let kept = current.filter(|current| {
-            wanted != Ok(*current)
+        let requested = self.choose(service, self.request(service), current);
+        let retained = current.filter(|current| {
+            requested != Ok(*current)
                 && !request::is_movable(service)
                 && self.choose(service, Request::of_spec(service), Some(*current)) == Ok(*current)
         });
 
-        let address = kept.map_or(wanted, Ok)?;
+        let address = retained.map_or(requested, Ok)?;
         let owners = self.owners.entry(address).or_default();
         if owners.iter().all(|owner| owner.uid() != service.uid()) {
             owners.push(service);
         }
 
-        Ok(Allocation { address, is_kept: kept.is_some() })
+        Ok(Allocation { address, is_kept: retained.is_some() })
     }
 
     fn choose(
@@ -87,7 +88,9 @@ impl<'a> Addresses<'a> {
     ) -> Result<Ipv4Addr, String> {
         let pools = self.pools.iter().filter(|(_, pool)| request.pool.is_none_or(|name| pool.name() == name));
         let ranges: Vec<&Range> = pools.map(|(range, _)| range).collect();
-        if let Some(name) = request.pool.filter(|_| ranges.is_empty()) {
+        if let Some(name) = request.pool
+            && ranges.is_empty()
+        {
             return Err(format!(
                 "The address pool {name:?} does not exist: add it with 'skein address-pool add FIRST-LAST --name NAME'"
             ));
@@ -106,16 +109,18 @@ impl<'a> Addresses<'a> {
         }
 
         let shared = request.sharing_key.into_iter().flat_map(|_| self.owners.keys().copied());
+
         // These are usually a subnet's network and broadcast addresses.
         let pooled = ranges.iter().flat_map(|range| (*range).clone());
         let pooled = pooled.filter(|address| !matches!(address.octets()[3], 0 | 255));
         let mut candidates = current.into_iter().chain(shared).filter(is_pooled).chain(pooled);
 
         let is_free = |address: &Ipv4Addr| {
-            let is_others = |owners: &Vec<&Object>| owners.iter().any(|owner| owner.uid() != service.uid());
+            let has_other_owner =
+                |owners: &Vec<&Object>| owners.iter().any(|owner| owner.uid() != service.uid());
             (request.sharing_key.is_some()
                 || Some(*address) == current
-                || !self.owners.get(address).is_some_and(is_others))
+                || !self.owners.get(address).is_some_and(has_other_owner))
                 && self.conflict(service, *address).is_none()
         };
 

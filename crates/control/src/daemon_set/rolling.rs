@@ -32,9 +32,10 @@ pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
         None => state.old.is_none() && !surges,
     };
     let in_progress = states.iter().filter(is_in_progress).count();
-    let mut allowance = if surges { bounds.surge } else { bounds.unavailable }.saturating_sub(in_progress);
-    let mut actions = Vec::new();
+    let limit = if surges { bounds.surge } else { bounds.unavailable };
+    let mut allowance = limit.saturating_sub(in_progress);
 
+    let mut actions = Vec::new();
     for (index, state) in states.iter().enumerate() {
         match (state.new, state.old) {
             (None, Some(false)) => actions.push((index, action)),

@@ -58,7 +58,9 @@ pub fn track(rollout: &mut Rollout<'_>) {
     for (index, set) in rollout.sets.iter_mut().enumerate() {
         match (Some(index) == target, is_target(set)) {
             (true, false) => set.object.set_annotation(TARGET, "true"),
-            (false, true) => drop(set.object.edit_meta().annotations().key(TARGET).remove()),
+            (false, true) => {
+                set.object.edit_meta().annotations().key(TARGET).remove();
+            }
             _ => {}
         }
     }
@@ -82,12 +84,12 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
     let is_complete = progressing == Some(status::COMPLETE)
         || (progressing == Some(status::PAUSED)
             && previous.pod_counts.available >= rollout.replicas().max(1));
-    let is_shaky = |(_, pod, info): PodRef<'_>| {
+    let is_unstable = |(_, pod, info): PodRef<'_>| {
         info.is_active()
             && (!info.is_ready() || container_statuses(&pod.object).any(|status| status.restart_count() > 0))
     };
 
-    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_shaky))
+    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_unstable))
 }
 
 /// When the observation of a completed rollout ends.
@@ -128,7 +130,8 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
         report_failure(rollout, current, target);
     }
 
-    let Some(pending) = conditions::get(&rollout.object, ROLLED_BACK).filter(|one| one.status() == Unknown)
+    let Some(pending) =
+        conditions::get(&rollout.object, ROLLED_BACK).filter(|condition| condition.status() == Unknown)
     else {
         return;
     };
@@ -161,7 +164,8 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
         None => return,
     };
 
-    let [failed, good] = [current, target].map(|index| rollout.sets[index].revision());
+    let failed = rollout.sets[current].revision();
+    let good = rollout.sets[target].revision();
     let message = &format!("Rolling back to revision {good}, because revision {failed} failed: {why}");
 
     // Clients recognize a failed rollout only by this reason.
@@ -212,6 +216,8 @@ fn restore(rollout: &mut Rollout<'_>, target: usize) {
 
     match good.annotation(CHANGE_CAUSE) {
         Some(cause) => metadata.annotations().key(CHANGE_CAUSE).set(cause),
-        None => drop(metadata.annotations().key(CHANGE_CAUSE).remove()),
+        None => {
+            metadata.annotations().key(CHANGE_CAUSE).remove();
+        }
     }
 }

@@ -34,12 +34,12 @@ pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
     }
 
     copy_replica_failure(rollout);
+
     let mut edit = Deployment::edit(&mut rollout.object);
     let mut status = edit.status();
     status.observed_generation().set(rollout.cached.object.generation());
     status.replicas().set_or_omit(counts.total);
     status.updated_replicas().set_or_omit(counts.updated);
-
     status.ready_replicas().set_or_omit(counts.ready);
     status.available_replicas().set_or_omit(counts.available);
     status.unavailable_replicas().set_or_omit(counts.unavailable);
@@ -116,7 +116,9 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
     };
 
     set(rollout, &Condition { name: "Progressing", status, reason, message: &message });
-    if let Some(at) = after_update(rollout, deadline).filter(|_| reason == "ReplicaSetUpdated") {
+    if reason == "ReplicaSetUpdated"
+        && let Some(at) = after_update(rollout, deadline)
+    {
         step.wake_at(at);
     }
 }

@@ -71,9 +71,10 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
     let mut labels = service.object.labels().cloned().unwrap_or_default();
     labels.insert(MANAGED_LABEL.0.into(), json!(MANAGED_LABEL.1));
 
-    if old.is_some_and(|old| {
+    let is_current = |old: &Cached| {
         *Endpoints::of(&old.object).subsets().json() == subsets && old.object.labels() == Some(&labels)
-    }) {
+    };
+    if old.is_some_and(is_current) {
         return;
     }
 
@@ -109,9 +110,16 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
     );
 }
 
+/// The addresses that have the same ports.
+#[derive(Default)]
+struct SubsetAddresses {
+    ready: Vec<Value>,
+    not_ready: Vec<Value>,
+}
+
 /// The subsets for these slices, and whether they were truncated.
 fn subsets(slices: &[Slice<'_>]) -> (Value, bool) {
-    let mut by_ports: BTreeMap<String, [Vec<Value>; 2]> = BTreeMap::new();
+    let mut by_ports: BTreeMap<String, SubsetAddresses> = BTreeMap::new();
     let mut count = 0;
     for (_, slice) in slices {
         let slice = EndpointSlice::of(&slice.object);
@@ -124,13 +132,16 @@ fn subsets(slices: &[Slice<'_>]) -> (Value, bool) {
 
             count += 1;
             if count <= MAX_ADDRESSES {
-                addresses[usize::from(conditions.ready() == Some(false))].push(address(endpoint));
+                let is_ready = conditions.ready() != Some(false);
+                let list = if is_ready { &mut addresses.ready } else { &mut addresses.not_ready };
+                list.push(address(endpoint));
             }
         }
     }
 
-    let filled = by_ports.into_iter().filter(|(_, lists)| lists.iter().any(|list| !list.is_empty()));
-    let subsets = filled.map(|(ports, [ready, not_ready])| {
+    let filled =
+        by_ports.into_iter().filter(|(_, lists)| !lists.ready.is_empty() || !lists.not_ready.is_empty());
+    let subsets = filled.map(|(ports, SubsetAddresses { ready, not_ready })| {
         let mut ports: Vec<Value> = serde_json::from_str(&ports).unwrap_or_default();
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
             port.retain(|_, value| *value != "");
@@ -167,11 +178,11 @@ fn mirror(
         let is_managed = source.object.label(MANAGED_LABEL.0) == Some(MANAGED_LABEL.1);
         !is_managed && !source.object.is_deleting() && source.object.label(SKIP_MIRROR) != Some("true")
     };
-    let mut slices = slices.into_iter();
+    let subsets =
+        source.filter(is_mirrored).into_iter().flat_map(|source| Endpoints::of(&source.object).subsets());
 
-    for subset in
-        source.filter(is_mirrored).into_iter().flat_map(|source| Endpoints::of(&source.object).subsets())
-    {
+    let mut slices = slices.into_iter();
+    for subset in subsets {
         let (ports, endpoints) = slice_fields(subset);
         match slices.next() {
             Some((key, slice)) => step.put_changed(key, slice, with_endpoints(slice, ports, endpoints)),

@@ -31,8 +31,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
             let address = endpoint.addresses().next()?.parse().ok()?;
             Some(networks.iter().find(|network| network.cidr.contains(address))?.name.as_str())
         });
-
     let pod_networks: BTreeSet<&str> = pod_networks.collect();
+
     let mut service = cached.object.clone();
     let previous = cached.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
     let current = pod_networks.get(previous).or(pod_networks.first()).copied().unwrap_or(previous);

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::kinds::Kind;
 use api::typed::{
-    CronJob, Deployment, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodPhase, ReplicaSet,
-    StatefulSet,
+    CronJob, Deployment, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicaSet, StatefulSet,
 };
 use api::{Object, keys};
 use raft_store::{Revision, Version, View};
@@ -47,16 +46,29 @@ struct LocalPod {
     candidate: Option<Object>,
 }
 
+/// The record that the node should publish, and the inputs that it was computed for.
+#[derive(Default)]
+struct Desired {
+    record: Record,
+    is_armed: bool,
+    version: Version,
+}
+
+/// Records that were proposed at one revision of the Node. Any of them may still be committed.
+#[derive(Default)]
+struct Proposed {
+    revision: Revision,
+    records: Vec<Record>,
+}
+
 /// The leases of one node. Times are milliseconds of a clock that counts through suspend.
 pub struct Leases {
     node: String,
     last_revision: Option<Revision>,
     /// By store key.
     pods: BTreeMap<Vec<u8>, LocalPod>,
-    /// The record that the node should publish, whether it was computed for an armed guard, and at which cluster version.
-    desired: (Record, (bool, Version)),
-    /// Records that were proposed at this revision of the Node. Any of them may still be committed.
-    proposed: (Revision, Vec<Record>),
+    desired: Desired,
+    proposed: Proposed,
     deadlines: BTreeMap<String, u64>,
     admitted: BTreeSet<String>,
 }
@@ -68,8 +80,8 @@ impl Leases {
             node: node.into(),
             last_revision: None,
             pods: BTreeMap::new(),
-            desired: Default::default(),
-            proposed: Default::default(),
+            desired: Desired::default(),
+            proposed: Proposed::default(),
             deadlines,
             admitted: BTreeSet::new(),
         }
@@ -99,8 +111,9 @@ impl Leases {
     /// Processes the local state. Returns whether the record or the admitted pods need an update.
     pub fn is_outdated(&mut self, view: &View, can_guard: bool) -> bool {
         self.update_desired(view, can_guard);
-        let is_admitted = self.desired.0.by_uid().all(|(uid, _)| self.admitted.contains(uid));
-        let differs = |node: &Object| Record::of(node) != self.desired.0;
+
+        let is_admitted = self.desired.record.by_uid().all(|(uid, _)| self.admitted.contains(uid));
+        let differs = |node: &Object| Record::of(node) != self.desired.record;
         let is_published = view.version() < features::FENCING
             || !view.object(Node::KIND, "", &self.node).as_deref().is_some_and(differs);
         !is_admitted || !is_published
@@ -114,12 +127,13 @@ impl Leases {
         let entry = view.get(key.as_bytes())?;
         let mut node =
             Object::from_slice(entry.value()).ok().filter(|node| Health::of(node) == Health::Healthy)?;
+
         let revision = entry.mod_revision();
-        let desired = self.desired.0.clone();
+        let desired = self.desired.record.clone();
         let published = if view.version() < features::FENCING { desired.clone() } else { Record::of(&node) };
 
-        if self.proposed.0 != revision {
-            self.proposed = (revision, Vec::new());
+        if self.proposed.revision != revision {
+            self.proposed = Proposed { revision, records: Vec::new() };
         }
 
         let local: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
@@ -127,13 +141,13 @@ impl Leases {
         self.admitted = published.by_uid().map(|(uid, _)| uid.to_string()).collect();
 
         // Even an unchanged record is written after a proposal with an unknown outcome: the new revision rules that proposal out.
-        if published == desired && self.proposed.1.is_empty() {
+        if published == desired && self.proposed.records.is_empty() {
             return None;
         }
 
         desired.write_to(&mut node);
-        if !self.proposed.1.contains(&desired) {
-            self.proposed.1.push(desired);
+        if !self.proposed.records.contains(&desired) {
+            self.proposed.records.push(desired);
         }
 
         Some(RecordUpdate { key, revision, node })
@@ -148,7 +162,7 @@ impl Leases {
     /// Gives each of these pods the shortest lease that the leader reads now or may read later.
     fn extend(&mut self, started_at: u64, uids: Vec<String>, published: &Record) {
         for uid in uids {
-            let records = [published, &self.desired.0].into_iter().chain(&self.proposed.1);
+            let records = [published, &self.desired.record].into_iter().chain(&self.proposed.records);
             let entries = records.flat_map(Record::by_uid).filter(|(listed, _)| *listed == uid);
             match entries.filter_map(|(_, lease)| lease).min() {
                 Some(seconds) => {
@@ -162,7 +176,8 @@ impl Leases {
     fn update_desired(&mut self, view: &View, can_guard: bool) {
         let is_supported = view.version() >= features::FENCING;
         let is_armed = can_guard && is_supported;
-        if !self.read_changes(view) && self.desired.1 == (is_armed, view.version()) {
+        let has_changed = self.read_changes(view);
+        if !has_changed && self.desired.is_armed == is_armed && self.desired.version == view.version() {
             return;
         }
 
@@ -170,7 +185,7 @@ impl Leases {
         let exclusive = candidates.filter(|pod| policy::is_exclusive(view, pod));
         let entries =
             exclusive.map(|pod| (Record::entry(pod), policy::lease(view, pod).filter(|_| is_armed)));
-        self.desired = (Record(entries.collect()), (is_armed, view.version()));
+        self.desired = Desired { record: Record(entries.collect()), is_armed, version: view.version() };
     }
 
     /// Updates the node's pods. Returns whether they, or another input of the policy, have changed.
@@ -178,11 +193,9 @@ impl Leases {
         let pods = keys::prefix(Pod::KIND, None);
         let inputs = INPUTS.map(|kind| keys::prefix(kind, None));
 
-        let (changed, mut is_relevant): (Vec<&[u8]>, bool) = match self
-            .last_revision
-            .replace(view.revision())
-            .map(|last_revision| view.changes(last_revision))
-        {
+        let last_revision = self.last_revision.replace(view.revision());
+        let changes = last_revision.map(|revision| view.changes(revision));
+        let (changed, mut is_relevant): (Vec<&[u8]>, bool) = match changes {
             Some(Ok(changes)) => (changes.map(|change| change.key()).collect(), false),
             _ => {
                 self.pods.clear();
@@ -207,7 +220,7 @@ impl Leases {
 
 impl From<Object> for LocalPod {
     fn from(pod: Object) -> LocalPod {
-        let is_terminated = matches!(Pod::of(&pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
+        let is_terminated = Pod::of(&pod).has_ended();
         let is_candidate = policy::may_be_exclusive(&pod);
         LocalPod { uid: pod.uid().into(), candidate: (is_candidate && !is_terminated).then_some(pod) }
     }
@@ -217,11 +230,11 @@ impl From<Object> for LocalPod {
 fn local_pod(view: &View, key: &[u8], node: &str) -> Option<Object> {
     let text = std::str::from_utf8(view.get(key)?.value()).ok()?;
     // Most pods belong to other nodes, and this search is much cheaper than decoding them.
-    let pod = text
-        .contains(&format!("\"nodeName\":\"{node}\""))
-        .then(|| Object::from_slice(text.as_bytes()))?
-        .ok()?;
+    if !text.contains(&format!("\"nodeName\":\"{node}\"")) {
+        return None;
+    }
 
+    let pod = Object::from_slice(text.as_bytes()).ok()?;
     (Pod::of(&pod).spec().node_name() == node && !is_force_deleted(&pod)).then_some(pod)
 }
 

@@ -217,9 +217,9 @@ pub fn delay(state: &impl State, pod: &Object) -> Option<Delay> {
 /// Whether no other node could run a replacement, because of the pod's volumes, node selector or affinity, or its template's `nodeName`.
 pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
     let node = Pod::of(pod).spec().node_name();
-    if owner(objects, pod)
-        .is_some_and(|owner| Workload::of(&owner).spec().template().spec().node_name() == node)
-    {
+    let names_node =
+        |owner: Cow<'_, Object>| Workload::of(&owner).spec().template().spec().node_name() == node;
+    if owner(objects, pod).is_some_and(names_node) {
         return true;
     }
 

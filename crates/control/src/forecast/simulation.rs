@@ -124,8 +124,12 @@ impl Simulation<'_> {
 
             for mut step in self.control.reconcile(self.view, self.now, &work) {
                 self.control.admissions.note(&work, &mut step.admission);
-                self.control.timers.extend(step.wake.map(|at| (monotonic(self.now, at), work.clone())));
-                self.control.work_queue.queue.extend(step.requeue.then(|| work.clone()));
+                if let Some(at) = step.wake {
+                    self.control.timers.insert((monotonic(self.now, at), work.clone()));
+                }
+                if step.requeue {
+                    self.control.work_queue.queue.insert(work.clone());
+                }
                 self.apply(step);
             }
         }
@@ -160,9 +164,10 @@ impl Simulation<'_> {
 
     /// Whether the simulation created this pod, or gave it its node.
     fn is_new(&self, key: &ObjectKey, pod: &Object) -> bool {
-        let place = |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
+        let placement =
+            |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
         let original = self.originals.get(key);
-        original.is_some_and(|old| old.as_ref().is_none_or(|old| place(&old.object) != place(pod)))
+        original.is_some_and(|old| old.as_ref().is_none_or(|old| placement(&old.object) != placement(pod)))
     }
 
     /// The tracked pods on reachable nodes.
@@ -178,7 +183,7 @@ impl Simulation<'_> {
         let mut started = Vec::new();
         for (key, pod) in self.managed_pods() {
             let phase = Pod::of(pod).status().phase();
-            let has_ended = matches!(phase, PodPhase::Succeeded | PodPhase::Failed);
+            let has_ended = Pod::of(pod).has_ended();
             match stops_at(pod) {
                 Some(at) if at > self.now.wall => {}
                 Some(_) if pod.finalizers().is_empty() => step.delete(key.clone()),
@@ -187,8 +192,8 @@ impl Simulation<'_> {
                 }
                 None if !has_ended && phase != PodPhase::Running && self.is_new(key, pod) => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
-                    started
-                        .push((pod.uid().to_string(), (self.now.millis - self.began.millis).div_ceil(1000)));
+                    let elapsed_seconds = (self.now.millis - self.began.millis).div_ceil(1000);
+                    started.push((pod.uid().to_string(), elapsed_seconds));
                 }
                 _ => {}
             }
@@ -254,8 +259,9 @@ impl Simulation<'_> {
             if info.node == dead {
                 let prefix = format!("Node {dead} is unreachable. ");
                 let reason = self.waiting.get(old.uid()).or_else(|| self.waiting.get(old.controller_uid()?));
-                let reason = reason.map(|reason| reason.trim_start_matches(&prefix));
-                outcome.waiting.extend(reason.map(|reason| (old.clone(), reason.into())));
+                if let Some(reason) = reason {
+                    outcome.waiting.push((old.clone(), reason.trim_start_matches(&prefix).into()));
+                }
             } else if info.is_active()
                 && !nodes::is_lost(cache, &info.node)
                 && current.is_none_or(|pod| pod.uid() != old.uid())

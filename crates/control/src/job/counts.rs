@@ -84,10 +84,8 @@ impl<'a> Pods<'a> {
         self.has_stopping_fenced_pod |= is_fenced;
         self.terminating += i64::from(is_terminating);
 
-        if is_awaited {
-            for progress in self.progress.iter_mut() {
-                progress.reserve(&cached.object);
-            }
+        if is_awaited && let Some(progress) = &mut self.progress {
+            progress.reserve(&cached.object);
         }
 
         let is_tracked = markers::is_tracked(&cached.object);
@@ -113,13 +111,16 @@ impl<'a> Pods<'a> {
     fn count(&mut self, job: &Object, pod: &Object, has_succeeded: bool) {
         if has_succeeded {
             self.succeeded += 1;
-            return self.progress.iter_mut().for_each(|progress| progress.record_success(pod));
+            if let Some(progress) = &mut self.progress {
+                progress.record_success(pod);
+            }
+            return;
         }
 
         let verdict = policy::evaluate(job, pod);
         self.failed += i64::from(verdict != Verdict::Ignore);
 
-        for progress in self.progress.iter_mut() {
+        if let Some(progress) = &mut self.progress {
             progress.record_failure(pod, &verdict);
         }
 
@@ -132,15 +133,15 @@ impl<'a> Pods<'a> {
     fn collect_failures(&mut self, cx: &Context<'_>, job: &Object) {
         let mut failures = Vec::new();
         let mut last_success = None;
-        for (_, cached, pod) in
-            cx.cache.pods_of(job.uid()).filter(|(_, _, pod)| pod.is_terminated() && !pod.deleting)
-        {
+        let terminated =
+            cx.cache.pods_of(job.uid()).filter(|(_, _, pod)| pod.is_terminated() && !pod.deleting);
+        for (_, cached, pod) in terminated {
             let at = finish_time(&cached.object);
             if pod.phase == PodPhase::Succeeded {
                 last_success = last_success.max(Some(at));
             } else {
                 failures.push(at);
-                for progress in self.progress.iter_mut() {
+                if let Some(progress) = &mut self.progress {
                     progress.record_failure_time(&cached.object, at);
                 }
             }

@@ -131,8 +131,8 @@ impl Progress {
 
     /// Marks a running pod's index as active. Returns false if the index is already active or finished.
     pub fn try_activate(&mut self, pod: &Object) -> bool {
-        let taken = |index: &i64| self.active.contains(*index) || self.is_finished(*index);
-        let Some(index) = self.index_of(pod).filter(|index| !taken(index)) else { return false };
+        let is_taken = |index: &i64| self.active.contains(*index) || self.is_finished(*index);
+        let Some(index) = self.index_of(pod).filter(|index| !is_taken(index)) else { return false };
         self.active.insert(index, index);
         true
     }
@@ -163,8 +163,12 @@ impl Progress {
 
         let mut edit = PodTemplateSpec::edit(&mut template);
         edit.spec().hostname().set(&format!("{}-{index}", job.name()));
-        edit.spec().init_containers().items().for_each(add_index_variable);
-        edit.spec().containers().items().for_each(add_index_variable);
+        for container in edit.spec().init_containers().items() {
+            add_index_variable(container);
+        }
+        for container in edit.spec().containers().items() {
+            add_index_variable(container);
+        }
 
         let suffix = format!("-{index}-");
         let name: String = job.name().chars().take(MAX_PREFIX_LENGTH - suffix.len()).collect();

@@ -61,11 +61,11 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
     }
 
     let spec = Job::of(job).spec();
-    let done = match spec.completions() {
+    let is_done = match spec.completions() {
         Some(completions) => pods.succeeded >= completions,
         None => pods.succeeded > 0 && pods.active.is_empty(),
     };
-    if done {
+    if is_done {
         let by_policy = pods.progress.as_ref().and_then(|progress| met_success_policy(job, progress));
         return by_policy
             .or(Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods")));
@@ -146,13 +146,15 @@ impl Outcome {
             conditions::set(object, &condition, &cx.time());
         }
 
-        match self.is_success {
-            _ if !is_finished => {}
-            true => {
-                Job::edit(object).status().completion_time().set(&cx.time());
-                step.record_event((job.kind, &job.object), "Completed", "Job completed".into());
-            }
-            false => step.warn((job.kind, &job.object), self.reason, self.message.clone()),
+        if !is_finished {
+            return;
+        }
+
+        if self.is_success {
+            Job::edit(object).status().completion_time().set(&cx.time());
+            step.record_event((job.kind, &job.object), "Completed", "Job completed".into());
+        } else {
+            step.warn((job.kind, &job.object), self.reason, self.message.clone());
         }
     }
 }

@@ -69,8 +69,8 @@ fn decide_ignoring_pause(
 
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
-        if cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some() && (is_exclusive || is_pinned)
-        {
+        let is_member = cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some();
+        if is_member && (is_exclusive || is_pinned) {
             return Decision::Stay(Reason::NodeDeleted);
         }
 

@@ -40,22 +40,30 @@ pub struct Choice<'a> {
     pub target: String,
 }
 
-/// A usable node's capacity and the requests of its active pods, as CPU and memory.
+/// A usable node's capacity and the requests of its active pods.
 #[derive(Debug, Clone, Copy)]
 struct Usage {
-    capacity: [i64; 2],
-    requested: [i64; 2],
+    capacity: Resources,
+    requested: Resources,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Resources {
+    cpu_millis: i64,
+    memory_bytes: i64,
 }
 
 impl Usage {
     fn with(mut self, pod: &PodInfo, sign: i64) -> Usage {
-        self.requested[0] += sign * pod.requests.scored_cpu_millis;
-        self.requested[1] += sign * pod.requests.scored_memory_bytes;
+        self.requested.cpu_millis += sign * pod.requests.scored_cpu_millis;
+        self.requested.memory_bytes += sign * pod.requests.scored_memory_bytes;
         self
     }
 
     fn load(self) -> f64 {
-        (0..2).map(|index| self.requested[index] as f64 / self.capacity[index].max(1) as f64).sum()
+        let cpu = self.requested.cpu_millis as f64 / self.capacity.cpu_millis.max(1) as f64;
+        let memory = self.requested.memory_bytes as f64 / self.capacity.memory_bytes.max(1) as f64;
+        cpu + memory
     }
 }
 
@@ -70,7 +78,8 @@ impl Balance {
         let mut usage = BTreeMap::new();
         for (key, node) in cx.cache.of_kind(Node::KIND).filter(|(_, node)| is_usable(&node.object)) {
             let node = NodeInfo::read(key, &node.object);
-            let empty = Usage { capacity: [node.cpu_millis, node.memory_bytes], requested: [0; 2] };
+            let capacity = Resources { cpu_millis: node.cpu_millis, memory_bytes: node.memory_bytes };
+            let empty = Usage { capacity, requested: Resources::default() };
             let pods = cx.cache.pods_on(node.name).filter(|(_, _, pod)| pod.is_active());
             usage.insert(node.name.to_string(), pods.fold(empty, |usage, (_, _, pod)| usage.with(pod, 1)));
         }

@@ -20,7 +20,7 @@ const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 pub enum Purpose {
     /// A more even cluster, which is not worth restarting a Deployment's only replica.
     Balance,
-    /// Room for a pod that cannot run anywhere else.
+    /// Capacity for a pod that cannot run anywhere else.
     Room,
 }
 
@@ -99,7 +99,9 @@ fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<It
 pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
     let mut movable = Vec::new();
     let mut skipped = Vec::new();
-    for (_, deployment) in cx.cache.of_kind(Deployment::KIND).filter(|(_, one)| !one.object.is_deleting()) {
+    for (_, deployment) in
+        cx.cache.of_kind(Deployment::KIND).filter(|(_, deployment)| !deployment.object.is_deleting())
+    {
         let Some(set) = active_sets(cx, deployment).next() else { continue };
         let is_single = Deployment::of(&deployment.object).spec().replicas().unwrap_or(0) < 2;
         let reason = match of_spec(cx, deployment, set) {
@@ -121,7 +123,7 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
 pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
     let spec = Deployment::of(&deployment.object).spec();
     let pod = spec.template().spec();
-    let choice = deployment.object.annotation(REBALANCE);
+    let setting = deployment.object.annotation(REBALANCE);
     let is_local = |volume: api::typed::Volume<'_>| {
         volume.persistent_volume_claim().exists()
             || volume.ephemeral().exists()
@@ -129,7 +131,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
     };
 
     let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
-    Some(if choice.is_some_and(|choice| choice != "true") {
+    Some(if setting.is_some_and(|setting| setting != "true") {
         Reason::OptedOut(REBALANCE)
     } else if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") {
         Reason::OptedOut(SAFE_TO_EVICT)
@@ -137,7 +139,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
         Reason::Fenced
     } else if pod.volumes().any(is_local) {
         Reason::LocalData
-    } else if choice.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) {
+    } else if setting.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) {
         Reason::EmptyDir
     } else if pod.host_network() || has_host_port() {
         Reason::HostPorts
@@ -184,8 +186,8 @@ pub fn min_ready_seconds(set: &Cached) -> i64 {
 
 /// The disruption budgets that select a pod.
 pub fn budgets<'a>(cx: &Context<'a>, pod: &'a Cached) -> impl Iterator<Item = &'a Cached> + use<'a> {
-    let all = cx.cache.in_namespace(PodDisruptionBudget::KIND, pod.object.namespace()).map(|(_, one)| one);
-    all.filter(|budget| {
+    let budgets = cx.cache.in_namespace(PodDisruptionBudget::KIND, pod.object.namespace());
+    budgets.map(|(_, budget)| budget).filter(|budget| {
         LabelSelector::of_budget(&budget.object).is_some_and(|selector| selector.matches(pod.object.labels()))
     })
 }

@@ -121,7 +121,8 @@ impl<'a> Move<'a> {
         let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::of_spec(cx, owner, set).is_none());
-        let Some(owner) = owner.filter(|_| active == Workload::of(&set.object).spec().replicas() + 1) else {
+        let has_surge_pod = active == Workload::of(&set.object).spec().replicas() + 1;
+        let Some(owner) = owner.filter(|_| has_surge_pod) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
             self.release(step);
             return Progress::Released;
@@ -156,9 +157,8 @@ impl<'a> Move<'a> {
         }
 
         removal::remove_because(cx, self.old.0, self.old.1, DeletionCause::Rebalancing, step);
-        step.reads.extend(
-            [key_of(set), new_key.clone(), nodes::key(target)].into_iter().chain(budgets().map(key_of)),
-        );
+        step.reads.extend([key_of(set), new_key.clone(), nodes::key(target)]);
+        step.reads.extend(budgets().map(key_of));
 
         let text = format!("Moved {old} from {source} to {target}, as {}", new.object.name());
         step.record_event((owner.kind, &owner.object), "Rebalanced", text);

@@ -1,4 +1,4 @@
-//! Makes room for stranded pods: those that are pending because the only nodes that they can use are full.
+//! Frees capacity for stranded pods: those that are pending because the only nodes that they can use are full.
 //!
 //! A failover can strand a pod, by preempting it or by filling the node that has its volume. Replicas that can run
 //! anywhere then move away, even if their Deployment has only one.
@@ -28,7 +28,7 @@ const MAX_STRANDED: usize = 16;
 #[derive(Default)]
 pub struct Room<'a> {
     pub next_move: Option<Choice<'a>>,
-    /// The nodes on which terminating pods are freeing room for a stranded pod. No pod may move there.
+    /// The nodes on which terminating pods are freeing capacity for a stranded pod. No pod may move there.
     pub reserved: Vec<String>,
 }
 
@@ -63,21 +63,22 @@ pub fn search<'a>(
     mut receivers: Vec<String>,
 ) -> Room<'a> {
     let sets = by_uid(sets.iter().copied());
-    let mut room = Room::default();
+    let mut result = Room::default();
 
     for pending in stranded {
         let found = clearance(cx, *pending, &receivers, |pod| set_of(&sets, pod).is_some());
         let Some(Clearance { node, moves }) = found else { continue };
 
         if let Some((pod, target)) = moves.first() {
-            room.next_move =
+            result.next_move =
                 set_of(&sets, *pod).map(|set| Choice { set, pod: *pod, target: target.to_string() });
             break;
         }
         receivers.retain(|receiver| receiver != node);
-        room.reserved.push(node.into());
+        result.reserved.push(node.into());
     }
-    room
+
+    result
 }
 
 fn by_uid<'a>(sets: impl Iterator<Item = &'a Cached>) -> BTreeMap<&'a str, &'a Cached> {
@@ -88,7 +89,7 @@ fn set_of<'a>(sets: &BTreeMap<&str, &'a Cached>, (_, _, pod): PodRef<'_>) -> Opt
     sets.get(pod.controller.as_ref()?.as_str()).copied()
 }
 
-/// Adds the moves that make room to a plan, and makes them in `control`, which must be a private copy.
+/// Adds the moves that free capacity to a plan, and makes them in `control`, which must be a private copy.
 pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePlan) {
     let pending: Vec<ObjectKey> =
         stranded(&control.context(view, now)).into_iter().map(|(key, ..)| key.clone()).collect();
@@ -106,7 +107,7 @@ pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePl
     }
 }
 
-/// Returns the new node of the pending pod, and of each pod that makes room for it.
+/// Returns the new node of the pending pod, and of each pod that frees capacity for it.
 fn plan_for<'a>(
     cx: &'a Context<'a>,
     key: &'a ObjectKey,
@@ -131,15 +132,17 @@ fn plan_for<'a>(
         return Some(placements);
     }
 
-    // Names the Deployments that would make room if they were allowed to move. A pod with a claim never could.
-    let all = by_uid(sets.into_values().chain(skipped.iter().map(|skip| skip.set)));
-    let imagined =
-        clearance(cx, pending, &receivers, |pod| pod.2.claims.is_empty() && set_of(&all, pod).is_some())?;
+    // Names the Deployments that would free capacity if they were allowed to move. A pod with a claim never could.
+    let all_sets = by_uid(sets.into_values().chain(skipped.iter().map(|skip| skip.set)));
+    let hypothetical = clearance(cx, pending, &receivers, |pod| {
+        pod.2.claims.is_empty() && set_of(&all_sets, pod).is_some()
+    })?;
     for skip in &skipped {
         let uid = skip.set.object.uid();
-        if imagined.moves.iter().any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid)) {
+        if hypothetical.moves.iter().any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid)) {
             plan.skipped.push(skipped_deployment(skip));
         }
     }
+
     None
 }

@@ -57,6 +57,7 @@ impl Settling {
         let node = change.after.as_ref().and_then(|entry| Object::from_slice(entry.value()).ok());
         let Some(node) = node else { return true };
         let Some(record) = self.0.get_mut(node.name()) else { return true };
+
         record.was_interrupted |= !is_usable(&node) && record.since.is_some();
         record.has_died |= Health::of(&node) == Health::Dead && record.returned_at.is_some();
         record.was_interrupted || record.has_died || is_usable(&node) != record.since.is_some()
@@ -115,14 +116,14 @@ impl Settling {
 
     /// Records that nothing can move to these targets now. Returns whether some must be tried again.
     pub fn finish(&mut self, targets: &[String], now: u64, delay: u64, is_deferred: bool) -> bool {
-        let mut remain = false;
+        let mut needs_retry = false;
         for (_, record) in self.0.iter_mut().filter(|(name, _)| targets.contains(name)) {
             let is_recent = record.settled_at(delay).is_some_and(|at| now - at < MAX_DEFERRAL_MS);
             record.is_balanced = !(is_deferred && is_recent);
-            remain |= !record.is_balanced;
+            needs_retry |= !record.is_balanced;
         }
 
-        remain
+        needs_retry
     }
 
     /// When the next node becomes a target.

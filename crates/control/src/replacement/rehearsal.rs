@@ -17,7 +17,7 @@ use crate::queue::Work;
 use crate::step::{Context, Step};
 use crate::{Control, Now};
 
-/// The deletion of some pods at the same time, which is only imagined.
+/// A dry run of deleting some pods at the same time.
 pub struct Rehearsal {
     control: Control,
     view: View,
@@ -34,7 +34,7 @@ pub enum Progress {
 }
 
 impl Rehearsal {
-    /// Takes time proportional to the size of the cluster. `seed` determines the names of the imagined pods.
+    /// Takes time proportional to the size of the cluster. `seed` determines the names of the replacement pods.
     pub fn new(view: View, now: Now, network: ClusterNetwork, seed: u64, pods: &[Object]) -> Rehearsal {
         // Loading a pod matches it against all Services of its namespace, which would take most of the time.
         let services = keys::prefix(Service::KIND, None);

@@ -18,8 +18,9 @@ pub const NO_FREE_ADDRESS: &str = "node(s) had no free address in the pod's netw
 /// The name of the network from which a pod gets its first address.
 fn network_name(cache: &Cache, pod: &Object) -> Option<String> {
     let namespace = cache.get(&ObjectKey::new(Namespace::KIND, "", pod.namespace()));
-    let usual = namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
-    Some(Sandbox::of(pod).ok()?.endpoints(pod, usual).into_iter().next()?.network)
+    let namespace_default =
+        namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
+    Some(Sandbox::of(pod).ok()?.endpoints(pod, namespace_default).into_iter().next()?.network)
 }
 
 /// `None` if the pod needs no address, or if its network is missing, which its node reports.

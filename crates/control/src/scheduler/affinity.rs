@@ -84,7 +84,7 @@ impl PodRules {
                 rule.kind = kind;
                 rule.placed_text = Some((*text).to_string());
 
-                for (node, count) in placed.nodes.iter() {
+                for (node, count) in &placed.nodes {
                     rule.add(pass.node(node), *count);
                 }
 
@@ -121,7 +121,9 @@ impl PodRules {
                 (Constraint::Preference(_) | Constraint::SoftSpread { .. }, _) => false,
             };
 
-            rule.add(Some(node).filter(|_| is_counted), change);
+            if is_counted {
+                rule.add(Some(node), change);
+            }
         }
     }
 
@@ -236,8 +238,8 @@ fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     let to_rule = |term: &Term| {
         let is_counted = |other: &Object| term.kind != Constraint::Affinity || matches_all_affinity(other);
         let mut rule = Rule::new(term, term.selects(cache, pod) && is_counted(pod));
-        let found = pass.matching_pods(term).filter(|(other, _)| is_counted(&other.object));
-        for (_, node) in found {
+        let matching = pass.matching_pods(term).filter(|(other, _)| is_counted(&other.object));
+        for (_, node) in matching {
             rule.add(Some(node), 1);
         }
 
@@ -281,10 +283,10 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
             rule.add(Some(node), 0);
         }
 
-        let found = pass
+        let matching = pass
             .matching_pods(&term)
             .filter(|(other, node)| !other.object.is_deleting() && is_eligible(node));
-        for (_, node) in found {
+        for (_, node) in matching {
             rule.add(Some(node), 1);
         }
 

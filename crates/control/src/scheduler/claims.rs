@@ -100,7 +100,7 @@ impl<'a> Claims<'a> {
             });
         }
 
-        for planned in bindings.iter() {
+        for planned in &bindings {
             planned.write(step);
         }
 
@@ -192,7 +192,7 @@ impl<'a> ClaimState<'a> {
         if !class.waits_for_consumer() {
             let reason = class
                 .provisioning_error(claim)
-                .map_or_else(String::new, |(_, _, reason)| format!(" ({reason})"));
+                .map_or_else(String::new, |event| format!(" ({})", event.message));
             return Err(format!("pod has unbound immediate PersistentVolumeClaims: \"{name}\"{reason}"));
         }
 

@@ -1,6 +1,6 @@
 //! Finds running pods that could move to other nodes, so that a pending pod fits on a node that it is bound to.
 //!
-//! Only nodes that the pending pod cannot use receive pods, so the moves never take room from it.
+//! Only nodes that the pending pod cannot use receive pods, so the moves never take capacity from it.
 
 use std::cmp::Reverse;
 
@@ -15,10 +15,10 @@ const MAX_NODES: usize = 4;
 /// The number of pods on each of them, largest first, for which another node is sought.
 const MAX_CANDIDATES: usize = 12;
 
-/// How a pending pod gets room on a node.
+/// How a pending pod gets capacity on a node.
 pub struct Clearance<'a> {
     pub node: &'a str,
-    /// The pods that must leave it, each with its new node. Empty if terminating pods are about to free the room.
+    /// The pods that must leave it, each with its new node. Empty if terminating pods are about to free the capacity.
     pub moves: Vec<(PodRef<'a>, &'a str)>,
 }
 
@@ -35,21 +35,21 @@ pub fn clearance<'a>(
     // Every terminating pod is waited for, whatever its priority. It may be the old pod of the previous move.
     group.priority = i64::MAX;
 
-    let usable: Vec<&str> = group.feasible.iter().map(|(index, ..)| pass.nodes[*index].name).collect();
+    let usable: Vec<&str> = group.feasible.iter().map(|node| pass.nodes[node.index].name).collect();
     let receivers: Vec<&str> =
         receivers.iter().map(String::as_str).filter(|name| !usable.contains(name)).collect();
     if receivers.is_empty() {
         return None;
     }
 
-    let options = group.feasible.iter().take(MAX_NODES).filter_map(|(index, ..)| {
-        let node = pass.nodes[*index].name;
+    let options = group.feasible.iter().take(MAX_NODES).filter_map(|feasible| {
+        let node = pass.nodes[feasible.index].name;
         let mut candidates: Vec<PodRef<'a>> = cx.cache.pods_on(node).collect();
         candidates.retain(|pod| {
             pod.2.is_active() && is_movable(*pod) && !group.pod_rules.requires(cx.cache, &pod.1.object)
         });
 
-        let moves = necessary_moves(cx, pass.trial(&group, *index), candidates, &receivers)?;
+        let moves = necessary_moves(cx, pass.trial(&group, feasible.index), candidates, &receivers)?;
         Some(Clearance { node, moves })
     });
     options.min_by_key(|clearance| clearance.moves.len())

@@ -51,8 +51,7 @@ impl<'a> NodeInfo<'a> {
     pub fn rejection_reason(&self, pod: &Object) -> Option<String> {
         if self.is_deleting || (self.is_cordoned && !ignores_cordons(pod)) {
             Some("node(s) were unschedulable".into())
-        } else if self.untolerated(pod).is_some() {
-            let taint = self.untolerated(pod)?;
+        } else if let Some(taint) = self.untolerated(pod) {
             Some(format!("node(s) had untolerated taint {{{}: {}}}", taint.key(), taint.value()))
         } else if !self.ready {
             Some("node(s) were not ready".into())

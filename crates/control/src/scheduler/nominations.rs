@@ -18,7 +18,7 @@ impl<'a> Pass<'a> {
         let nodes: Vec<Option<usize>> =
             pods.iter().map(|(_, _, pod)| self.by_name.get(pod.nominated_node.as_str()).copied()).collect();
         for (pod, node) in pods.iter().zip(&nodes) {
-            for index in node.iter() {
+            if let Some(index) = node {
                 self.assume(*pod, *index);
             }
         }
@@ -28,8 +28,8 @@ impl<'a> Pass<'a> {
                 return;
             }
 
-            for index in node.iter() {
-                self.forget(*pod, *index);
+            if let Some(index) = node {
+                self.forget(*pod, index);
             }
 
             if !node.is_some_and(|index| self.follow_nomination(*pod, index)) {
@@ -51,7 +51,9 @@ impl<'a> Pass<'a> {
     /// Returns false if the pod would no longer fit its node.
     fn follow_nomination(&mut self, pod: PodRef<'a>, index: usize) -> bool {
         let Ok(mut group) = Group::read(self, pod) else { return false };
-        let Some(own) = group.feasible.iter().copied().find(|node| node.0 == index) else { return false };
+        let Some(nominated) = group.feasible.iter().copied().find(|node| node.index == index) else {
+            return false;
+        };
 
         let trial = self.trial(&group, index);
         if !trial.fits() {
@@ -59,14 +61,14 @@ impl<'a> Pass<'a> {
         }
 
         let recheck = trial.recheck;
-        let mut others = std::mem::replace(&mut group.feasible, vec![own]);
+        let mut others = std::mem::replace(&mut group.feasible, vec![nominated]);
 
         if self.place(&[pod], &mut group) == 1 {
             return true;
         }
 
         // Capacity that was freed for another pod is left to it, or that pod would need new victims.
-        others.retain(|node| !self.nominated_nodes.contains(self.nodes[node.0].name));
+        others.retain(|node| !self.nominated_nodes.contains(self.nodes[node.index].name));
         group.feasible = others;
 
         if self.place(&[pod], &mut group) == 0 {

@@ -1,4 +1,4 @@
-//! Preemption: makes room for a pod by deleting pods of lower priority on one node.
+//! Preemption: frees capacity for a pod by deleting pods of lower priority on one node.
 //!
 //! A node is evaluated as it will be once its terminating pods are gone, so capacity that is already being freed costs
 //! no further victims. Only ready nodes are considered, and victims are deleted gracefully: no decision about an
@@ -104,7 +104,7 @@ impl<'a> Victim<'a> {
 fn violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
     let mut spent: BTreeMap<usize, i64> = BTreeMap::new();
     let exceeds = |victim: &Victim<'_>| {
-        for index in victim.budgets.iter() {
+        for index in &victim.budgets {
             *spent.entry(*index).or_default() += 1;
         }
         victim.budgets.iter().any(|index| spent[index] > budgets[*index].allowed)
@@ -143,8 +143,10 @@ impl<'a> Pass<'a> {
     /// Nominates the node on which the pod costs the least, and deletes its victims. Returns false if there is none.
     pub(super) fn preempt(&mut self, pod: PodRef<'a>, group: &mut Group<'a>) -> bool {
         let mut budgets = self.preemptions.budgets.take().unwrap_or_else(|| read_budgets(self.cx));
-        let options =
-            group.feasible.iter().filter_map(|node| Some((node.0, self.victims(group, node.0, &budgets)?)));
+        let options = group
+            .feasible
+            .iter()
+            .filter_map(|node| Some((node.index, self.victims(group, node.index, &budgets)?)));
         let best = options.min_by_key(|(index, victims)| {
             let node = self.nodes[*index].name;
             let priorities = || victims.iter().map(|victim| victim.priority);
@@ -173,10 +175,12 @@ impl<'a> Pass<'a> {
         }
 
         self.nominate(pod, index, &mut step);
+
         let written = self.preemptions.written.entry(index).or_default();
         step.reads.extend(written.iter().cloned());
         written.extend(step.writes.iter().map(|(key, _)| key.clone()));
         self.preemptions.steps.push(step);
+
         self.assume(pod, index);
         group.add(&self.nodes[index]);
 
@@ -220,7 +224,7 @@ impl<'a> Pass<'a> {
         let mut candidates: Vec<Victim<'a>> =
             pods.filter_map(|pod| self.candidate(group, pod, budgets)).collect();
         let mut trial = self.trial(group, index);
-        for victim in candidates.iter() {
+        for victim in &candidates {
             trial.remove(victim.pod);
         }
 
@@ -257,10 +261,10 @@ impl<'a> Pass<'a> {
 
         let owner = info.controller.as_ref().and_then(|uid| cache.by_uid(uid)).map(|(_, owner)| owner);
         // Its replacement would bypass the scheduler and return to the same node, causing a preemption loop.
-        let returns = owner.is_some_and(|owner| {
+        let would_return = owner.is_some_and(|owner| {
             Workload::of(&owner.object).spec().template().spec().node_name() == info.node
         });
-        if returns || is_container(pod) || group.pod_rules.requires(cache, &cached.object) {
+        if would_return || is_container(pod) || group.pod_rules.requires(cache, &cached.object) {
             return None;
         }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::affinity::PodRules;
 use super::filter::NodeInfo;
-use super::{Pass, addresses, score};
+use super::{FeasibleNode, Pass, addresses, score};
 use crate::cache::PodRef;
 use crate::key::ObjectKey;
 use crate::step::Context;
@@ -56,13 +56,7 @@ pub(super) fn best_node<'a>(
         let node = &pass.nodes[*index];
         // The pod already has an address on its own node.
         let network = network.as_ref().filter(|_| *index != source);
-        pass.score_inputs(
-            (*index, node.soft_taints(object), node.preferred(object)),
-            pod,
-            network,
-            &after,
-            &spread,
-        )
+        pass.score_inputs(FeasibleNode::new(*index, node, object), pod, network, &after, &spread)
     };
 
     let best = nodes[score::Ranking::new(nodes.iter().map(inputs).collect()).best()?];

@@ -66,7 +66,7 @@ type Ranges = [(i64, i64); 4];
 impl Ranking {
     pub fn new(nodes: Vec<Option<ScoreInputs>>) -> Ranking {
         let mut ranking = Ranking::default();
-        for inputs in nodes.iter() {
+        for inputs in &nodes {
             ranking.count(*inputs, 1);
         }
 
@@ -97,11 +97,10 @@ impl Ranking {
 
     fn count(&mut self, inputs: Option<ScoreInputs>, change: i64) {
         let Some(inputs) = inputs else { return };
-        let own =
+        let values =
             [Some(inputs.taints), Some(inputs.preferred), Some(inputs.pod_affinity), inputs.spread_count];
-        for (counts, value) in
-            self.values.iter_mut().zip(own).filter_map(|(counts, value)| Some((counts, value?)))
-        {
+        for (counts, value) in self.values.iter_mut().zip(values) {
+            let Some(value) = value else { continue };
             let count = counts.entry(value).or_default();
             *count += change;
             if *count == 0 {

@@ -297,7 +297,7 @@ fn a_stored_quota_applies_after_the_upgrade_and_spares_running_pods() {
     assert_eq!(used(&fixture), json!({"pods": "3"}));
 
     fixture.kill_node("a");
-    fixture.change("Deployment", "w", |one| one.set(&["spec", "replicas"], json!(4)));
+    fixture.change("Deployment", "w", |workload| workload.set(&["spec", "replicas"], json!(4)));
     fixture.converge();
     assert!(fixture.active().len() == 3 && !fixture.spread().contains_key("a"), "{:?}", fixture.spread());
 }
@@ -312,9 +312,9 @@ fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
 
     let reasons = |fixture: &Fixture| -> Vec<String> {
         let quorum = QuorumForecast { holds: true, ..Default::default() };
-        let given = NodeForecast { node: "a".into(), quorum, ..Default::default() };
+        let partial = NodeForecast { node: "a".into(), quorum, ..Default::default() };
         let forecast =
-            Forecaster::new(fixture.view(), fixture.now(), Default::default(), false).predict(given);
+            Forecaster::new(fixture.view(), fixture.now(), Default::default(), false).predict(partial);
         forecast.workloads.into_iter().map(|workload| workload.reason).collect()
     };
     assert!(reasons(&fixture).is_empty());
@@ -325,9 +325,9 @@ fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
 
 #[test]
 fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
-    for has_room in [true, false] {
+    for has_capacity in [true, false] {
         let mut fixture = Fixture::new(&["a"]);
-        limit(&mut fixture, json!({"pods": if has_room { "3" } else { "2" }}));
+        limit(&mut fixture, json!({"pods": if has_capacity { "3" } else { "2" }}));
         fixture.deployment("w", 2);
         fixture.converge();
         fixture.add_node("b", json!({}));
@@ -349,7 +349,7 @@ fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
         }
 
         let moved = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
-        assert_eq!((fixture.active().len(), moved), (2, usize::from(has_room)));
+        assert_eq!((fixture.active().len(), moved), (2, usize::from(has_capacity)));
         assert!(fixture.view().get(crate::rebalance::REQUEST.as_bytes()).is_none(), "the request ends");
     }
 }

@@ -97,7 +97,7 @@ fn eviction_pauses_while_most_agents_are_down() {
     fixture.deployment("web", 8);
     fixture.converge();
 
-    for node in ["b", "c", "d"].iter() {
+    for node in ["b", "c", "d"] {
         stop_agent(&mut fixture, node);
     }
 

@@ -38,12 +38,12 @@ fn pending_services_get_addresses_that_others_release() {
 
     pool(&mut fixture);
     service(&mut fixture, "late", json!({}));
-    let all =
+    let assignments =
         |fixture: &mut Fixture| ["choosy", "any", "late", "foreign"].map(|name| assignment(fixture, name));
-    assert_eq!(all(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
+    assert_eq!(assignments(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
 
     fixture.change("Service", "any", |service| service.set(&["spec", "type"], json!("ClusterIP")));
-    assert_eq!(all(&mut fixture)[1..3], [None, Some((101, "b".into()))]);
+    assert_eq!(assignments(&mut fixture)[1..3], [None, Some((101, "b".into()))]);
 
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0);
@@ -77,8 +77,8 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
         ("udp", "k", spec(53, "UDP", "Cluster", "x"), true),
         ("same-pods", "k", spec(54, "TCP", "Local", "x"), true),
     ] {
-        let given = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
-        assert_eq!(given, first.clone().filter(|_| is_shared), "{name}");
+        let assigned = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
+        assert_eq!(assigned, first.clone().filter(|_| is_shared), "{name}");
     }
 
     assert_eq!(annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")), first);
@@ -110,12 +110,12 @@ fn a_service_gets_an_address_of_the_pool_that_it_names() {
 fn an_annotation_from_before_the_upgrade_moves_no_address_until_it_is_confirmed() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     pool(&mut fixture);
-    let given =
+    let assigned =
         annotated(&mut fixture, "web", json!({ADDRESS: "192.0.2.101"}), json!({"ports": [{"port": 80}]}));
-    assert_eq!(given, Some((100, "a".into())));
+    assert_eq!(assigned, Some((100, "a".into())));
 
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
-    assert_eq!((assignment(&mut fixture, "web"), fixture.event_count("AddressKept")), (given, 1));
+    assert_eq!((assignment(&mut fixture, "web"), fixture.event_count("AddressKept")), (assigned, 1));
 
     fixture.change("Service", "web", |service| service.set_annotation(balancer::request::MOVABLE, "true"));
     assert_eq!(assignment(&mut fixture, "web"), Some((101, "a".into())));

@@ -10,7 +10,7 @@ use crate::volumes::directory::DIRECTORY_FINALIZER;
 /// A fixture whose nodes have member records.
 fn fixture(nodes: &[&str]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
-    for name in nodes.iter() {
+    for name in nodes {
         fixture.set_member(name, true);
     }
 
@@ -274,7 +274,8 @@ fn a_released_volume_follows_its_reclaim_policy_and_does_not_wait_for_a_removed_
     }
 
     fixture.settle();
-    let [kept, lost] = ["kept", "lost"].map(|name| bound_volume(&fixture, name));
+    let kept = bound_volume(&fixture, "kept");
+    let lost = bound_volume(&fixture, "lost");
     for provisioned in [&kept, &lost] {
         create_directory(&mut fixture, provisioned.name());
     }

@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use super::fixture::Fixture;
 
-fn budget(fixture: &mut Fixture, spec: Value) {
-    let mut spec = spec;
+fn budget(fixture: &mut Fixture, mut spec: Value) {
     spec["selector"] = json!({"matchLabels": {"app": "web"}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
     fixture.converge();

@@ -59,12 +59,12 @@ fn a_slice_gets_its_service_label_back() {
     fixture.settle();
 
     let before = fixture.list("EndpointSlice").pop().unwrap();
-    let other = |slice: &mut Object| slice.set_label("kubernetes.io/service-name", "other");
-    let none = |slice: &mut Object| {
+    let change_label = |slice: &mut Object| slice.set_label("kubernetes.io/service-name", "other");
+    let remove_label = |slice: &mut Object| {
         slice.0["metadata"]["labels"].as_object_mut().unwrap().remove("kubernetes.io/service-name");
     };
 
-    for change in [other, none] {
+    for change in [change_label, remove_label] {
         fixture.change("EndpointSlice", before.name(), change);
         fixture.settle();
         let slices = fixture.list("EndpointSlice");

@@ -157,10 +157,11 @@ fn one_conflict_does_not_block_other_writes() {
     assert_eq!(batches.len(), 2);
 
     fixture.change("Deployment", "one", |one| one.set_annotation("touched", "2"));
-    assert_eq!(
-        batches.into_iter().filter(|_| true).map(|batch| fixture.apply(batch)).filter(|done| *done).count(),
-        1
-    );
+    let mut applied = 0;
+    for batch in batches {
+        applied += usize::from(fixture.apply(batch));
+    }
+    assert_eq!(applied, 1);
 
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 4);
@@ -234,6 +235,10 @@ fn no_extra_pods_are_created_when_batches_complete_out_of_order() {
     }
 }
 
+fn remove_finalizers(pod: &mut api::Object) {
+    pod.metadata_mut().remove("finalizers");
+}
+
 fn with_finalizer(fixture: &mut Fixture, node: &str) -> String {
     let on_node = |pod: &api::Object| pod.text("/spec/nodeName") == node;
     let name = fixture.active().iter().find(|pod| on_node(pod)).unwrap().name().to_string();
@@ -258,7 +263,7 @@ fn a_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
     fixture.advance(120);
     assert!(fixture.get("Pod", &finalized).is_some(), "only the finalizer's owner removes it");
 
-    fixture.change("Pod", &finalized, |pod| drop(pod.metadata_mut().remove("finalizers")));
+    fixture.change("Pod", &finalized, remove_finalizers);
     fixture.settle();
     assert!(fixture.get("Pod", &finalized).is_none());
     assert_eq!(fixture.list("Pod").len(), 4);
@@ -280,7 +285,7 @@ fn a_terminating_ownerless_pod_on_a_dead_node_waits_for_its_finalizer() {
     fixture.settle();
     assert!(fixture.get("Pod", "alone").is_some());
 
-    fixture.change("Pod", "alone", |pod| drop(pod.metadata_mut().remove("finalizers")));
+    fixture.change("Pod", "alone", remove_finalizers);
     fixture.settle();
     assert!(fixture.get("Pod", "alone").is_none());
 }
@@ -301,7 +306,7 @@ fn a_job_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
     assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
     assert!(fixture.get("Pod", &finalized).unwrap().is_deleting());
 
-    fixture.change("Pod", &finalized, |pod| drop(pod.metadata_mut().remove("finalizers")));
+    fixture.change("Pod", &finalized, remove_finalizers);
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 2);
 }

@@ -70,7 +70,7 @@ impl Simulation {
         fixture.create("StatefulSet", set);
         fixture.create("Job", job("work", 2));
 
-        for name in NODES.iter() {
+        for name in NODES {
             fixture.change("Node", name, |node| node.set_label("pool", "db"));
         }
 
@@ -117,7 +117,10 @@ impl Simulation {
             (0..=2, _) => self.nodes[index].link = Link::Down,
             (3, _) => self.nodes[index].link = Link::Relayed,
             (4 | 5, _) => self.repair(index),
-            (6, _) => (self.nodes[index].agent, self.nodes[index].read) = (None, None),
+            (6, _) => {
+                self.nodes[index].agent = None;
+                self.nodes[index].read = None;
+            }
             (7, _) => self.nodes[index].is_stopping = true,
             (8, _) => {
                 self.batches.clear();
@@ -271,12 +274,20 @@ impl Simulation {
     }
 
     fn run(&mut self) -> Result<(), String> {
-        (0..400).try_for_each(|_| self.step(true))?;
+        for _ in 0..400 {
+            self.step(true)?;
+        }
+
         for (index, name) in NODES.iter().enumerate() {
             self.repair(index);
             self.fixture.change("Node", name, |node| node.set_label("pool", "db"));
         }
-        (0..80).try_for_each(|_| self.step(false))
+
+        for _ in 0..80 {
+            self.step(false)?;
+        }
+
+        Ok(())
     }
 
     /// The pods of the StatefulSet that run and are not frozen.

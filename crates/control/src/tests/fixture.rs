@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::duration::rfc3339;
 use api::kinds::Kind;
+use api::typed::Pod;
 use api::{Object, defaults, keys};
 use jiff::Timestamp;
 use raft_store::sim_disk::MemDisk;
@@ -139,8 +140,8 @@ impl Fixture {
     }
 
     /// Creates an object with the metadata and defaults that the API server would set.
-    pub fn create(&mut self, name: &str, body: Value) -> Object {
-        let kind = kind(name);
+    pub fn create(&mut self, kind_name: &str, body: Value) -> Object {
+        let kind = kind(kind_name);
         let mut object = Object(body);
         object.0["apiVersion"] = json!(kind.api_version());
         object.0["kind"] = json!(kind.kind);
@@ -153,7 +154,7 @@ impl Fixture {
         if kind.counts_generation {
             object.set(&["metadata", "generation"], json!(1));
         }
-        if name == "Pod" && object.text("/status/phase").is_empty() {
+        if kind_name == "Pod" && object.text("/status/phase").is_empty() {
             object.set(&["status", "phase"], json!("Pending"));
         }
 
@@ -168,20 +169,20 @@ impl Fixture {
         self.transact(Transaction { compares: vec![], ops: vec![op] }, None);
     }
 
-    pub fn get(&self, name: &str, object: &str) -> Option<Object> {
-        let namespace = if kind(name).namespaced { "default" } else { "" };
+    pub fn get(&self, kind_name: &str, object: &str) -> Option<Object> {
+        let namespace = if kind(kind_name).namespaced { "default" } else { "" };
         let view = self.view();
-        let entry = view.get(keys::object(kind(name), namespace, object).as_bytes())?;
+        let entry = view.get(keys::object(kind(kind_name), namespace, object).as_bytes())?;
         Some(Object::from_slice(entry.value()).unwrap())
     }
 
     /// Updates an object as a client would; a spec change increments the generation.
-    pub fn change(&mut self, name: &str, object: &str, change: impl FnOnce(&mut Object)) {
-        let old = self.get(name, object).unwrap();
+    pub fn change(&mut self, kind_name: &str, object: &str, change: impl FnOnce(&mut Object)) {
+        let old = self.get(kind_name, object).unwrap();
         let mut new = old.clone();
         change(&mut new);
 
-        if kind(name).counts_generation && new.0["spec"] != old.0["spec"] {
+        if kind(kind_name).counts_generation && new.0["spec"] != old.0["spec"] {
             new.set(&["metadata", "generation"], json!(old.generation() + 1));
         }
 
@@ -193,16 +194,15 @@ impl Fixture {
         self.transact(Transaction { compares: vec![], ops: vec![Op::Delete { key: Key::from(&key) }] }, None);
     }
 
-    pub fn list(&self, name: &str) -> Vec<Object> {
-        let prefix = keys::prefix(kind(name), None);
+    pub fn list(&self, kind_name: &str) -> Vec<Object> {
+        let prefix = keys::prefix(kind(kind_name), None);
         let view = self.view();
         view.prefix(prefix.as_bytes(), None).map(|entry| Object::from_slice(entry.value()).unwrap()).collect()
     }
 
     /// Pods that are neither terminated nor being deleted.
     pub fn active(&self) -> Vec<Object> {
-        let is_terminated = |pod: &Object| matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
-        self.list("Pod").into_iter().filter(|pod| !pod.is_deleting() && !is_terminated(pod)).collect()
+        self.list("Pod").into_iter().filter(|pod| !pod.is_deleting() && !Pod::of(pod).has_ended()).collect()
     }
 
     /// How many active pods each node has.
@@ -353,11 +353,11 @@ impl Fixture {
     }
 
     /// Deletes an object as a client would: with the finalizer of a propagation policy, or in the background.
-    pub fn delete(&mut self, name: &str, object: &str, finalizer: Option<&str>) {
-        let old = self.get(name, object).unwrap();
+    pub fn delete(&mut self, kind_name: &str, object: &str, finalizer: Option<&str>) {
+        let old = self.get(kind_name, object).unwrap();
         match finalizer {
             None => self.remove(&old),
-            Some(finalizer) => self.change(name, object, |object| {
+            Some(finalizer) => self.change(kind_name, object, |object| {
                 object.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"));
                 object.set(&["metadata", "finalizers"], json!([finalizer]));
             }),

@@ -21,9 +21,12 @@ fn given(node: &str, holds: bool) -> NodeForecast {
 
 /// Each workload with its ready, surviving and recovered replicas, and the seconds until its replacement.
 fn summary(forecast: &NodeForecast) -> Vec<String> {
-    let lines = forecast.workloads.iter().map(|one| {
-        let seconds = one.replaced_after_seconds.map_or("never".into(), |seconds| seconds.to_string());
-        format!("{}/{} {} {} {} {seconds}", one.kind, one.name, one.ready, one.surviving, one.recovered)
+    let lines = forecast.workloads.iter().map(|workload| {
+        let seconds = workload.replaced_after_seconds.map_or("never".into(), |seconds| seconds.to_string());
+        format!(
+            "{}/{} {} {} {} {seconds}",
+            workload.kind, workload.name, workload.ready, workload.surviving, workload.recovered
+        )
     });
     lines.collect()
 }
@@ -41,8 +44,8 @@ fn requesting(name: &str, replicas: i64, cpu: &str) -> Value {
 /// Nodes `a` and `b`, with these objects and all their pods on `a`.
 fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
     let mut fixture = Fixture::new(&["a"]);
-    for (kind, object) in objects.iter() {
-        drop(fixture.create(kind, object.clone()));
+    for (kind, object) in objects {
+        fixture.create(kind, object.clone());
     }
 
     fixture.converge();
@@ -81,8 +84,8 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
         ),
     ]);
 
-    let mut all = forecaster(&fixture);
-    let forecast = all.predict(given("a", true));
+    let mut predictor = forecaster(&fixture);
+    let forecast = predictor.predict(given("a", true));
 
     let expected = [
         "Container/moved 1 0 1 0",
@@ -97,17 +100,20 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
     assert_eq!(forecast.risks, ["outage", "interruption"]);
     assert_eq!(forecast.workloads[3].reason, "No controller replaces this pod");
     assert!(forecast.workloads[5].reason.contains("cannot run on another node"));
-    assert!(all.predict(given("b", true)).risks.is_empty());
-    assert_eq!(all.predict(given("a", true)), forecast, "a forecast leaves nothing behind");
+    assert!(predictor.predict(given("b", true)).risks.is_empty());
+    assert_eq!(predictor.predict(given("a", true)), forecast, "a forecast leaves nothing behind");
 
-    let stranded = all.predict(given("b", false));
+    let stranded = predictor.predict(given("b", false));
     assert_eq!(summary(&stranded), ["StatefulSet/fenced 1 0 0 never"], "it is frozen without a quorum");
     assert_eq!(stranded.risks, ["quorum", "outage"]);
-    assert!(all.predict(given("a", false)).workloads.iter().all(|workload| workload.recovered == 0));
+    assert!(predictor.predict(given("a", false)).workloads.iter().all(|workload| workload.recovered == 0));
 
     fixture.kill_node("a");
     fixture.advance(61);
-    assert_eq!(fixture.spread()["b"], 1 + forecast.workloads.iter().map(|one| one.recovered).sum::<usize>());
+    assert_eq!(
+        fixture.spread()["b"],
+        1 + forecast.workloads.iter().map(|workload| workload.recovered).sum::<usize>()
+    );
     assert!(forecaster(&fixture).predict(given("a", true)).is_down);
 }
 
@@ -171,19 +177,19 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
         }
     }
 
-    let began = std::time::Instant::now();
-    let mut all = forecaster(&fixture);
-    let loaded = began.elapsed();
+    let started_at = std::time::Instant::now();
+    let mut predictor = forecaster(&fixture);
+    let loaded = started_at.elapsed();
 
     for name in &names[..10] {
-        let forecast = all.predict(given(name, true));
+        let forecast = predictor.predict(given(name, true));
         assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
     }
 
-    println!("loaded in {loaded:?}, ten nodes checked after {:?}", began.elapsed());
+    println!("loaded in {loaded:?}, ten nodes checked after {:?}", started_at.elapsed());
 
     // The limit is relative to the load time, so that the machine's speed does not matter.
-    assert!(began.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
+    assert!(started_at.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
 }
 
 #[test]

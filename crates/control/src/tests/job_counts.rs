@@ -45,7 +45,7 @@ fn counts(fixture: &Fixture) -> (i64, i64, usize) {
 }
 
 fn is_terminated(pod: &Object) -> bool {
-    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+    api::typed::Pod::of(pod).has_ended()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -254,7 +254,9 @@ fn no_finalizer_outlives_its_job() {
 #[test]
 fn a_job_adopts_ownerless_pods_and_releases_those_that_stop_matching() {
     let mut fixture = running(json!({"completions": 2}));
-    let disown = |pod: &mut Object| drop(pod.metadata_mut().remove("ownerReferences"));
+    let disown = |pod: &mut Object| {
+        pod.metadata_mut().remove("ownerReferences");
+    };
     let pod = first(&fixture);
     fixture.change("Pod", &pod, disown);
     fixture.converge();
@@ -325,7 +327,8 @@ impl Outcomes {
     fn fail(&mut self, pod: &Object, is_disruption: bool) {
         if self.is_undecided(pod) {
             let is_ignored = is_disruption && self.ignores_disruptions;
-            if is_ignored { &mut self.ignored } else { &mut self.failed }.insert(pod.name().into());
+            let names = if is_ignored { &mut self.ignored } else { &mut self.failed };
+            names.insert(pod.name().into());
         }
     }
 

@@ -191,7 +191,7 @@ fn clients_see_the_result_of_a_job_with_a_ttl_of_zero() {
     for (phase, condition) in [("Succeeded", "Complete"), ("Failed", "Failed")] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, json!({"ttlSecondsAfterFinished": 0, "backoffLimit": 0}));
-        let began = fixture.view().revision();
+        let start_revision = fixture.view().revision();
         finish_all(&mut fixture, phase);
         fixture.advance(3);
         assert!(crate::conditions::is_true(&fixture.get("Job", "j").unwrap(), condition));
@@ -200,7 +200,7 @@ fn clients_see_the_result_of_a_job_with_a_ttl_of_zero() {
         assert!(fixture.get("Job", "j").is_none());
         let view = fixture.view();
         let changes =
-            view.changes(began).unwrap().filter(|change| change.key().starts_with(b"o/batch/jobs/"));
+            view.changes(start_revision).unwrap().filter(|change| change.key().starts_with(b"o/batch/jobs/"));
         let last = changes.filter_map(|change| change.before.as_ref()).last().unwrap();
         assert!(
             crate::conditions::is_true(&api::Object::from_slice(last.value()).unwrap(), condition),

@@ -28,15 +28,15 @@ fn planning_scales_with_the_pods() {
             assert!(fixture.apply(batch));
         }
 
-        let (more, _) = timed("  the rest, with the store", || fixture.settle());
-        println!("  {writes} writes in the first round, {more} transactions more");
+        let (later_transactions, _) = timed("  the rest, with the store", || fixture.settle());
+        println!("  {writes} writes in the first round, {later_transactions} transactions more");
         assert_eq!(fixture.active().len(), pods as usize);
 
-        let even = fixture
+        let is_even = fixture
             .spread()
             .into_values()
             .all(|count| count == (pods as usize).div_ceil(nodes) || pods < nodes as i64);
-        assert!(even, "{:?}", fixture.spread());
+        assert!(is_even, "{:?}", fixture.spread());
 
         fixture.run_nodes();
         timed("  all become ready", || fixture.settle());

@@ -33,8 +33,8 @@ fn rule(kind: &str, app: &str) -> Value {
 /// Nodes with 4 CPUs each, which run these pods.
 fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
-    for pod in pods.iter() {
-        drop(fixture.create("Pod", pod.clone()));
+    for pod in pods {
+        fixture.create("Pod", pod.clone());
     }
 
     fixture.converge();

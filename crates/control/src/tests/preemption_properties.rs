@@ -50,7 +50,7 @@ fn add_workload(fixture: &mut Fixture, name: &str, pick: &impl Fn(u64) -> i64) {
     fixture.create("ReplicaSet", workload);
 }
 
-/// Applies a batch, and checks that no node is overcommitted and that every new victim makes room for a more important pod.
+/// Applies a batch, and checks that no node is overcommitted and that every new victim frees capacity for a more important pod.
 fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
     let before = fixture.list("Pod");
     fixture.apply(batch);
@@ -72,7 +72,7 @@ fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
 
         let node = Pod::of(victim).spec().node_name();
         let staying = on(&after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
-        assert!(fit(staying.chain([preemptor])), "seed {seed}: no room although {message}");
+        assert!(fit(staying.chain([preemptor])), "seed {seed}: no capacity although {message}");
     }
 }
 
@@ -92,10 +92,13 @@ fn simulate(seed: u64) -> usize {
         let pods = fixture.list("Pod");
         match pick(12) {
             0..=2 => add_workload(&mut fixture, &format!("w{turn}"), &pick),
-            3..=5 => pods
-                .iter()
-                .filter(|pod| pod.is_deleting() && pick(2) == 0)
-                .for_each(|pod| fixture.remove(pod)),
+            3..=5 => {
+                for pod in &pods {
+                    if pod.is_deleting() && pick(2) == 0 {
+                        fixture.remove(pod);
+                    }
+                }
+            }
             6 => fixture.run_nodes(),
             7 => {
                 in_flight.clear();

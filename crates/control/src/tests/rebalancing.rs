@@ -31,8 +31,8 @@ fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.kill_node("c");
 
-    for one in deployments {
-        drop(fixture.create("Deployment", one));
+    for workload in deployments {
+        fixture.create("Deployment", workload);
     }
 
     fixture.converge();
@@ -48,9 +48,13 @@ fn run(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
         let mut extra = 0;
-        for one in fixture.list("Deployment") {
-            assert!(one.int("/status/readyReplicas") >= one.int("/spec/replicas"), "{}", one.0);
-            extra += one.int("/status/replicas") - one.int("/spec/replicas");
+        for workload in fixture.list("Deployment") {
+            assert!(
+                workload.int("/status/readyReplicas") >= workload.int("/spec/replicas"),
+                "{}",
+                workload.0
+            );
+            extra += workload.int("/status/replicas") - workload.int("/spec/replicas");
         }
 
         assert!(extra <= 1, "{extra} moves at once");
@@ -141,7 +145,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
     fixture.settle();
 
     let reasons: BTreeMap<_, _> =
-        plan(&fixture).skipped.into_iter().map(|one| (one.deployment, one.reason)).collect();
+        plan(&fixture).skipped.into_iter().map(|skipped| (skipped.deployment, skipped.reason)).collect();
     for (name, reason) in [
         ("single", "single replica"),
         ("budget", "PodDisruptionBudget none"),
@@ -217,9 +221,9 @@ fn a_new_leader_finishes_a_move() {
 
 #[test]
 fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
-    type Fate = fn(&mut Fixture, &Object);
+    type Fault = fn(&mut Fixture, &Object);
 
-    let fates: [(Fate, usize); 3] = [
+    let faults: [(Fault, usize); 3] = [
         (|_, _| {}, 1),
         (|fixture, pod| fixture.set_pod(pod, "Failed", false), 5),
         (
@@ -232,7 +236,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
         ),
     ];
 
-    for (fate, attempts) in fates {
+    for (fault, attempts) in faults {
         let mut fixture = after_failure([deployment("web", 3)]);
         let before = fixture.active();
         enable(&mut fixture, 1);
@@ -241,7 +245,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
             fixture.advance(2);
             if fixture.active().len() > 3 {
                 let pod = new_pod(&fixture);
-                fate(&mut fixture, &pod);
+                fault(&mut fixture, &pod);
             }
         }
 
@@ -255,12 +259,12 @@ fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods(
     type Event = fn(&mut Fixture);
 
     let events: [(Event, usize); 5] = [
-        (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(2))), 2),
-        (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(4))), 4),
+        (|fixture| fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2))), 2),
+        (|fixture| fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(4))), 4),
         (
             |fixture| {
-                fixture.change("Deployment", "web", |one| {
-                    one.set(&["spec", "template", "spec", "hostname"], json!("x"))
+                fixture.change("Deployment", "web", |web| {
+                    web.set(&["spec", "template", "spec", "hostname"], json!("x"))
                 })
             },
             3,
@@ -307,7 +311,10 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
         for cycle in 0..12 {
             let before = fixture.event_count("Rebalancing");
             run(&mut fixture, 1 + random.next() % longest);
-            cycles_with_moves.extend((fixture.event_count("Rebalancing") > before).then_some(cycle));
+            if fixture.event_count("Rebalancing") > before {
+                cycles_with_moves.push(cycle);
+            }
+
             fixture.kill_node("c");
             fixture.converge();
             fixture.advance(1 + random.next() % 5);

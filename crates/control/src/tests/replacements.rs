@@ -261,9 +261,9 @@ fn webhook_pods(webhooks: &[&str]) -> Fixture {
 
 fn forecast(fixture: &Fixture) -> NodeForecast {
     let quorum = QuorumForecast { holds: true, ..Default::default() };
-    let given = NodeForecast { node: "a".into(), quorum, ..Default::default() };
+    let partial = NodeForecast { node: "a".into(), quorum, ..Default::default() };
 
-    Forecaster::new(fixture.view(), fixture.now(), Default::default(), false).predict(given)
+    Forecaster::new(fixture.view(), fixture.now(), Default::default(), false).predict(partial)
 }
 
 #[test]
@@ -273,7 +273,12 @@ fn the_pods_of_two_webhooks_that_need_each_other_are_kept_and_the_forecast_names
     let predicted = forecast(&fixture);
     assert_eq!(predicted.risks, ["outage"]);
     assert_eq!(predicted.workloads.len(), 3);
-    assert!(predicted.workloads.iter().all(|one| one.recovered == 0 && one.reason.contains("webhook cycle")));
+    assert!(
+        predicted
+            .workloads
+            .iter()
+            .all(|workload| workload.recovered == 0 && workload.reason.contains("webhook cycle"))
+    );
     assert!(predicted.workloads[0].reason.contains("second -> first -> second"), "{predicted:?}");
 
     let before = uids(&fixture);
@@ -287,7 +292,7 @@ fn the_forecast_expects_a_webhook_that_exempts_its_own_pods_to_return_first() {
     let predicted = forecast(&webhook_pods(&["second"]));
 
     assert_eq!(predicted.risks, ["interruption"]);
-    assert!(predicted.workloads.iter().all(|one| one.recovered == 1), "{predicted:?}");
+    assert!(predicted.workloads.iter().all(|workload| workload.recovered == 1), "{predicted:?}");
 }
 
 #[test]
@@ -300,7 +305,7 @@ fn the_forecast_ignores_a_webhook_that_fails_open() {
     assert_eq!(forecast(&fixture).risks, ["interruption"]);
 }
 
-/// Whether these pods may be stopped together, if the webhooks answer as told.
+/// Whether these pods may be stopped together, if the webhooks admit or deny all requests.
 fn rehearse(fixture: &Fixture, pods: &[Object], admits: bool) -> Readiness {
     let mut rehearsal = Rehearsal::new(fixture.view(), fixture.now(), Default::default(), 1, pods);
 

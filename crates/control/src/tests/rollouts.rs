@@ -34,10 +34,10 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
     }
 
     let pod = &pods[(random.next() % pods.len() as u64) as usize];
-    match pod.is_deleting() {
-        true => fixture.remove(pod),
-        false if !pod.text("/spec/nodeName").is_empty() => fixture.set_pod(pod, "Running", true),
-        false => {}
+    if pod.is_deleting() {
+        fixture.remove(pod);
+    } else if !pod.text("/spec/nodeName").is_empty() {
+        fixture.set_pod(pod, "Running", true);
     }
 }
 
@@ -62,9 +62,9 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
                 fixture.apply(batch);
             }
 
-            let all = fixture.active().len() as i64;
+            let total = fixture.active().len() as i64;
             let ready_count = ready(&fixture) as i64;
-            assert!(all <= replicas + surge, "seed {seed} round {round}: {all} pods");
+            assert!(total <= replicas + surge, "seed {seed} round {round}: {total} pods");
             assert!(ready_count >= replicas - unavailable, "seed {seed} round {round}: {ready_count} ready");
 
             random_event(&mut fixture, &random);
@@ -288,12 +288,12 @@ fn a_briefly_ready_pod_does_not_advance_the_rollout() {
         let of_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
         let placed = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
         let new: Vec<_> = fixture.active().into_iter().filter(|pod| of_image(pod) && placed(pod)).collect();
-        for pod in new.iter() {
+        for pod in &new {
             fixture.set_pod(pod, "Running", true);
         }
 
         fixture.settle();
-        for pod in new.iter() {
+        for pod in &new {
             fixture.set_pod(pod, "Running", false);
         }
 
@@ -405,8 +405,8 @@ fn available(fixture: &Fixture) -> Vec<String> {
     let sets = fixture.list("ReplicaSet");
     let is_available = |pod: &api::Object| {
         let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
-        let seconds =
-            if set.text(IMAGE) == web.text(IMAGE) { &web } else { set }.int("/spec/minReadySeconds");
+        let source = if set.text(IMAGE) == web.text(IMAGE) { &web } else { set };
+        let seconds = source.int("/spec/minReadySeconds");
         crate::pod::PodInfo::read(pod)
             .available_from(seconds, fixture.now().wall)
             .is_some_and(|at| at <= fixture.now().wall)
@@ -430,22 +430,26 @@ fn no_sequence_of_edits_violates_max_unavailable() {
             let was_available = available(&fixture);
             for batch in fixture.plan() {
                 fixture.apply(batch);
-                let now = ready(&fixture);
+                let ready_count = ready(&fixture);
                 let min_available = min_available(&fixture);
                 assert!(
-                    now >= min_available.min(was_ready),
-                    "seed {seed} round {round}: {now} ready, {min_available} needed"
+                    ready_count >= min_available.min(was_ready),
+                    "seed {seed} round {round}: {ready_count} ready, {min_available} needed"
                 );
 
-                let kept = fixture
+                let still_active = fixture
                     .active()
                     .iter()
                     .filter(|pod| was_available.iter().any(|name| name == pod.name()))
                     .count();
-                assert!(kept >= min_available.min(was_available.len()), "seed {seed} round {round}");
+                assert!(still_active >= min_available.min(was_available.len()), "seed {seed} round {round}");
             }
 
-            for pod in fixture.list("Pod").iter().filter(|_| random.next().is_multiple_of(2)) {
+            for pod in &fixture.list("Pod") {
+                if !random.next().is_multiple_of(2) {
+                    continue;
+                }
+
                 let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
                 if pod.is_deleting() {
                     fixture.remove(pod);

@@ -1,4 +1,4 @@
-//! Tests that pods which can move make room for one that cannot.
+//! Tests that pods which can move free capacity for one that cannot.
 
 use api::skein_v1::RebalancePlan;
 use serde_json::{Value, json};
@@ -58,15 +58,22 @@ fn database_node(fixture: &Fixture) -> String {
 fn run(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
-        for one in fixture.list("Deployment") {
-            assert!(one.int("/status/readyReplicas") >= one.int("/spec/replicas"), "{}", one.0);
+        for workload in fixture.list("Deployment") {
+            assert!(
+                workload.int("/status/readyReplicas") >= workload.int("/spec/replicas"),
+                "{}",
+                workload.0
+            );
         }
         fixture.run_nodes();
     }
 }
 
 fn moved(plan: &RebalancePlan) -> Vec<String> {
-    plan.moves.iter().map(|one| format!("{} {} {}", one.deployment, one.from, one.to)).collect()
+    plan.moves
+        .iter()
+        .map(|planned| format!("{} {} {}", planned.deployment, planned.from, planned.to))
+        .collect()
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn set_ready(fixture: &mut Fixture, name: &str, ready: bool) {
 /// Removes the terminating pods without making any pod ready.
 fn finish_deletions(fixture: &mut Fixture) {
     let terminating: Vec<Object> = fixture.list("Pod").into_iter().filter(Object::is_deleting).collect();
-    for pod in terminating.iter() {
+    for pod in &terminating {
         fixture.remove(pod);
     }
     fixture.settle();
@@ -384,7 +384,7 @@ fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
     fixture.converge();
 
     let names = ["web-0", "web-1", "web-2"];
-    for name in names.iter() {
+    for name in names {
         set_ready(&mut fixture, name, false);
     }
 
@@ -392,7 +392,7 @@ fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
     fixture.advance(60);
     assert_eq!(fixture.active().len(), 3);
 
-    for name in names.iter() {
+    for name in names {
         set_ready(&mut fixture, name, true);
     }
 

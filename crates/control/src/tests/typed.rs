@@ -30,7 +30,7 @@ fn unknown_fields_survive_the_writes_of_controllers() {
 
         let paths: [&[&str]; 4] =
             [&["future"], &["metadata", "future"], &["spec", "future"], &["status", "future"]];
-        for path in paths.iter() {
+        for path in paths {
             object.set(path, unknown.clone());
         }
 

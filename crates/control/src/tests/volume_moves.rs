@@ -73,9 +73,9 @@ fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
 #[test]
 fn a_move_that_cannot_succeed_is_refused_with_the_reason() {
     let mut fixture = fixture();
-    let refused = |fixture: &Fixture, node, wanted: &str| {
+    let refused = |fixture: &Fixture, node, expected: &str| {
         let error = plan(fixture, node, None).unwrap_err();
-        assert!(error.contains(wanted), "{error}");
+        assert!(error.contains(expected), "{error}");
     };
     refused(&fixture, Some("a"), "is on node a already");
     refused(&fixture, Some("z"), "z is not a node");
@@ -150,14 +150,14 @@ fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
 fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
     use Action::{Fill, Finish, Remove, StopUsers, Wait};
 
-    for (phase, wanted) in [
+    for (phase, expected) in [
         (MovePhase::Copying, [Wait, Fill, Wait]),
         (MovePhase::Stopping, [StopUsers, Wait, Wait]),
         (MovePhase::Finishing, [Wait, Finish, Wait]),
         (MovePhase::Moved, [Remove(vec!["old".into()]), Wait, Wait]),
         (MovePhase::Failed, [Wait, Remove(vec!["new".into()]), Wait]),
     ] {
-        assert_eq!(actions(&record(phase), Facts::default()), wanted, "{phase:?}");
+        assert_eq!(actions(&record(phase), Facts::default()), expected, "{phase:?}");
     }
 
     let closed = VolumeMove { is_closed: true, ..record(MovePhase::Moved) };

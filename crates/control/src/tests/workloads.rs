@@ -69,11 +69,11 @@ fn unready_pods_are_deleted_first() {
     fixture.deployment("web", 3);
     fixture.converge();
 
-    let sick = fixture.active()[1].clone();
-    fixture.set_pod(&sick, "Running", false);
+    let unready = fixture.active()[1].clone();
+    fixture.set_pod(&unready, "Running", false);
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
     fixture.settle();
-    assert!(fixture.active().iter().all(|pod| pod.name() != sick.name()));
+    assert!(fixture.active().iter().all(|pod| pod.name() != unready.name()));
 }
 
 #[test]

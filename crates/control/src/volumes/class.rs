@@ -17,6 +17,23 @@ pub const LOCAL_PATH: &str = "local-path";
 /// The annotation that predates `storageClassName`.
 const LEGACY_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
+/// The event that explains why a claim is still pending.
+pub struct PendingEvent {
+    pub is_warning: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl PendingEvent {
+    pub fn normal(reason: &'static str, message: String) -> PendingEvent {
+        PendingEvent { is_warning: false, reason, message }
+    }
+
+    pub fn warning(reason: &'static str, message: String) -> PendingEvent {
+        PendingEvent { is_warning: true, reason, message }
+    }
+}
+
 /// The class of one claim.
 #[derive(Clone, Copy)]
 pub struct Class<'a> {
@@ -54,29 +71,26 @@ impl<'a> Class<'a> {
         self.object.is_some_and(|class| class.allow_volume_expansion() == Some(true))
     }
 
-    /// Why no volume can be provisioned for a claim: whether the event is a warning, its reason and its message.
-    pub fn provisioning_error(&self, claim: &Object) -> Option<(bool, &'static str, String)> {
-        let failed = "ProvisioningFailed";
+    /// Why no volume can be provisioned for a claim.
+    pub fn provisioning_error(&self, claim: &Object) -> Option<PendingEvent> {
         let selector = PersistentVolumeClaim::of(claim).spec().selector();
         if self.name.is_empty() {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            Some((false, "FailedBinding", text.into()))
+            Some(PendingEvent::normal("FailedBinding", text.into()))
         } else if self.object.is_none() {
-            Some((true, failed, format!("storageclass.storage.k8s.io \"{}\" not found", self.name)))
+            let text = format!("storageclass.storage.k8s.io \"{}\" not found", self.name);
+            Some(PendingEvent::warning("ProvisioningFailed", text))
         } else if !self.is_builtin_provisioner() {
             let text = format!(
                 "no provisioner is available for {}: create a PersistentVolume of class {}",
                 self.provisioner(),
                 self.name
             );
-            Some((false, "ExternalProvisioning", text))
+            Some(PendingEvent::normal("ExternalProvisioning", text))
         } else if selector.exists() {
-            Some((
-                true,
-                failed,
-                "claim Selector is not supported for provisioning: it only selects among existing volumes"
-                    .into(),
-            ))
+            let text =
+                "claim Selector is not supported for provisioning: it only selects among existing volumes";
+            Some(PendingEvent::warning("ProvisioningFailed", text.into()))
         } else {
             None
         }

@@ -25,11 +25,10 @@ pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
         Some((pod_key, pod, volume, name))
     });
 
-    let Some((pod_key, pod, volume, name)) =
-        found.filter(|(_, pod, ..)| cx.is_namespace_active(pod.object.namespace()))
-    else {
+    let Some((pod_key, pod, volume, name)) = found else { return step };
+    if !cx.is_namespace_active(pod.object.namespace()) {
         return step;
-    };
+    }
 
     let template = volume.ephemeral().volume_claim_template();
     let mut claim = template::instantiate(&name, template.metadata(), template.spec().json());

@@ -18,7 +18,6 @@ use super::binding;
 use super::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
 use crate::conditions;
 use crate::fencing::policy::Objects;
-use crate::pod::has_ended;
 use crate::step::admission::Obstacle;
 pub use request::plan;
 
@@ -90,7 +89,7 @@ pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
 pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
     let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
     let unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
-    let stopper = if record.abandons_source { &record.to } else { &record.from };
+    let stopping_node = if record.abandons_source { &record.to } else { &record.from };
 
     // After the source's confirmation, only a copy from it still needs that node.
     let needs_source =
@@ -122,7 +121,7 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
         phase if facts.target_absent_ms > patience_ms(phase) => unreachable(&record.to),
         phase if needs_source && facts.source_absent_ms > patience_ms(phase) => unreachable(&record.from),
         MovePhase::Copying if facts.node == record.to => Action::Fill,
-        MovePhase::Stopping if facts.node == *stopper => Action::StopUsers,
+        MovePhase::Stopping if facts.node == *stopping_node => Action::StopUsers,
         MovePhase::Finishing if facts.node == record.to => Action::Finish,
         _ => Action::Wait,
     }
@@ -143,7 +142,9 @@ pub fn mounts(record: &VolumeMove, pod: &Object) -> bool {
 /// The pods that must be deleted before the final pass. The scheduler holds those that have no node.
 pub fn to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
     let mut pods = users(view, record);
-    pods.retain(|pod| !pod.is_deleting() && !has_ended(pod) && !Pod::of(pod).spec().node_name().is_empty());
+    pods.retain(|pod| {
+        !pod.is_deleting() && !Pod::of(pod).has_ended() && !Pod::of(pod).spec().node_name().is_empty()
+    });
     pods
 }
 

@@ -13,15 +13,19 @@ use crate::template;
 
 /// `None` if the claim names no export.
 pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Binding> {
-    let options = api::nfs::options_of(&claim.0).filter(|_| cx.version >= crate::features::NFS)?;
+    if cx.version < crate::features::NFS {
+        return None;
+    }
+
+    let options = api::nfs::options_of(&claim.0)?;
     let mut spec = api::nfs::volume_spec(&options).ok()?;
 
-    let asked = PersistentVolumeClaim::of(claim).spec();
+    let requested = PersistentVolumeClaim::of(claim).spec();
     let mut fields = PersistentVolumeSpec::edit_json(&mut spec);
     fields
         .capacity()
-        .set_json(json!({"storage": asked.resources().requests().get("storage").map(Amount::json)}));
-    fields.access_modes().set_json(asked.access_modes().json().clone());
+        .set_json(json!({"storage": requested.resources().requests().get("storage").map(Amount::json)}));
+    fields.access_modes().set_json(requested.access_modes().json().clone());
     fields.persistent_volume_reclaim_policy().set(ReclaimPolicy::Delete);
 
     let name = format!("pvc-{}", claim.uid());

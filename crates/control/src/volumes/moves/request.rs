@@ -14,7 +14,6 @@ use raft_store::View;
 use crate::fencing::policy::{self, Objects};
 use crate::health::Health;
 use crate::key::ObjectKey;
-use crate::pod::has_ended;
 use crate::scheduler::{self, NodeInfo};
 use crate::step::Context;
 use crate::volumes::class::Class;
@@ -34,7 +33,7 @@ pub(super) fn pods(view: &View, namespace: &str) -> Vec<Object> {
     let has_claims = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains("claimName"));
     let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| has_claims(entry.value()));
     let pods = entries.filter_map(|entry| Object::from_slice(entry.value()).ok());
-    pods.filter(|pod| !has_ended(pod) || containers::is(pod, containers::CONTAINER)).collect()
+    pods.filter(|pod| !Pod::of(pod).has_ended() || containers::is(pod, containers::CONTAINER)).collect()
 }
 
 /// The claims that outlive a pod.
@@ -46,18 +45,20 @@ pub(super) fn claims_of(pod: &Object) -> impl Iterator<Item = String> {
 /// Why a pod that mounts one of the volumes prevents the move, and the remedy.
 pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<String> {
     let name = pod.name();
-    let stays = record.from == record.to;
+    let is_in_place = record.from == record.to;
     let controller = pod.meta().owner_references().find(|owner| owner.is_controller());
     let is_bound = policy::owner(view, pod)
         .is_some_and(|owner| !Workload::of(&owner).spec().template().spec().node_name().is_empty());
-    let shown = containers::said(pod, containers::NAME).unwrap_or(name);
+    let container = containers::said(pod, containers::NAME).unwrap_or(name);
 
     match controller {
         _ if pod.is_deleting() => None,
-        None if containers::is(pod, containers::CONTAINER) && stays => (!has_ended(pod))
-            .then(|| format!("container {shown} is using the volume: stop it with 'skein stop {shown}'")),
+        None if containers::is(pod, containers::CONTAINER) && is_in_place => (!Pod::of(pod).has_ended())
+            .then(|| {
+                format!("container {container} is using the volume: stop it with 'skein stop {container}'")
+            }),
         None if containers::is(pod, containers::CONTAINER) => Some(format!(
-            "container {shown} mounts the volume, and cannot leave its node. Remove it with 'skein rm -f {shown}', \
+            "container {container} mounts the volume, and cannot leave its node. Remove it with 'skein rm -f {container}', \
              which keeps its volumes, and run it again afterwards with '--node {}'",
             record.to
         )),
@@ -69,7 +70,7 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
         Some(_) if is_bound => Some(format!(
             "pod {name} mounts the volume, and its template sets nodeName: remove that, or scale the workload to zero"
         )),
-        Some(owner) if owner.is(DaemonSet::KIND) && !stays => Some(format!(
+        Some(owner) if owner.is(DaemonSet::KIND) && !is_in_place => Some(format!(
             "pod {name} mounts the volume, and belongs to a DaemonSet, so it cannot leave its node"
         )),
         Some(_) if policy::is_last_attempt(view, pod, 1) => Some(format!(
@@ -86,23 +87,26 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
         sources.filter(|source| source.exists()).map(|source| source.claim_name().into()).collect()
     };
     let all = |kind| objects(view, kind, Some(namespace));
+
     let mut sets: Vec<_> = pods(view, namespace).iter().map(|pod| claims_of(pod).collect()).collect();
-    sets.extend(all(Deployment::KIND).map(|one| of_template(Workload::of(&one).spec().template())));
-    sets.extend(
-        all(CronJob::KIND).map(|one| of_template(CronJob::of(&one).spec().job_template().spec().template())),
-    );
+    for deployment in all(Deployment::KIND) {
+        sets.push(of_template(Workload::of(&deployment).spec().template()));
+    }
+    for cron_job in all(CronJob::KIND) {
+        sets.push(of_template(CronJob::of(&cron_job).spec().job_template().spec().template()));
+    }
 
     let claims: Vec<Object> = all(PersistentVolumeClaim::KIND).collect();
     for set in all(StatefulSet::KIND) {
         let shared = of_template(Workload::of(&set).spec().template());
         let templates = StatefulSet::of(&set).spec().volume_claim_templates();
 
-        let stems: Vec<_> =
-            templates.map(|one| format!("{}-{}-", one.metadata().name(), set.name())).collect();
+        let prefixes: Vec<_> =
+            templates.map(|template| format!("{}-{}-", template.metadata().name(), set.name())).collect();
         let ordinals =
-            claims.iter().filter_map(|claim| claim.name().strip_prefix(stems.first()?)?.parse().ok());
+            claims.iter().filter_map(|claim| claim.name().strip_prefix(prefixes.first()?)?.parse().ok());
         sets.extend(ordinals.map(|ordinal: u32| {
-            stems.iter().map(|stem| format!("{stem}{ordinal}")).chain(shared.iter().cloned()).collect()
+            prefixes.iter().map(|prefix| format!("{prefix}{ordinal}")).chain(shared.iter().cloned()).collect()
         }));
         sets.push(shared);
     }
@@ -199,14 +203,18 @@ pub fn plan(
     record.respects_budgets = request.respects_budgets;
     record.abandons_source = !is_up;
 
-    let wanted = request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
-    let stays = wanted.as_ref() == Some(&record.from);
-    if stays && record.origin.is_none() {
+    let requested_node =
+        request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
+    let is_in_place = requested_node.as_ref() == Some(&record.from);
+    if is_in_place && record.origin.is_none() {
         return Err(format!("volume {first} is on node {} already", record.from));
     }
 
-    let names =
-        if stays { request.claims.iter().cloned().collect() } else { group(view, request, &record.from) };
+    let names = if is_in_place {
+        request.claims.iter().cloned().collect()
+    } else {
+        group(view, request, &record.from)
+    };
     let mut claims = Vec::new();
     for name in names {
         let (claim, volume) = bound(view, &request.namespace, &name)?;
@@ -231,13 +239,13 @@ pub fn plan(
     let control = Control::load(view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
     let cx = control.context(view, now);
     let users = super::users(view, &record);
-    record.to = wanted.clone().unwrap_or_else(|| "NODE".into());
+    record.to = requested_node.clone().unwrap_or_else(|| "NODE".into());
 
     if let Some(reason) = users.iter().find_map(|pod| refusal(view, &record, pod)) {
         return Err(reason);
     }
 
-    let node = target(&cx, &record, wanted.as_deref(), &users)?;
+    let node = target(&cx, &record, requested_node.as_deref(), &users)?;
     record.to = node.name.into();
 
     for (moved, claim) in record.volumes.iter_mut().zip(&claims) {
@@ -259,7 +267,7 @@ pub fn plan(
 fn target<'a>(
     cx: &'a Context<'a>,
     record: &VolumeMove,
-    wanted: Option<&str>,
+    requested_node: Option<&str>,
     users: &[Object],
 ) -> Result<NodeInfo<'a>, String> {
     let pods = users.iter().filter(|pod| !pod.is_deleting());
@@ -279,7 +287,7 @@ fn target<'a>(
     };
 
     let is_candidate =
-        |node: &NodeInfo<'_>| wanted.map_or(node.name != record.from, |name| node.name == name);
+        |node: &NodeInfo<'_>| requested_node.map_or(node.name != record.from, |name| node.name == name);
     let nodes = cx.cache.of_kind(Node::KIND).map(|(key, node)| NodeInfo::read(key, &node.object));
     let mut nodes: Vec<_> = nodes.filter(is_candidate).collect();
     nodes.sort_by_cached_key(|node| {
@@ -294,7 +302,7 @@ fn target<'a>(
     }
 
     let name = record.volumes.first().map_or("", |moved| &moved.claim);
-    Err(match (wanted, reasons.as_slice()) {
+    Err(match (requested_node, reasons.as_slice()) {
         (Some(node), []) => {
             format!("{node} is not a node of this cluster: list the nodes with 'skein node ls'")
         }

@@ -29,7 +29,7 @@ use crate::template::NewObject;
 use crate::volumes::class;
 
 /// The kinds that controllers charge to quotas.
-const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
+const CHARGED_KINDS: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
 
 /// The object to create in this step, which the caller must do. `None` if it has to wait or was refused, as recorded
 /// in the step's notes.
@@ -162,8 +162,10 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     let earlier = step.writes.iter().filter_map(|(key, write)| {
         let old = cx.cached(key);
         let new = write.object.as_ref();
-        let kind =
-            new.map(|(kind, _)| *kind).or(old.map(|old| old.kind)).filter(|kind| CHARGED.contains(kind))?;
+        let kind = new
+            .map(|(kind, _)| *kind)
+            .or(old.map(|old| old.kind))
+            .filter(|kind| CHARGED_KINDS.contains(kind))?;
         Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
     });
 

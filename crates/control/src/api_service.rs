@@ -71,10 +71,10 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 pub(crate) fn is_stable(cx: &Context<'_>, key: &ObjectKey) -> bool {
     *key == stable_key()
         && (setting(cx.view).address.is_some()
-            || cx.cached(key).is_some_and(|cached| is_own(cx, &cached.object)))
+            || cx.cached(key).is_some_and(|cached| has_reserved_ip(cx, &cached.object)))
 }
 
-fn is_own(cx: &Context<'_>, service: &Object) -> bool {
+fn has_reserved_ip(cx: &Context<'_>, service: &Object) -> bool {
     Service::of(service).spec().cluster_ip().parse() == Ok(cx.network.stable_api_address())
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut desired =
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
-        Some(cached) if address.is_none() || !is_own(cx, &cached.object) => {
+        Some(cached) if address.is_none() || !has_reserved_ip(cx, &cached.object) => {
             removal::finish(key, cached, &mut step)
         }
         Some(cached) => {

@@ -15,7 +15,7 @@ use crate::conditions::{self, Condition};
 pub use proposal::Measured;
 
 /// The longest stabilization window and policy period that an autoscaler may have.
-const MEMORY_MS: u64 = 3_600_000;
+const MAX_HISTORY_MS: u64 = 3_600_000;
 const DEFAULT_TOLERANCE: f64 = 0.1;
 
 /// The kind of an autoscaler's target, if it can be scaled.
@@ -166,7 +166,7 @@ impl Autoscaler {
             self.proposals.push((now.millis, current));
         }
 
-        self.proposals.retain(|(at, _)| now.millis - at < MEMORY_MS);
+        self.proposals.retain(|(at, _)| now.millis - at < MAX_HISTORY_MS);
         let recent = |rules: HPAScalingRules<'_>, default: i64| {
             let window_ms = rules.stabilization_window_seconds().unwrap_or(default).max(0) as u64 * 1000;
             self.proposals
@@ -184,7 +184,7 @@ impl Autoscaler {
 
     /// Limits the change to what the direction's scaling policies allow.
     fn rate_limited(&mut self, autoscaler: &Object, current: i64, desired: i64, now: Now) -> i64 {
-        self.scalings.retain(|(at, _)| now.millis - at < MEMORY_MS);
+        self.scalings.retain(|(at, _)| now.millis - at < MAX_HISTORY_MS);
         let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
         let behavior = autoscaler.spec().behavior();
         let sign = (desired - current).signum();

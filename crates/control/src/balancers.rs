@@ -26,7 +26,7 @@ use super::step::{Context, Step};
 use addresses::{Addresses, Allocation};
 
 /// The reason of the condition if the address is not the one that the annotations request.
-const KEPT: &str = "AddressKept";
+const ADDRESS_KEPT: &str = "AddressKept";
 /// Nodes with this label hold no address.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -109,7 +109,7 @@ fn with_status(
 
             let summary = format!("{address} is held by node {holder}");
             if is_kept {
-                (True, KEPT, format!("{summary}; {}", request::not_applied(&service)))
+                (True, ADDRESS_KEPT, format!("{summary}; {}", request::not_applied(&service)))
             } else {
                 (True, "AddressHeld", summary)
             }
@@ -118,7 +118,7 @@ fn with_status(
     };
 
     conditions::set(&mut service, &Condition { name: READY, status, reason, message: &message }, &cx.time());
-    if status == True && reason != KEPT {
+    if status == True && reason != ADDRESS_KEPT {
         step.record_event((cached.kind, &cached.object), reason, message);
     } else {
         step.warn((cached.kind, &cached.object), reason, message);

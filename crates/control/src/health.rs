@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recorded_health_is_read_back_and_cleared_on_recovery() {
+    fn health_round_trips_and_clears_on_recovery() {
         let node =
             Object(json!({"spec": {"taints": [{"key": "mine", "effect": "NoSchedule"}]}, "status": {}}));
         let agent_down = with_health(&node, Health::AgentDown, Timestamp::UNIX_EPOCH);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_outlasts_an_agent_restart_and_only_the_leader_lifts_it() {
+    fn verdict_outlasts_an_agent_restart() {
         let now = Timestamp::UNIX_EPOCH;
         let ready = with_health(&Object(json!({"spec": {}, "status": {}})), Health::Healthy, now);
 
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_an_older_leader_has_declared_dead_is_dead() {
+    fn death_recorded_by_an_older_leader_is_read() {
         let node = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}]}});
         assert_eq!(Health::of(&Object(node)), Health::Dead);
     }

@@ -390,7 +390,7 @@ impl Control {
         }
 
         draft.add(&mut step, &self.cache);
-        self.admissions.use_up(work, &step.admission);
+        self.admissions.consume_tickets(work, &step.admission);
 
         for (key, write) in step.writes {
             self.write(key, write);

@@ -111,7 +111,7 @@ pub fn pods_to_abandon<'a>(cx: &'a Context<'a>, owner: &'a str) -> impl Iterator
 }
 
 /// How events name the state of a node that is not healthy.
-fn state(cache: &Cache, node: &str) -> &'static str {
+fn state_label(cache: &Cache, node: &str) -> &'static str {
     if health(cache, node) == Health::Stale { "unfit" } else { "unreachable" }
 }
 
@@ -121,7 +121,7 @@ pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step
     removal::remove_because(cx, key, cached, DeletionCause::NodeFailure, step);
 
     if step.writes.len() > writes {
-        let text = format!("Node {} is {}: replacing the pod", pod.node, state(cx.cache, &pod.node));
+        let text = format!("Node {} is {}: replacing the pod", pod.node, state_label(cx.cache, &pod.node));
         step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
     }
 }

@@ -21,7 +21,7 @@ use crate::step::{Context, Step};
 use crate::volumes::class;
 
 /// The kinds whose objects use more than a count.
-const METERED: [&Kind; 3] = [Pod::KIND, Service::KIND, PersistentVolumeClaim::KIND];
+const METERED_KINDS: [&Kind; 3] = [Pod::KIND, Service::KIND, PersistentVolumeClaim::KIND];
 
 /// One write: the object before and after.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ pub fn meter(view: &View, now: Timestamp) -> Meter {
     Meter { now, default_class: class::default_of(classes.iter()).map(String::from) }
 }
 
-fn hard(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
+fn hard_limits(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
     ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, limit)| Some((name, limit.quantity()?)))
 }
 
@@ -70,7 +70,7 @@ pub fn charge(
 
     let mut charged = None;
     let mut exceeded = Vec::new();
-    for (name, limit) in hard(quota) {
+    for (name, limit) in hard_limits(quota) {
         let usage = |kind, object: Option<&Object>| {
             object
                 .filter(|object| in_scope(kind, object))
@@ -136,7 +136,8 @@ impl<'a> Census<'a> {
         let Some((group, plural)) = quota::resource_of(name) else { return Quantity(0) };
         let view = self.view;
         let prefix = keys::prefix_of_resource(group, plural, self.namespace);
-        let Some(kind) = METERED.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural)) else {
+        let Some(kind) = METERED_KINDS.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural))
+        else {
             let count = view.prefix(prefix.as_bytes(), None).count();
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
         };
@@ -180,9 +181,9 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
             };
             state(before) != state(after)
         }
-        (Some(_), Some(_)) => METERED.into_iter().any(is_of),
+        (Some(_), Some(_)) => METERED_KINDS.into_iter().any(is_of),
         _ => quotas
-            .flat_map(hard)
+            .flat_map(hard_limits)
             .filter_map(|(name, _)| quota::resource_of(name))
             .any(|(group, plural)| key.starts_with(&keys::prefix_of_resource(group, plural, namespace))),
     };
@@ -215,7 +216,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
         status.hard().set_or_omit(ResourceQuota::of(quota).spec().hard());
         status.used().remove();
 
-        for (name, _) in hard(quota).filter(|(name, _)| quota::resource_of(name).is_some()) {
+        for (name, _) in hard_limits(quota).filter(|(name, _)| quota::resource_of(name).is_some()) {
             status.used().key(name).set_json(quota::format(name, census.usage(quota, name)));
         }
 

@@ -43,7 +43,7 @@ const MOVE_INTERVAL_MS: u64 = 1_000;
 const RETRY_MS: u64 = 30_000;
 /// Milliseconds between searches for capacity for stranded pods. A node must also be healthy for this long to receive pods
 /// for that purpose. It is short, because a workload is down in the meantime.
-const ROOM_INTERVAL_MS: u64 = 10_000;
+const CAPACITY_SEARCH_INTERVAL_MS: u64 = 10_000;
 /// How often a ReplicaSet's new pod may disappear before the set is left alone.
 const MAX_ATTEMPTS: u32 = 5;
 
@@ -137,7 +137,7 @@ impl Rebalancer {
             self.next_search = None;
             return None;
         }
-        if let Some(choice) = self.search_room(cx, is_requested, delay_ms) {
+        if let Some(choice) = self.search_capacity(cx, is_requested, delay_ms) {
             return self.begin(cx, &choice, step);
         }
 
@@ -148,7 +148,7 @@ impl Rebalancer {
 
         let mut is_deferred = cx.eviction_paused || receivers.len() < targets.len();
         if !receivers.is_empty() && !cx.eviction_paused {
-            let (movable, skipped) = self.survey(cx, Purpose::Balance);
+            let (movable, skipped) = self.classify(cx, Purpose::Balance);
             let balance = Balance::read(cx, &receivers);
 
             let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
@@ -177,7 +177,7 @@ impl Rebalancer {
     }
 
     /// The next move that frees capacity for a stranded pod.
-    fn search_room<'a>(
+    fn search_capacity<'a>(
         &mut self,
         cx: &'a Context<'a>,
         is_requested: bool,
@@ -194,7 +194,7 @@ impl Rebalancer {
             return None;
         }
 
-        self.next_search = Some(now + ROOM_INTERVAL_MS);
+        self.next_search = Some(now + CAPACITY_SEARCH_INTERVAL_MS);
         if cx.eviction_paused {
             return None;
         }
@@ -202,9 +202,9 @@ impl Rebalancer {
         let receivers = if is_requested {
             all_targets(cx)
         } else {
-            self.settling.settled(now, delay_ms.min(ROOM_INTERVAL_MS))
+            self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
-        let (movable, _) = self.survey(cx, Purpose::Room);
+        let (movable, _) = self.classify(cx, Purpose::Room);
         let found = room::search(cx, &stranded, &movable, receivers);
 
         self.reserved = found.reserved;
@@ -214,8 +214,8 @@ impl Rebalancer {
         found.next_move
     }
 
-    /// Like [`eligibility::survey`], without the ReplicaSets whose moves have failed.
-    fn survey<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+    /// Like [`eligibility::classify`], without the ReplicaSets whose moves have failed.
+    fn classify<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
         let (mut movable, skipped) = eligibility::survey(cx, purpose);
         movable.retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
 

@@ -8,11 +8,11 @@ use jiff::{SignedDuration, Timestamp};
 /// The beginning of 2020. A host without a hardware clock boots long before it.
 const EARLIEST_PLAUSIBLE: Timestamp = Timestamp::constant(1_577_836_800, 0);
 /// A time that is less far ahead is waited for, so that a small step of a clock repeats nothing.
-const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(1);
+const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
 /// Whether a past event has a time far in the future. Never true while `now` is itself implausible.
 pub fn is_in_future(stored: Timestamp, now: Timestamp) -> bool {
-    now >= EARLIEST_PLAUSIBLE && stored.duration_since(now) > LONGEST_WAIT
+    now >= EARLIEST_PLAUSIBLE && stored.duration_since(now) > MAX_WAIT
 }
 
 /// Whether a past event has a time far in the future, or one from before a clock was set.

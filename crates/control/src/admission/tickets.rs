@@ -20,7 +20,7 @@ use crate::template::NewObject;
 /// The maximum number of an owner's objects with webhook requests in flight. After a rejection, the limit is one.
 const MAX_IN_FLIGHT: usize = 16;
 /// How long a webhook's approval stays valid.
-const VALID_MS: u64 = 30_000;
+const APPROVAL_TTL_MS: u64 = 30_000;
 /// The backoff after the first rejection. It doubles with each further one.
 const FIRST_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 30_000;
@@ -145,7 +145,7 @@ impl Admissions {
     }
 
     /// Each ticket creates at most one object, even if its transaction is rejected.
-    pub fn use_up(&mut self, work: &Work, notes: &Notes) {
+    pub fn consume_tickets(&mut self, work: &Work, notes: &Notes) {
         if let Some(tickets) = self.by_work.get_mut(work) {
             tickets.by_id.retain(|id, _| !notes.redeemed.contains(id));
         }
@@ -158,7 +158,9 @@ impl Admissions {
         match result {
             Ok(object) => {
                 tickets.refusals.retain(|owner, refusal| *owner != ticket.owner || refusal.retry_at > now_ms);
-                tickets.by_id.insert(id, Ticket { admitted: Some((object, now_ms + VALID_MS)), ..ticket });
+                tickets
+                    .by_id
+                    .insert(id, Ticket { admitted: Some((object, now_ms + APPROVAL_TTL_MS)), ..ticket });
             }
             Err(message) => match tickets.refusals.get(&ticket.owner) {
                 // Another object of the same attempt.

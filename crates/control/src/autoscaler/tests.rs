@@ -11,7 +11,7 @@ fn autoscaler(behavior: Value) -> Object {
     Object(json!({"spec": {"minReplicas": 2, "maxReplicas": 40, "metrics": [cpu], "behavior": behavior}}))
 }
 
-fn at_once() -> Object {
+fn without_stabilization() -> Object {
     autoscaler(json!({"scaleDown": {"stabilizationWindowSeconds": 0}}))
 }
 
@@ -44,7 +44,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
 }
 
 #[test]
-fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
+fn replicas_follow_usage_damped_by_unknown_pods() {
     for (usage, expected) in [
         (&[100, 100][..], 4),
         (&[54, 54, 54], 3),
@@ -60,12 +60,16 @@ fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
         (&[-1], 2),
         (&[], 0),
     ] {
-        assert_eq!(step(&mut Autoscaler::default(), &mut at_once(), 0, usage), expected, "{usage:?}");
+        assert_eq!(
+            step(&mut Autoscaler::default(), &mut without_stabilization(), 0, usage),
+            expected,
+            "{usage:?}"
+        );
     }
 }
 
 #[test]
-fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
+fn scale_down_window_survives_a_leader_change() {
     let mut state = Autoscaler::default();
     let mut object = autoscaler(Value::Null);
     assert_eq!([0, 299, 300].map(|second| step(&mut state, &mut object, second, &[25; 8])), [8, 8, 4]);
@@ -95,8 +99,8 @@ fn policies_limit_the_change_in_each_period() {
 }
 
 #[test]
-fn a_metric_that_fails_prevents_only_scaling_down() {
-    let mut object = at_once();
+fn failed_metric_prevents_only_scaling_down() {
+    let mut object = without_stabilization();
     object.0["spec"]["metrics"].as_array_mut().unwrap().push(json!({"type": "External"}));
     assert_eq!([100, 0].map(|usage| step(&mut Autoscaler::default(), &mut object, 0, &[usage; 4])), [8, 4]);
     assert!(conditions::get(&object, "ScalingActive").unwrap().message().contains("External"));
@@ -104,7 +108,7 @@ fn a_metric_that_fails_prevents_only_scaling_down() {
 
 #[test]
 fn memory_is_compared_with_an_average_value() {
-    let mut object = at_once();
+    let mut object = without_stabilization();
     object.0["spec"]["metrics"][0]["resource"] =
         json!({"name": "memory", "target": {"averageValue": "512Ki"}});
     assert_eq!(step(&mut Autoscaler::default(), &mut object, 0, &[0; 3]), 6);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn without_surge_old_pods_are_deleted_up_to_max_unavailable() {
+    fn update_without_surge_obeys_max_unavailable() {
         for (nodes, unavailable, expected) in [
             ("O O O", 1, "x.."),
             ("O O O", 2, "xx."),
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn with_surge_the_new_pod_is_created_first() {
+    fn update_with_surge_creates_the_new_pod_first() {
         for (nodes, surge, expected) in [
             ("O O O", 1, "+.."),
             ("nO O O", 1, "..."),

@@ -66,7 +66,7 @@ pub fn track(rollout: &mut Rollout<'_>) {
     }
 
     // A rollback is reported until the next rollout. A pending one is decided again after any change.
-    let is_outdated = match state(rollout) {
+    let is_outdated = match rollback_status(rollout) {
         Some(Unknown) => {
             target.is_none() || Deployment::of(stored).status().observed_generation() != stored.generation()
         }
@@ -105,13 +105,13 @@ fn observed_until(rollout: &Rollout<'_>) -> Option<Timestamp> {
     Some(if wrong_clock::is_in_future(until, now) { now } else { until })
 }
 
-fn state<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
+fn rollback_status<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
     conditions::get(&rollout.object, ROLLED_BACK).map(|condition| condition.status())
 }
 
 /// Whether a failure has been reported, and the rollback is still to come.
 pub fn is_pending(rollout: &Rollout<'_>) -> bool {
-    state(rollout) == Some(Unknown)
+    rollback_status(rollout) == Some(Unknown)
 }
 
 /// Reports a failed rollout, and later rolls it back. Runs after the status has been computed.
@@ -158,7 +158,7 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
         Some(why) => ("CrashLoopBackOff", why),
         None if progressing == Some(status::TIMED_OUT) => {
             let seconds = rollout.spec().progress_deadline_seconds().unwrap_or(0);
-            let obstacle = obstacle(rollout, &rollout.sets[current]).unwrap_or_default();
+            let obstacle = unready_reason(rollout, &rollout.sets[current]).unwrap_or_default();
             (status::TIMED_OUT, format!("it made no progress for {seconds} s{obstacle}"))
         }
         None => return,
@@ -193,7 +193,7 @@ fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
 }
 
 /// Why a pod of the set is not ready, in parentheses. The pod is deleted by the rollback, and its status with it.
-fn obstacle(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
+fn unready_reason(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     let mut pods = rollout.cx.cache.pods_of(set.object.uid());
     let (_, pod, info) = pods.find(|(_, _, pod)| pod.is_active() && !pod.is_ready())?;
     let waiting = container_statuses(&pod.object).map(|status| status.state().waiting().reason());

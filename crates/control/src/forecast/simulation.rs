@@ -41,7 +41,7 @@ pub struct Outcome {
 struct Simulation<'a> {
     control: &'a mut Control,
     view: &'a View,
-    began: Now,
+    started_at: Now,
     now: Now,
     /// Every written object as it was before.
     originals: BTreeMap<ObjectKey, Option<Cached>>,
@@ -65,7 +65,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
     let mut simulation = Simulation {
         control,
         view,
-        began: now,
+        started_at: now,
         now,
         originals: BTreeMap::new(),
         pods: terminating.iter().cloned().collect(),
@@ -84,7 +84,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
 }
 
 /// Excludes work that would change pods for reasons unrelated to the failure, and work that affects no pod.
-fn takes_part(work: &Work) -> bool {
+fn is_simulated(work: &Work) -> bool {
     let starts_changes = matches!(
         work,
         Work::Deployment(_)
@@ -112,7 +112,7 @@ impl Simulation<'_> {
     /// Runs the queued work. Returns whether the controllers converged.
     fn run_controllers(&mut self) -> bool {
         while let Some(work) = self.control.work_queue.queue.pop_first() {
-            if !takes_part(&work) {
+            if !is_simulated(&work) {
                 continue;
             }
 
@@ -192,7 +192,7 @@ impl Simulation<'_> {
                 }
                 None if !has_ended && phase != PodPhase::Running && self.is_new(key, pod) => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
-                    let elapsed_seconds = (self.now.millis - self.began.millis).div_ceil(1000);
+                    let elapsed_seconds = (self.now.millis - self.started_at.millis).div_ceil(1000);
                     started.push((pod.uid().to_string(), elapsed_seconds));
                 }
                 _ => {}
@@ -226,10 +226,10 @@ impl Simulation<'_> {
         let stops = self.managed_pods().filter_map(|(_, pod)| stops_at(pod)).filter(|at| *at > self.now.wall);
         let timer = self.control.timers.first().map(|(at, _)| *at);
         let next = stops.map(|at| monotonic(self.now, at)).chain(timer).min();
-        let Some(millis) = next.filter(|at| at - self.began.millis <= HORIZON_MS) else { return false };
+        let Some(millis) = next.filter(|at| at - self.started_at.millis <= HORIZON_MS) else { return false };
 
-        let elapsed = SignedDuration::from_millis((millis - self.began.millis).cast_signed());
-        self.now = Now { millis, wall: self.began.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
+        let elapsed = SignedDuration::from_millis((millis - self.started_at.millis).cast_signed());
+        self.now = Now { millis, wall: self.started_at.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
 
         while let Some((_, work)) = self.control.timers.first().filter(|(at, _)| *at <= millis).cloned() {
             self.control.timers.pop_first();

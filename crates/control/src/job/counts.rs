@@ -54,7 +54,7 @@ impl<'a> Pods<'a> {
         pods.failed = pods.failed.max(status.failed());
 
         for pod in cx.cache.pods_of(job.object.uid()) {
-            let is_lost = replacement::gives_up(cx, job, pod, step);
+            let is_lost = replacement::should_abandon(cx, job, pod, step);
             pods.classify(cx, &job.object, pod, is_lost, step);
         }
 

@@ -15,7 +15,7 @@ use crate::template::{self, NewObject};
 use crate::{lost_pods, nodes};
 
 /// Whether the Job gives up a pod on an unreachable node in this step.
-pub(super) fn gives_up(cx: &Context<'_>, job: &Cached, pod: PodRef<'_>, step: &mut Step) -> bool {
+pub(super) fn should_abandon(cx: &Context<'_>, job: &Cached, pod: PodRef<'_>, step: &mut Step) -> bool {
     let (_, cached, info) = pod;
     if !nodes::should_abandon(cx, cached) {
         return false;

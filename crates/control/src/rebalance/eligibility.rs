@@ -107,7 +107,7 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
         let reason = match of_spec(cx, deployment, set) {
             reason @ Some(Reason::OptedOut(_)) => reason,
             _ if is_single && purpose == Purpose::Balance => Some(Reason::SingleReplica),
-            reason => reason.or_else(|| of_pods(cx, set)),
+            reason => reason.or_else(|| pod_obstacle(cx, set)),
         };
 
         match reason {
@@ -165,7 +165,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
     })
 }
 
-fn of_pods<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
+fn pod_obstacle<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
     let replicas = Workload::of(&set.object).spec().replicas();
     let counts = replica_set::count_pods(cx, set.object.uid(), min_ready_seconds(set));
     if counts.active > replicas {

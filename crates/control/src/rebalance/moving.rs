@@ -19,7 +19,7 @@ use crate::{admission, nodes, removal, template};
 /// The annotation of a new pod that holds the UID of the pod that it replaces.
 const REPLACES: &str = "skein.dev/replaces";
 /// The longest time for a move, which holds up all others. A shorter `progressDeadlineSeconds` applies instead.
-const MAX_SECONDS: i64 = 600;
+const MAX_MOVE_SECONDS: i64 = 600;
 
 pub struct Move<'a> {
     pub set: &'a Cached,
@@ -179,8 +179,8 @@ impl<'a> Move<'a> {
         }
 
         let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
-        let seconds =
-            deadline.unwrap_or(MAX_SECONDS).min(MAX_SECONDS) + eligibility::min_ready_seconds(self.set);
+        let seconds = deadline.unwrap_or(MAX_MOVE_SECONDS).min(MAX_MOVE_SECONDS)
+            + eligibility::min_ready_seconds(self.set);
         let created = new.meta().creation_timestamp().timestamp()?;
         let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
 

@@ -11,7 +11,7 @@ use crate::key::ObjectKey;
 use crate::step::Context;
 
 /// The first and last address of a block, and the node's own.
-const RESERVED: usize = 3;
+const RESERVED_ADDRESSES: usize = 3;
 
 pub const NO_FREE_ADDRESS: &str = "node(s) had no free address in the pod's network";
 
@@ -44,7 +44,7 @@ impl Pass<'_> {
             return true;
         }
 
-        let capacity = (1_usize << (32 - network.block_size)) - RESERVED;
+        let capacity = (1_usize << (32 - network.block_size)) - RESERVED_ADDRESSES;
         if self.loads[index].pods < capacity as i64 {
             return false;
         }

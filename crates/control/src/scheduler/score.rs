@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_updated_ranking_equals_a_new_one() {
+    fn updated_ranking_equals_a_new_one() {
         let random = crate::step::Random::new(1);
         let below = |limit: u64| (random.next() % limit) as i64;
         let inputs = || {

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_established_pod_is_not_replaced_out_of_order() {
+    fn established_pod_is_not_replaced_out_of_order() {
         for (slots, is_ordered, expected) in [
             ("BAA", true, ""),
             ("AAB", true, ""),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_unready_pod_does_not_block_its_replacement() {
+    fn stale_unready_pod_is_replaced() {
         for (slots, is_ordered, expected) in [
             ("U--", true, "-0"),
             ("aaU", true, "-2"),

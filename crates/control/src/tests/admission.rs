@@ -29,14 +29,14 @@ fn cluster() -> Fixture {
     Fixture::new(&["a", "b", "c"])
 }
 
-fn watch(fixture: &mut Fixture, resource: &str) {
+fn add_webhook(fixture: &mut Fixture, resource: &str) {
     let rule =
         json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]});
     let webhook = json!({"rules": [rule], "objectSelector": {"matchLabels": {"app": "w"}}});
     fixture.create("MutatingWebhookConfiguration", json!({"metadata": {"name": "a"}, "webhooks": [webhook]}));
 }
 
-fn limit(fixture: &mut Fixture, hard: Value) {
+fn add_quota(fixture: &mut Fixture, hard: Value) {
     fixture.create("ResourceQuota", json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}));
 }
 
@@ -67,10 +67,10 @@ fn is_admitted(object: &Object) -> bool {
 }
 
 #[test]
-fn pods_exist_only_once_admitted_and_a_new_leader_asks_again() {
+fn pods_wait_for_admission_across_leader_changes() {
     for kind in KINDS {
         let mut fixture = cluster();
-        watch(&mut fixture, "pods");
+        add_webhook(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
         let mut first = requests(&mut fixture);
         assert_eq!((first.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
@@ -92,10 +92,10 @@ fn pods_exist_only_once_admitted_and_a_new_leader_asks_again() {
 }
 
 #[test]
-fn a_refusal_is_reported_once_and_retried_with_backoff() {
+fn refusal_is_reported_once_and_backs_off() {
     for kind in KINDS {
         let mut fixture = cluster();
-        watch(&mut fixture, "pods");
+        add_webhook(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
 
         let mut calls = 0;
@@ -121,9 +121,9 @@ fn a_refusal_is_reported_once_and_retried_with_backoff() {
 }
 
 #[test]
-fn a_silent_webhook_delays_no_other_pod_and_costs_it_no_transaction() {
+fn silent_webhook_delays_no_other_pod() {
     let mut fixture = cluster();
-    watch(&mut fixture, "pods");
+    add_webhook(&mut fixture, "pods");
     fixture.deployment("w", 1_000);
     assert_eq!(requests(&mut fixture).len(), 16);
 
@@ -136,9 +136,9 @@ fn a_silent_webhook_delays_no_other_pod_and_costs_it_no_transaction() {
 }
 
 #[test]
-fn consent_to_an_old_template_creates_nothing() {
+fn approval_of_an_old_template_creates_nothing() {
     let mut fixture = cluster();
-    watch(&mut fixture, "pods");
+    add_webhook(&mut fixture, "pods");
     fixture.create("ReplicaSet", workload("ReplicaSet"));
 
     let old = requests(&mut fixture);
@@ -148,7 +148,7 @@ fn consent_to_an_old_template_creates_nothing() {
 }
 
 #[test]
-fn pod_security_judges_the_mutated_pod() {
+fn pod_security_checks_the_mutated_pod() {
     for is_fixed in [true, false] {
         let mut fixture = cluster();
         let mut set = deployment("w", 1);
@@ -156,7 +156,7 @@ fn pod_security_judges_the_mutated_pod() {
         fixture.change("Namespace", "default", |namespace| {
             namespace.set_label(api::pod_security::ENFORCE[0], "baseline")
         });
-        watch(&mut fixture, "pods");
+        add_webhook(&mut fixture, "pods");
         fixture.create("ReplicaSet", set);
 
         let mut sent = requests(&mut fixture);
@@ -168,9 +168,9 @@ fn pod_security_judges_the_mutated_pod() {
 }
 
 #[test]
-fn a_cron_job_keeps_its_run_due_until_the_job_is_admitted() {
+fn cron_job_run_stays_due_until_admitted() {
     let mut fixture = cluster();
-    watch(&mut fixture, "jobs");
+    add_webhook(&mut fixture, "jobs");
 
     let job = json!({"metadata": {"labels": {"app": "w"}}, "spec": {"template": deployment("w", 1)["spec"]["template"]}});
     fixture.create(
@@ -187,10 +187,10 @@ fn a_cron_job_keeps_its_run_due_until_the_job_is_admitted() {
 }
 
 #[test]
-fn a_quota_limits_every_controller_until_it_is_raised() {
+fn quota_limits_every_controller_until_it_is_raised() {
     for kind in KINDS {
         let mut fixture = cluster();
-        limit(&mut fixture, json!({"requests.cpu": "250m"}));
+        add_quota(&mut fixture, json!({"requests.cpu": "250m"}));
         fixture.create(kind, workload(kind));
         fixture.converge();
         assert!(failure(&fixture, kind).contains("must specify requests.cpu for: c"), "{kind}");
@@ -219,9 +219,9 @@ fn a_quota_limits_every_controller_until_it_is_raised() {
 }
 
 #[test]
-fn a_plan_fails_if_a_client_took_the_room_first() {
+fn plan_fails_if_a_client_used_the_quota_first() {
     let mut fixture = cluster();
-    limit(&mut fixture, json!({"pods": "3"}));
+    add_quota(&mut fixture, json!({"pods": "3"}));
     fixture.settle();
     fixture.deployment("w", 3);
 
@@ -245,7 +245,7 @@ fn claims_and_replica_sets_are_charged() {
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
 
     let storage = "local-path.storageclass.storage.k8s.io/requests.storage";
-    limit(&mut fixture, json!({storage: "2Gi", "count/replicasets.apps": "0"}));
+    add_quota(&mut fixture, json!({storage: "2Gi", "count/replicasets.apps": "0"}));
 
     fixture.create("StatefulSet", set);
     fixture.deployment("other", 1);
@@ -263,10 +263,10 @@ fn claims_and_replica_sets_are_charged() {
 }
 
 #[test]
-fn pods_of_a_dead_node_do_not_block_their_replacements() {
+fn quota_allows_replacing_pods_of_a_dead_node() {
     for kind in ["ReplicaSet", "StatefulSet", "Job"] {
         let mut fixture = cluster();
-        limit(&mut fixture, json!({"pods": "3"}));
+        add_quota(&mut fixture, json!({"pods": "3"}));
         fixture.create(kind, workload(kind));
         fixture.converge();
 
@@ -287,9 +287,9 @@ fn pods_of_a_dead_node_do_not_block_their_replacements() {
 }
 
 #[test]
-fn a_stored_quota_applies_after_the_upgrade_and_spares_running_pods() {
+fn quota_applies_after_upgrade_and_spares_pods() {
     let mut fixture = Fixture::at_version(&["a", "b", "c"], Version(4));
-    limit(&mut fixture, json!({"pods": "1"}));
+    add_quota(&mut fixture, json!({"pods": "1"}));
     fixture.deployment("w", 3);
     fixture.converge();
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
@@ -303,12 +303,12 @@ fn a_stored_quota_applies_after_the_upgrade_and_spares_running_pods() {
 }
 
 #[test]
-fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
+fn forecast_checks_quotas_but_trusts_webhooks() {
     let mut fixture = cluster();
-    limit(&mut fixture, json!({"pods": "3"}));
+    add_quota(&mut fixture, json!({"pods": "3"}));
     fixture.deployment("w", 3);
     fixture.converge();
-    watch(&mut fixture, "pods");
+    add_webhook(&mut fixture, "pods");
 
     let reasons = |fixture: &Fixture| -> Vec<String> {
         let quorum = QuorumForecast { holds: true, ..Default::default() };
@@ -324,14 +324,14 @@ fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
 }
 
 #[test]
-fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
+fn rebalancing_surge_pod_passes_admission() {
     for has_capacity in [true, false] {
         let mut fixture = Fixture::new(&["a"]);
-        limit(&mut fixture, json!({"pods": if has_capacity { "3" } else { "2" }}));
+        add_quota(&mut fixture, json!({"pods": if has_capacity { "3" } else { "2" }}));
         fixture.deployment("w", 2);
         fixture.converge();
         fixture.add_node("b", json!({}));
-        watch(&mut fixture, "pods");
+        add_webhook(&mut fixture, "pods");
         fixture.advance(5);
 
         let request = Op::Put { key: Key::from(crate::rebalance::REQUEST), value: b"{}".to_vec().into() };

@@ -72,7 +72,7 @@ fn required_anti_affinity_allows_one_pod_per_node() {
 }
 
 #[test]
-fn anti_affinity_of_an_existing_pod_excludes_new_pods() {
+fn existing_anti_affinity_excludes_new_pods() {
     let mut fixture = fixture();
     pod(&mut fixture, "loner", json!({"app": "loner"}), required("podAntiAffinity", term("web", "zone")));
 
@@ -105,7 +105,7 @@ fn anti_affinity_of_an_existing_pod_excludes_new_pods() {
 }
 
 #[test]
-fn required_affinity_schedules_pods_in_the_domain_of_matching_pods() {
+fn required_affinity_follows_matching_pods() {
     let mut fixture = fixture();
     replicas(&mut fixture, "web", 3, required("podAffinity", term("db", "zone")));
     assert_eq!(
@@ -120,7 +120,7 @@ fn required_affinity_schedules_pods_in_the_domain_of_matching_pods() {
 }
 
 #[test]
-fn the_first_pod_with_affinity_to_its_own_group_is_schedulable() {
+fn self_affinity_allows_the_first_pod() {
     let mut fixture = fixture();
     replicas(&mut fixture, "pack", 6, required("podAffinity", term("pack", HOST)));
     assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [6]);
@@ -205,14 +205,14 @@ fn topology_spread_balances_domains() {
 }
 
 #[test]
-fn fewer_domains_than_min_domains_make_the_global_minimum_zero() {
+fn min_domains_makes_the_global_minimum_zero() {
     let mut fixture = fixture();
     replicas(&mut fixture, "web", 8, constraint("web", "zone", "DoNotSchedule", json!({"minDomains": 4})));
     assert_eq!(zones(&fixture), [1, 1, 1]);
 }
 
 #[test]
-fn node_affinity_policy_determines_the_eligible_domains() {
+fn node_affinity_policy_selects_eligible_domains() {
     let selector = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["1", "2"]}]});
     let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [selector]}}});
     for (policy, placed) in [("Honor", 6), ("Ignore", 2)] {
@@ -225,7 +225,7 @@ fn node_affinity_policy_determines_the_eligible_domains() {
 }
 
 #[test]
-fn an_insufficient_extended_resource_is_reported() {
+fn insufficient_extended_resource_is_reported() {
     let mut fixture = fixture();
     let gpu_spec = json!({"containers": [{"name": "c", "image": "x:1", "resources": {"limits": {"nvidia.com/gpu": 1}}}]});
     pod(&mut fixture, "p", json!({}), gpu_spec.clone());

@@ -25,7 +25,7 @@ fn restore_agent(fixture: &mut Fixture, node: &str) {
 }
 
 #[test]
-fn pods_stay_ready_for_five_minutes_while_the_agent_is_down() {
+fn pods_stay_ready_for_five_minutes() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.converge();
@@ -48,7 +48,7 @@ fn pods_stay_ready_for_five_minutes_while_the_agent_is_down() {
 }
 
 #[test]
-fn pods_are_not_evicted_if_the_agent_recovers_in_time() {
+fn agent_recovery_cancels_eviction() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.converge();
@@ -64,7 +64,7 @@ fn pods_are_not_evicted_if_the_agent_recovers_in_time() {
 }
 
 #[test]
-fn toleration_seconds_set_the_eviction_delay_while_the_agent_is_down() {
+fn toleration_seconds_set_the_eviction_delay() {
     for (seconds, after, moved) in
         [(json!(10), 11, true), (json!(10), 8, false), (json!(null), 10_000, false)]
     {
@@ -82,7 +82,7 @@ fn toleration_seconds_set_the_eviction_delay_while_the_agent_is_down() {
 }
 
 #[test]
-fn pending_pods_are_evicted_immediately_when_the_agent_is_down() {
+fn pending_pods_are_evicted_immediately() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.settle();

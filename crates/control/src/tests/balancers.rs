@@ -60,7 +60,7 @@ fn annotated(fixture: &mut Fixture, name: &str, annotations: Value, mut spec: Va
 }
 
 #[test]
-fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_policies() {
+fn address_sharing_needs_compatible_services() {
     let spec = |port: u16, protocol: &str, policy: &str, app: &str| {
         let ports = json!([{"port": port, "protocol": protocol}]);
         json!({"ports": ports, "externalTrafficPolicy": policy, "selector": {"app": app}})
@@ -94,7 +94,7 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
 }
 
 #[test]
-fn a_service_gets_an_address_of_the_pool_that_it_names() {
+fn service_gets_an_address_from_its_named_pool() {
     let mut fixture = Fixture::at_version(&["a"], Version(5));
     pool(&mut fixture);
 
@@ -107,7 +107,7 @@ fn a_service_gets_an_address_of_the_pool_that_it_names() {
 }
 
 #[test]
-fn an_annotation_from_before_the_upgrade_moves_no_address_until_it_is_confirmed() {
+fn pre_upgrade_annotation_needs_confirmation() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     pool(&mut fixture);
     let assigned =
@@ -141,7 +141,7 @@ fn set_health(fixture: &mut Fixture, health: Health) -> String {
 }
 
 #[test]
-fn an_address_fails_over_from_a_dead_node_and_does_not_fail_back() {
+fn address_fails_over_and_does_not_fail_back() {
     let mut fixture = held_by_a(Version(5));
     assert_eq!(
         [Health::AgentDown, Health::Dead, Health::Healthy].map(|health| set_health(&mut fixture, health)),
@@ -150,7 +150,7 @@ fn an_address_fails_over_from_a_dead_node_and_does_not_fail_back() {
 }
 
 #[test]
-fn an_address_fails_over_from_a_stopped_agent_after_30_seconds_if_the_version_allows() {
+fn address_leaves_a_stopped_agent_after_30_seconds() {
     for (version, expected) in [(5, "b"), (4, "a")] {
         let mut fixture = held_by_a(Version(version));
         set_health(&mut fixture, Health::AgentDown);
@@ -163,7 +163,7 @@ fn an_address_fails_over_from_a_stopped_agent_after_30_seconds_if_the_version_al
 }
 
 #[test]
-fn an_address_fails_over_from_a_stopped_agent_once_its_rules_are_outdated() {
+fn address_leaves_a_stopped_agent_with_stale_rules() {
     let mut fixture = held_by_a(Version(5));
     assert_eq!(set_health(&mut fixture, Health::AgentDown), "a");
     fixture.change("Service", "web", |service| service.set(&["spec", "ports"], json!([{"port": 81}])));
@@ -171,7 +171,7 @@ fn an_address_fails_over_from_a_stopped_agent_once_its_rules_are_outdated() {
 }
 
 #[test]
-fn a_local_address_stays_on_a_drained_node_while_only_its_terminating_pod_serves() {
+fn local_address_stays_with_its_terminating_pod() {
     let mut fixture = Fixture::new(&["a", "b"]);
     pool(&mut fixture);
     service(&mut fixture, "web", json!({"externalTrafficPolicy": "Local"}));

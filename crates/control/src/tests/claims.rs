@@ -79,7 +79,7 @@ fn remove_directory(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn a_claim_binds_with_its_first_consumer_and_later_pods_use_the_same_node() {
+fn claim_binds_on_the_node_of_its_first_consumer() {
     let mut fixture = fixture(&["a", "b", "c"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
@@ -135,7 +135,7 @@ fn a_claim_binds_with_its_first_consumer_and_later_pods_use_the_same_node() {
 }
 
 #[test]
-fn a_pod_with_an_unavailable_volume_reports_the_node_and_the_remedy() {
+fn unavailable_volume_reports_node_and_remedy() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
@@ -175,7 +175,7 @@ fn a_pod_with_an_unavailable_volume_reports_the_node_and_the_remedy() {
 }
 
 #[test]
-fn a_claim_is_protected_while_in_use_and_then_deleted_with_its_directory() {
+fn claim_is_protected_while_in_use() {
     let mut fixture = fixture(&["a"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.create("Pod", pod("p", &["data"]));
@@ -221,7 +221,7 @@ fn deleting_a_retained_volume_keeps_its_directory() {
 }
 
 #[test]
-fn a_rejected_claim_deletion_keeps_the_volume() {
+fn rejected_claim_deletion_keeps_the_volume() {
     let mut fixture = fixture(&["a"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.create("Pod", pod("p", &["data"]));
@@ -254,7 +254,7 @@ fn a_rejected_claim_deletion_keeps_the_volume() {
 }
 
 #[test]
-fn a_pod_with_a_node_name_gets_its_volume_on_that_node() {
+fn volume_follows_the_node_name_of_its_pod() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
 
@@ -266,7 +266,7 @@ fn a_pod_with_a_node_name_gets_its_volume_on_that_node() {
 }
 
 #[test]
-fn a_released_volume_follows_its_reclaim_policy_and_does_not_wait_for_a_removed_node() {
+fn released_volume_follows_its_reclaim_policy() {
     let mut fixture = fixture(&["a"]);
     for name in ["kept", "lost"] {
         fixture.create("PersistentVolumeClaim", claim(name, json!({})));
@@ -310,7 +310,7 @@ fn a_released_volume_follows_its_reclaim_policy_and_does_not_wait_for_a_removed_
 }
 
 #[test]
-fn static_volumes_are_matched_to_claims_and_keep_their_data() {
+fn static_volumes_match_claims_and_keep_data() {
     let mut fixture = fixture(&["a", "b"]);
     let on_b = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}]}});
     fixture.create("PersistentVolume", volume("big", "5Gi", json!({})));
@@ -362,7 +362,7 @@ fn static_volumes_are_matched_to_claims_and_keep_their_data() {
 }
 
 #[test]
-fn the_claims_of_a_pod_bind_to_volumes_on_one_node() {
+fn claims_of_a_pod_bind_to_volumes_on_one_node() {
     let mut fixture = fixture(&["a", "b", "c"]);
     let class = json!({"metadata": {"name": "disks"}, "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
     fixture.create("StorageClass", class);
@@ -397,7 +397,7 @@ fn the_claims_of_a_pod_bind_to_volumes_on_one_node() {
 }
 
 #[test]
-fn a_read_write_once_pod_claim_is_used_by_one_pod_at_a_time() {
+fn read_write_once_pod_claim_admits_one_pod() {
     let mut fixture = fixture(&["a"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({"accessModes": ["ReadWriteOncePod"]})));
 
@@ -418,7 +418,7 @@ fn a_read_write_once_pod_claim_is_used_by_one_pod_at_a_time() {
 }
 
 #[test]
-fn an_immediate_class_provisions_without_a_pod_under_its_configured_path() {
+fn immediate_class_provisions_without_a_pod() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.change("Node", "a", |node| node.set(&["spec", "unschedulable"], json!(true)));
 
@@ -457,7 +457,7 @@ fn an_immediate_class_provisions_without_a_pod_under_its_configured_path() {
 }
 
 #[test]
-fn an_ephemeral_claim_is_deleted_with_its_pod() {
+fn ephemeral_claim_is_deleted_with_its_pod() {
     let mut fixture = fixture(&["a"]);
     let mut body = pod("p", &[]);
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": claim("", json!({}))["spec"]});
@@ -478,7 +478,7 @@ fn an_ephemeral_claim_is_deleted_with_its_pod() {
 }
 
 #[test]
-fn the_default_storage_class_is_recreated_and_can_be_changed() {
+fn default_class_is_recreated_and_replaceable() {
     let mut fixture = fixture(&["a"]);
     assert_eq!(
         fixture.get("StorageClass", "local-path").unwrap().text("/provisioner"),
@@ -505,7 +505,7 @@ fn the_default_storage_class_is_recreated_and_can_be_changed() {
 }
 
 #[test]
-fn replicas_with_their_own_claims_are_spread_across_nodes() {
+fn replicas_with_claims_are_spread_across_nodes() {
     let mut fixture = fixture(&["a", "b", "c"]);
     let spec = |name: &str| {
         let template = json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c", "image": "x:1"}]}});

@@ -36,7 +36,7 @@ fn finish_all(fixture: &mut Fixture, phase: &str) {
 }
 
 #[test]
-fn a_job_is_created_at_the_scheduled_time() {
+fn job_is_created_at_the_scheduled_time() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({}));
     fixture.advance(HOUR / 2 - 1);
@@ -66,7 +66,7 @@ fn a_job_is_created_at_the_scheduled_time() {
 }
 
 #[test]
-fn the_schedule_uses_the_time_zone() {
+fn schedule_uses_the_time_zone() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"schedule": "0 6 * * *", "timeZone": "America/New_York"}));
     fixture.advance(4 * HOUR);
@@ -93,7 +93,7 @@ fn finished_jobs_are_kept_up_to_the_history_limit() {
 }
 
 #[test]
-fn the_concurrency_policy_applies_to_overlapping_runs() {
+fn concurrency_policy_applies_to_overlapping_runs() {
     for (policy, jobs_after, active) in [
         ("Allow", vec!["c-30000030", "c-30000090"], 2),
         ("Forbid", vec!["c-30000030"], 1),
@@ -116,7 +116,7 @@ fn the_concurrency_policy_applies_to_overlapping_runs() {
 }
 
 #[test]
-fn a_forbidden_run_starts_after_the_previous_one_finishes() {
+fn forbidden_run_starts_after_the_previous_one() {
     for (deadline, created) in [(json!(null), 2), (json!(600), 1)] {
         let mut fixture = Fixture::new(&["a"]);
         cron(&mut fixture, json!({"concurrencyPolicy": "Forbid", "startingDeadlineSeconds": deadline}));
@@ -158,7 +158,7 @@ fn only_the_latest_missed_run_is_started() {
 }
 
 #[test]
-fn a_run_past_its_starting_deadline_is_skipped() {
+fn run_past_its_starting_deadline_is_skipped() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"startingDeadlineSeconds": 60}));
     fixture.millis += HOUR * 1000;
@@ -171,7 +171,7 @@ fn a_run_past_its_starting_deadline_is_skipped() {
 }
 
 #[test]
-fn a_forward_clock_jump_starts_the_due_run() {
+fn forward_clock_jump_starts_the_due_run() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"schedule": "@daily"}));
     fixture.wall_offset_ms += 20 * HOUR as i64 * 1000;
@@ -180,7 +180,7 @@ fn a_forward_clock_jump_starts_the_due_run() {
 }
 
 #[test]
-fn a_changed_schedule_does_not_start_past_runs() {
+fn changed_schedule_does_not_start_past_runs() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({}));
     fixture.advance(HOUR);
@@ -198,7 +198,7 @@ fn a_changed_schedule_does_not_start_past_runs() {
 }
 
 #[test]
-fn a_suspended_cron_job_creates_no_jobs() {
+fn suspended_cron_job_creates_no_jobs() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"suspend": true}));
     fixture.advance(2 * HOUR);
@@ -210,7 +210,7 @@ fn a_suspended_cron_job_creates_no_jobs() {
 }
 
 #[test]
-fn a_manually_created_job_does_not_count_as_active() {
+fn manually_created_job_does_not_count_as_active() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"concurrencyPolicy": "Forbid"}));
 
@@ -247,7 +247,7 @@ fn deleting_a_cron_job_deletes_its_jobs() {
 }
 
 #[test]
-fn the_schedule_resumes_after_a_clock_that_was_ahead_is_corrected() {
+fn schedule_resumes_after_a_clock_correction() {
     for (is_created_ahead, hours_ahead) in [(false, 1), (true, 1), (true, 0)] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.offset_clock(if is_created_ahead { 400 } else { 0 });
@@ -269,7 +269,7 @@ fn the_schedule_resumes_after_a_clock_that_was_ahead_is_corrected() {
 }
 
 #[test]
-fn a_leader_in_1970_or_slightly_behind_rewrites_nothing_and_repeats_no_run() {
+fn lagging_clock_repeats_no_run() {
     for offset_ms in [DAYS_TO_1970 * 86_400_000, -45 * 60_000] {
         let mut fixture = Fixture::new(&["a"]);
         cron(&mut fixture, json!({}));
@@ -284,7 +284,7 @@ fn a_leader_in_1970_or_slightly_behind_rewrites_nothing_and_repeats_no_run() {
 }
 
 #[test]
-fn a_leader_that_is_far_behind_rewrites_the_schedule_only_if_its_clock_is_trusted() {
+fn schedule_is_rewritten_only_by_a_trusted_clock() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({}));
     fixture.advance(HOUR / 2);

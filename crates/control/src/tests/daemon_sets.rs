@@ -54,7 +54,7 @@ fn counts(fixture: &Fixture) -> BTreeMap<String, i64> {
         .collect()
 }
 
-fn all(count: i64) -> BTreeMap<String, i64> {
+fn all_ready_counts(count: i64) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::from([("Misscheduled".to_string(), 0)]);
     for field in ["current Scheduled", "desired Scheduled", "updated Scheduled", "Ready", "Available"] {
         counts.insert(field.into(), count);
@@ -63,9 +63,9 @@ fn all(count: i64) -> BTreeMap<String, i64> {
 }
 
 #[test]
-fn every_node_gets_one_pod_including_nodes_added_later() {
+fn daemon_set_runs_one_pod_on_every_node() {
     let mut fixture = fixture(&["a", "b"], json!({"hostNetwork": true}));
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all(2)));
+    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
 
     let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("Pod"), &pod).is_ok());
@@ -116,7 +116,7 @@ fn pods_are_scheduled_on_cordoned_nodes() {
 }
 
 #[test]
-fn pods_of_an_unreachable_node_stay_until_the_node_is_deleted() {
+fn pods_stay_until_an_unreachable_node_is_deleted() {
     let mut fixture = fixture(&["a", "b"], json!({}));
     let before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
 
@@ -140,7 +140,7 @@ fn pods_of_an_unreachable_node_stay_until_the_node_is_deleted() {
 }
 
 #[test]
-fn a_rolling_update_replaces_one_node_at_a_time() {
+fn rolling_update_replaces_one_node_at_a_time() {
     let mut fixture = fixture(&["a", "b", "c"], json!({}));
     set_image(&mut fixture, "2");
     fixture.settle();
@@ -154,12 +154,12 @@ fn a_rolling_update_replaces_one_node_at_a_time() {
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)["updated Scheduled"]), ("a:2 b:1 c:1", 1));
 
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:2 b:2 c:2", all(3)));
+    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:2 b:2 c:2", all_ready_counts(3)));
     assert_eq!(fixture.list("ControllerRevision").len(), 2);
 }
 
 #[test]
-fn with_surge_the_old_pod_stays_until_the_new_one_is_available() {
+fn surge_keeps_the_old_pod_until_it_is_replaced() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let rolling = json!({"maxSurge": 1, "maxUnavailable": 0});
     fixture.create("DaemonSet", set(json!({"updateStrategy": {"rollingUpdate": rolling}})));
@@ -173,7 +173,7 @@ fn with_surge_the_old_pod_stays_until_the_new_one_is_available() {
 }
 
 #[test]
-fn a_failed_update_recovers_after_a_rollback() {
+fn failed_update_recovers_after_a_rollback() {
     let mut fixture = fixture(&["a", "b"], json!({}));
     set_image(&mut fixture, "bad");
     fixture.settle();
@@ -187,7 +187,7 @@ fn a_failed_update_recovers_after_a_rollback() {
 
     set_image(&mut fixture, "1");
     fixture.converge();
-    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all(2)));
+    assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all_ready_counts(2)));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn on_delete_updates_only_deleted_pods() {
 }
 
 #[test]
-fn a_failed_pod_is_recreated_after_a_backoff() {
+fn failed_pod_is_recreated_after_a_backoff() {
     let mut fixture = fixture(&["a"], json!({}));
     let failed = fixture.active().remove(0);
     fixture.set_pod(&failed, "Failed", false);
@@ -219,7 +219,7 @@ fn a_failed_pod_is_recreated_after_a_backoff() {
 }
 
 #[test]
-fn a_failed_pod_that_was_created_in_the_future_is_recreated() {
+fn failed_pod_from_the_future_is_recreated() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.offset_clock(400);
     fixture.create("DaemonSet", set(json!({})));

@@ -7,7 +7,7 @@ use super::fixture::{CA_CERTIFICATE, Fixture};
 use crate::features;
 
 #[test]
-fn every_namespace_has_a_service_account_and_the_ca_certificate() {
+fn namespace_gets_a_service_account_and_the_ca() {
     let mut fixture = Fixture::new(&[]);
     fixture.create("Namespace", json!({"metadata": {"name": "new"}}));
     fixture.settle();
@@ -34,7 +34,7 @@ fn every_namespace_has_a_service_account_and_the_ca_certificate() {
 }
 
 #[test]
-fn new_pods_get_a_token_from_version_5_on_unless_their_account_opts_out() {
+fn token_mount_needs_version_5_and_no_opt_out() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     let scale_and_count = |fixture: &mut Fixture, replicas: i64| {
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));

@@ -19,7 +19,7 @@ fn status(fixture: &Fixture) -> ([i64; 4], String) {
 }
 
 #[test]
-fn integers_and_percentages_determine_the_allowed_disruptions() {
+fn budget_accepts_integers_and_percentages() {
     for (spec, counts, reason) in [
         (json!({"minAvailable": 5}), [7, 7, 5, 2], "SufficientPods"),
         (json!({"minAvailable": "50%"}), [7, 7, 4, 3], "SufficientPods"),
@@ -55,7 +55,7 @@ fn unready_and_lost_pods_are_not_healthy() {
 }
 
 #[test]
-fn a_percentage_follows_the_replica_count() {
+fn percentage_follows_the_replica_count() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 4);
     budget(&mut fixture, json!({"minAvailable": "50%"}));
@@ -65,7 +65,7 @@ fn a_percentage_follows_the_replica_count() {
 }
 
 #[test]
-fn a_controller_without_the_scale_subresource_causes_sync_failed() {
+fn unscalable_controller_causes_sync_failed() {
     let mut fixture = Fixture::new(&["a"]);
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]}});
     fixture.create("Job", json!({"metadata": {"name": "j"}, "spec": {"template": template}}));

@@ -53,7 +53,7 @@ fn endpoints_follow_readiness() {
 }
 
 #[test]
-fn a_slice_gets_its_service_label_back() {
+fn slice_gets_its_service_label_back() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));
     fixture.settle();
@@ -73,7 +73,7 @@ fn a_slice_gets_its_service_label_back() {
 }
 
 #[test]
-fn endpoint_conditions_reflect_unready_and_terminating_pods() {
+fn conditions_show_unready_and_terminating_pods() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));
     fixture.deployment("web", 3);
@@ -103,7 +103,7 @@ fn endpoint_conditions_reflect_unready_and_terminating_pods() {
 }
 
 #[test]
-fn a_terminating_pod_is_not_a_ready_endpoint() {
+fn terminating_pod_is_not_a_ready_endpoint() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));
     fixture.deployment("web", 2);
@@ -114,7 +114,7 @@ fn a_terminating_pod_is_not_a_ready_endpoint() {
 }
 
 #[test]
-fn a_named_port_is_looked_up_in_the_pod() {
+fn named_port_is_looked_up_in_the_pod() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
 
@@ -166,7 +166,7 @@ fn slices_are_deleted_with_their_service() {
 }
 
 #[test]
-fn the_kubernetes_service_tracks_the_cluster_members() {
+fn kubernetes_service_tracks_the_cluster_members() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     assert!(fixture.list("Service").is_empty(), "without members there is no API");
 
@@ -239,7 +239,7 @@ fn legacy_endpoints_mirror_the_slices() {
 }
 
 #[test]
-fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
+fn selectorless_endpoints_are_mirrored_to_a_slice() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Service", json!({"metadata": {"name": "outside"}, "spec": {"ports": [{"port": 80}]}}));
 
@@ -265,7 +265,7 @@ fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
 }
 
 #[test]
-fn legacy_endpoints_are_updated_after_a_clock_that_was_ahead_is_corrected() {
+fn legacy_endpoints_update_after_a_clock_correction() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.offset_clock(400);
     service(&mut fixture, json!({"port": 80}));
@@ -283,7 +283,7 @@ fn legacy_endpoints_are_updated_after_a_clock_that_was_ahead_is_corrected() {
 }
 
 #[test]
-fn a_named_port_is_found_in_a_sidecar_but_not_in_another_init_container() {
+fn named_port_resolves_in_sidecars_not_init() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
 
@@ -300,7 +300,7 @@ fn a_named_port_is_found_in_a_sidecar_but_not_in_another_init_container() {
 }
 
 #[test]
-fn a_published_unready_address_is_ready_until_its_pod_has_ended() {
+fn published_address_is_ready_until_its_pod_ends() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));
     fixture.change("Service", "web", |web| web.set(&["spec", "publishNotReadyAddresses"], json!(true)));

@@ -38,7 +38,7 @@ fn placement_names_the_rejected_nodes() {
 }
 
 #[test]
-fn scale_down_and_rollout_are_told_apart() {
+fn scale_down_and_rollout_have_distinct_causes() {
     let mut fixture = explaining(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();

@@ -47,7 +47,7 @@ fn delay_of(kind: &str, workload: Value) -> u64 {
 }
 
 #[test]
-fn a_pod_that_loses_work_or_data_waits_five_minutes_and_says_why() {
+fn delay_protects_work_and_data_for_five_minutes() {
     for (kind, workload, cause) in
         [("Job", job(), "lose its progress"), ("Deployment", with_data(), "keeps data")]
     {
@@ -64,7 +64,7 @@ fn a_pod_that_loses_work_or_data_waits_five_minutes_and_says_why() {
 }
 
 #[test]
-fn a_host_path_behind_a_claim_counts_as_data() {
+fn host_path_behind_a_claim_counts_as_data() {
     let mut fixture = Fixture::new(&["a", "b"]);
     create_claim(&mut fixture, "ReadWriteOnce", json!({"hostPath": {"path": "/srv/data"}}));
     fixture.create("Deployment", claiming(deployment("app", 1)));
@@ -73,7 +73,7 @@ fn a_host_path_behind_a_claim_counts_as_data() {
 }
 
 #[test]
-fn the_anonymous_volume_of_a_rescheduled_container_counts_as_data() {
+fn anonymous_volume_counts_as_data() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let claim = api::containers::claim("data", api::containers::ANONYMOUS);
     fixture.create("PersistentVolumeClaim", claim.0);
@@ -89,7 +89,7 @@ fn the_anonymous_volume_of_a_rescheduled_container_counts_as_data() {
 }
 
 #[test]
-fn a_stateless_pod_with_common_volumes_is_replaced_in_one_transaction() {
+fn stateless_pod_is_replaced_in_one_transaction() {
     let app = || deployment("app", 1);
     let mut read_only = with_data();
     read_only["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
@@ -113,7 +113,7 @@ fn a_stateless_pod_with_common_volumes_is_replaced_in_one_transaction() {
 }
 
 #[test]
-fn a_toleration_or_an_annotation_overrides_the_delay() {
+fn toleration_or_an_annotation_overrides_the_delay() {
     assert_eq!(delay_of("Job", tolerating(job(), json!(20))), 20);
     assert_eq!(delay_of("Deployment", tolerating(with_data(), json!(0))), 0);
     assert_eq!(delay_of("Deployment", tolerating(with_data(), json!(600))), 600);
@@ -124,7 +124,7 @@ fn a_toleration_or_an_annotation_overrides_the_delay() {
 }
 
 #[test]
-fn the_delay_extends_the_lease_of_a_fenced_pod() {
+fn delay_extends_the_lease_of_a_fenced_pod() {
     let mut fenced_job = job();
     fenced_job["spec"]["podReplacementPolicy"] = json!("Failed");
 
@@ -138,7 +138,7 @@ fn the_delay_extends_the_lease_of_a_fenced_pod() {
 }
 
 #[test]
-fn a_pod_waits_only_once_one_of_its_containers_has_started() {
+fn delay_applies_only_after_a_container_starts() {
     for (init_state, seconds) in [(json!({"waiting": {}}), 0), (json!({"running": {}}), 300)] {
         let mut case = Case::new("Job", job(), true);
         case.fixture.change("Pod", case.pod.name(), |pod| {
@@ -153,7 +153,7 @@ fn a_pod_waits_only_once_one_of_its_containers_has_started() {
 }
 
 #[test]
-fn the_delay_needs_cluster_version_6() {
+fn delay_needs_cluster_version_6() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(5));
     fixture.create("Job", job());
 
@@ -161,7 +161,7 @@ fn the_delay_needs_cluster_version_6() {
 }
 
 #[test]
-fn a_shutdown_keeps_a_pod_with_data_but_not_a_job_whose_work_ends_anyway() {
+fn shutdown_keeps_pods_with_data_but_not_jobs() {
     let stays = |kind, workload| {
         let case = Case::new(kind, workload, true);
         stays_during_shutdown(&case.fixture.view(), &case.pod)

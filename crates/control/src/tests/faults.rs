@@ -42,7 +42,7 @@ fn paused_eviction_keeps_pods_in_place_but_not_ready() {
 }
 
 #[test]
-fn a_reschedulable_container_starts_on_another_node_with_the_same_name() {
+fn rescheduled_container_keeps_its_name() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let annotations = json!({"skein.dev/container": "true", "skein.dev/reschedule": "true"});
     let spec = json!({"nodeName": "a", "containers": [{"name": "c", "image": "x:1"}]});
@@ -58,7 +58,7 @@ fn a_reschedulable_container_starts_on_another_node_with_the_same_name() {
 }
 
 #[test]
-fn a_pod_without_an_owner_stays_on_its_dead_node() {
+fn pod_without_an_owner_stays_on_its_dead_node() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create(
         "Pod",
@@ -102,7 +102,7 @@ fn nothing_is_planned_twice_while_writes_are_in_flight() {
 }
 
 #[test]
-fn a_batch_that_is_applied_but_not_yet_observed_is_not_planned_again() {
+fn unobserved_batch_is_not_planned_again() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 3);
 
@@ -125,7 +125,7 @@ fn a_batch_that_is_applied_but_not_yet_observed_is_not_planned_again() {
 }
 
 #[test]
-fn a_rejected_batch_is_replanned_from_the_new_state() {
+fn rejected_batch_is_replanned_from_the_new_state() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
 
@@ -168,7 +168,7 @@ fn one_conflict_does_not_block_other_writes() {
 }
 
 #[test]
-fn the_batches_of_a_deposed_leader_are_rejected() {
+fn batches_of_a_deposed_leader_are_rejected() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.deployment("web", 3);
     fixture.converge();
@@ -198,7 +198,7 @@ fn the_batches_of_a_deposed_leader_are_rejected() {
 }
 
 #[test]
-fn no_extra_pods_are_created_when_batches_complete_out_of_order() {
+fn reordered_batches_create_no_extra_pods() {
     for seed in 0..30 {
         let random = crate::step::Random::new(seed);
         let mut fixture = Fixture::new(&["a", "b", "c"]);
@@ -247,7 +247,7 @@ fn with_finalizer(fixture: &mut Fixture, node: &str) -> String {
 }
 
 #[test]
-fn a_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
+fn finalizer_keeps_a_replaced_pod_of_a_dead_node() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.converge();
@@ -270,7 +270,7 @@ fn a_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
 }
 
 #[test]
-fn a_terminating_ownerless_pod_on_a_dead_node_waits_for_its_finalizer() {
+fn finalizer_keeps_a_terminating_ownerless_pod() {
     let mut fixture = Fixture::new(&["a"]);
     let body =
         json!({"metadata": {"name": "alone"}, "spec": {"containers": [{"name": "c", "image": "x:1"}]}});
@@ -291,7 +291,7 @@ fn a_terminating_ownerless_pod_on_a_dead_node_waits_for_its_finalizer() {
 }
 
 #[test]
-fn a_job_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
+fn finalizer_keeps_a_replaced_job_pod() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]}});
     fixture.create(
@@ -357,7 +357,7 @@ fn batches_are_limited_in_bytes() {
 }
 
 #[test]
-fn a_replica_set_with_large_pods_stays_below_the_command_size_limit() {
+fn large_pods_stay_below_the_command_size_limit() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let spec = large_pod(0)["spec"].clone();
     fixture.create(
@@ -381,7 +381,7 @@ fn a_replica_set_with_large_pods_stays_below_the_command_size_limit() {
 }
 
 #[test]
-fn many_large_dependents_are_orphaned_in_steps_and_none_is_deleted() {
+fn large_dependents_are_orphaned_in_steps() {
     let mut fixture = Fixture::new(&["a"]);
     let owner = fixture.create("ConfigMap", json!({"metadata": {"name": "owner"}}));
     let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.uid()}]);

@@ -108,7 +108,7 @@ impl Simulation {
         (self.random.next() % count as u64) as usize
     }
 
-    fn fault(&mut self) {
+    fn inject_fault(&mut self) {
         let index = self.pick(NODES.len());
         let pods = self.fixture.active();
         let pod = (!pods.is_empty()).then(|| pods[self.pick(pods.len())].name().to_string());
@@ -154,7 +154,7 @@ impl Simulation {
     }
 
     /// The failure detector is sometimes wrong. A node that reaches the leader reports that it is healthy.
-    fn detect(&mut self, index: usize, has_faults: bool) {
+    fn detect_failure(&mut self, index: usize, has_faults: bool) {
         let Node { name, link, .. } = self.nodes[index];
         let health = match self.nodes[index].agent {
             _ if link == Link::Down || (has_faults && self.one_in(100)) => Health::Dead,
@@ -170,7 +170,7 @@ impl Simulation {
     }
 
     /// The verdict on a node's fitness follows its state with a delay.
-    fn judge(&mut self, index: usize) {
+    fn update_verdict(&mut self, index: usize) {
         let Node { name, link, .. } = self.nodes[index];
         let verdict = (link == Link::Stale).then_some(Cause::StoreFull);
         let now = self.fixture.now().wall;
@@ -230,12 +230,12 @@ impl Simulation {
     fn step(&mut self, has_faults: bool) -> Result<(), String> {
         self.fixture.millis += STEP_MS;
         if has_faults && self.one_in(8) {
-            self.fault();
+            self.inject_fault();
         }
 
         for index in 0..NODES.len() {
-            self.detect(index, has_faults);
-            self.judge(index);
+            self.detect_failure(index, has_faults);
+            self.update_verdict(index);
             self.run_agent(index);
         }
 
@@ -350,7 +350,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn no_exclusive_pod_runs_twice_and_all_run_once_the_faults_end() {
+fn exclusive_pods_never_run_twice_and_recover() {
     let mut freezes = 0;
     let mut prevented = 0;
     for seed in seeds() {
@@ -368,6 +368,6 @@ fn no_exclusive_pod_runs_twice_and_all_run_once_the_faults_end() {
 }
 
 #[test]
-fn the_simulation_detects_a_guard_that_freezes_too_late() {
+fn simulation_detects_a_guard_that_freezes_too_late() {
     assert!(seeds().any(|seed| Simulation::new(seed, 10_000).run().is_err()));
 }

@@ -30,7 +30,7 @@ pub struct Fixture {
     sequence: u64,
     random: Random,
     pub control: Control,
-    seen: Revision,
+    observed_revision: Revision,
     pub millis: u64,
     /// Milliseconds by which the wall clock has been set forward, or back if negative.
     pub wall_offset_ms: i64,
@@ -67,7 +67,7 @@ impl Fixture {
             sequence: 0,
             random,
             control,
-            seen,
+            observed_revision: seen,
             millis: 0,
             wall_offset_ms: 0,
             eviction_paused: false,
@@ -217,11 +217,11 @@ impl Fixture {
     /// Runs one planning round on the latest state.
     pub fn plan(&mut self) -> Vec<Batch> {
         let view = self.view();
-        for change in view.changes(self.seen).unwrap() {
+        for change in view.changes(self.observed_revision).unwrap() {
             self.control.observe(change);
         }
 
-        self.seen = view.revision();
+        self.observed_revision = view.revision();
         self.control.plan(&view, self.now(), self.eviction_paused)
     }
 
@@ -269,7 +269,7 @@ impl Fixture {
     /// Simulates a leader change.
     pub fn new_leader(&mut self) {
         self.control = Control::new(&self.view(), self.millis, CA_CERTIFICATE, Default::default());
-        self.seen = self.view().revision();
+        self.observed_revision = self.view().revision();
     }
 
     /// Advances the clock, firing each timer when it is due.

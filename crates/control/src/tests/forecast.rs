@@ -11,7 +11,7 @@ fn forecaster(fixture: &Fixture) -> Forecaster {
     Forecaster::new(fixture.view(), fixture.now(), Default::default(), fixture.eviction_paused)
 }
 
-fn given(node: &str, holds: bool) -> NodeForecast {
+fn partial_forecast(node: &str, holds: bool) -> NodeForecast {
     NodeForecast {
         node: node.into(),
         quorum: QuorumForecast { holds, ..Default::default() },
@@ -60,7 +60,7 @@ fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
 }
 
 #[test]
-fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
+fn forecast_predicts_recovery_of_each_pod_kind() {
     let toleration =
         json!([{"key": crate::health::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 60}]);
     let mut stored = deployment("stored", 1);
@@ -85,7 +85,7 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
     ]);
 
     let mut predictor = forecaster(&fixture);
-    let forecast = predictor.predict(given("a", true));
+    let forecast = predictor.predict(partial_forecast("a", true));
 
     let expected = [
         "Container/moved 1 0 1 0",
@@ -100,13 +100,19 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
     assert_eq!(forecast.risks, ["outage", "interruption"]);
     assert_eq!(forecast.workloads[3].reason, "No controller replaces this pod");
     assert!(forecast.workloads[5].reason.contains("cannot run on another node"));
-    assert!(predictor.predict(given("b", true)).risks.is_empty());
-    assert_eq!(predictor.predict(given("a", true)), forecast, "a forecast leaves nothing behind");
+    assert!(predictor.predict(partial_forecast("b", true)).risks.is_empty());
+    assert_eq!(predictor.predict(partial_forecast("a", true)), forecast, "a forecast leaves nothing behind");
 
-    let stranded = predictor.predict(given("b", false));
+    let stranded = predictor.predict(partial_forecast("b", false));
     assert_eq!(summary(&stranded), ["StatefulSet/fenced 1 0 0 never"], "it is frozen without a quorum");
     assert_eq!(stranded.risks, ["quorum", "outage"]);
-    assert!(predictor.predict(given("a", false)).workloads.iter().all(|workload| workload.recovered == 0));
+    assert!(
+        predictor
+            .predict(partial_forecast("a", false))
+            .workloads
+            .iter()
+            .all(|workload| workload.recovered == 0)
+    );
 
     fixture.kill_node("a");
     fixture.advance(61);
@@ -114,17 +120,17 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
         fixture.spread()["b"],
         1 + forecast.workloads.iter().map(|workload| workload.recovered).sum::<usize>()
     );
-    assert!(forecaster(&fixture).predict(given("a", true)).is_down);
+    assert!(forecaster(&fixture).predict(partial_forecast("a", true)).is_down);
 }
 
 #[test]
-fn replacements_that_do_not_fit_have_the_schedulers_reason() {
+fn unschedulable_replacement_has_a_reason() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("Deployment", requesting("large", 3, "3"));
     fixture.create("Deployment", requesting("waiting", 1, "9"));
     fixture.deployment("small", 6);
     fixture.converge();
-    let forecast = forecaster(&fixture).predict(given("a", true));
+    let forecast = forecaster(&fixture).predict(partial_forecast("a", true));
     assert_eq!(summary(&forecast), ["Deployment/large 3 2 2 never"]);
     assert_eq!((forecast.unschedulable.len(), forecast.risks), (1, vec!["capacity".into()]));
 
@@ -140,25 +146,26 @@ fn replacements_that_do_not_fit_have_the_schedulers_reason() {
 }
 
 #[test]
-fn the_node_with_the_backup_repository_is_a_risk_to_data() {
+fn backup_repository_node_is_a_data_risk() {
     let fixture = Fixture::new(&["a", "b"]);
-    let with_backups = NodeForecast { backup_repository: Some("/mnt/backup".into()), ..given("a", true) };
+    let with_backups =
+        NodeForecast { backup_repository: Some("/mnt/backup".into()), ..partial_forecast("a", true) };
 
     assert_eq!(forecaster(&fixture).predict(with_backups).risks, ["data"]);
 }
 
 #[test]
-fn nothing_returns_while_eviction_is_paused() {
+fn eviction_pause_prevents_recovery() {
     let mut fixture = on_first_node(&[("Deployment", deployment("web", 1))]);
     fixture.eviction_paused = true;
-    let forecast = forecaster(&fixture).predict(given("a", true));
+    let forecast = forecaster(&fixture).predict(partial_forecast("a", true));
     assert_eq!(summary(&forecast), ["Deployment/web 1 0 0 never"]);
     assert!(forecast.workloads[0].reason.contains("paused"));
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a measurement")]
-fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
+fn forecast_does_not_reload_state_for_each_node() {
     let names: Vec<String> = (0..100).map(|number| format!("node-{number}")).collect();
     let mut fixture = Fixture::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for number in 0..250 {
@@ -182,7 +189,7 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
     let loaded = started_at.elapsed();
 
     for name in &names[..10] {
-        let forecast = predictor.predict(given(name, true));
+        let forecast = predictor.predict(partial_forecast(name, true));
         assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
     }
 
@@ -193,7 +200,7 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
 }
 
 #[test]
-fn a_preempted_pod_is_reported_as_displaced() {
+fn preempted_pod_is_reported_as_displaced() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("PriorityClass", json!({"metadata": {"name": "high"}, "value": 1000}));
     fixture
@@ -203,7 +210,7 @@ fn a_preempted_pod_is_reported_as_displaced() {
     fixture.create("Deployment", requesting("batch", 1, "3"));
     fixture.converge();
 
-    let forecast = forecaster(&fixture).predict(given("a", true));
+    let forecast = forecaster(&fixture).predict(partial_forecast("a", true));
     assert_eq!(summary(&forecast), ["Deployment/batch 1 0 0 never", "Deployment/important 1 0 1 30"]);
     assert!(forecast.displaced[0].reason.starts_with("Preempted"));
 }

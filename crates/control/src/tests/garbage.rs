@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fixture::Fixture;
 
 #[test]
-fn deleting_a_deployment_cascades_to_its_replica_sets_and_pods() {
+fn deployment_deletion_cascades_to_sets_and_pods() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 3);
     fixture.converge();
@@ -82,7 +82,7 @@ fn owners_are_matched_by_uid_not_by_name() {
 }
 
 #[test]
-fn a_namespace_is_deleted_once_it_is_empty() {
+fn namespace_is_deleted_once_it_is_empty() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.create("ConfigMap", json!({"metadata": {"name": "settings"}}));
@@ -143,7 +143,7 @@ fn set_owners(fixture: &mut Fixture, kind: &str, name: &str, owners: &[&str]) {
 }
 
 #[test]
-fn foreground_deletion_of_an_ownership_cycle_completes() {
+fn foreground_deletion_of_a_cycle_completes() {
     for (kind, nodes) in [("ConfigMap", &[][..]), ("Pod", &[]), ("Pod", &["a"])] {
         for size in 1..=3 {
             let mut fixture = Fixture::new(nodes);
@@ -177,7 +177,7 @@ fn foreground_deletion_of_an_ownership_cycle_completes() {
 }
 
 #[test]
-fn a_cycle_waits_for_its_other_dependents_but_not_for_one_with_a_second_owner() {
+fn cycle_waits_only_for_its_unshared_dependents() {
     let mut fixture = Fixture::new(&[]);
     for name in ["a", "b", "leaf", "shared", "other"] {
         let finalizers = if name == "leaf" { json!(["example.com/wait"]) } else { json!([]) };
@@ -199,7 +199,7 @@ fn a_cycle_waits_for_its_other_dependents_but_not_for_one_with_a_second_owner() 
 }
 
 #[test]
-fn the_reference_to_an_absent_owner_is_removed() {
+fn reference_to_an_absent_owner_is_removed() {
     let mut fixture = Fixture::new(&[]);
     for name in ["gone", "stays", "shared"] {
         fixture.create("ConfigMap", json!({"metadata": {"name": name}, "data": {"k": "v"}}));
@@ -217,7 +217,7 @@ fn the_reference_to_an_absent_owner_is_removed() {
 }
 
 #[test]
-fn an_owner_outlives_the_references_to_it_when_their_removal_is_rejected() {
+fn owner_stays_until_its_references_are_removed() {
     const DEPENDENTS: usize = 600;
 
     for (finalizer, owners) in [("foregroundDeletion", &["owner", "other"][..]), ("orphan", &["owner"])] {

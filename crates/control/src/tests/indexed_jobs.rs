@@ -88,7 +88,7 @@ fn each_index_succeeds_once() {
 }
 
 #[test]
-fn a_pod_gets_its_completion_index() {
+fn pod_gets_its_completion_index() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, indexed(1, 1));
     let pod = fixture.active().remove(0);
@@ -114,7 +114,7 @@ fn a_pod_gets_its_completion_index() {
 }
 
 #[test]
-fn indexes_fail_independently_with_a_backoff_limit_per_index() {
+fn backoff_limit_per_index_fails_indexes_separately() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, with(indexed(3, 3), json!({"backoffLimitPerIndex": 1})));
     finish(&mut fixture, "1", 1);
@@ -155,7 +155,7 @@ fn on_code(action: &str) -> Value {
 }
 
 #[test]
-fn the_pod_failure_policy_matches_exit_codes() {
+fn pod_failure_policy_matches_exit_codes() {
     for (action, code, expected) in [
         ("FailJob", 42, "PodFailurePolicy"),
         ("FailJob", 1, "BackoffLimitExceeded"),
@@ -184,7 +184,7 @@ fn the_pod_failure_policy_matches_exit_codes() {
 }
 
 #[test]
-fn an_exit_code_can_fail_an_index() {
+fn exit_code_can_fail_an_index() {
     let mut fixture = Fixture::new(&["a"]);
     let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "NotIn", "values": [1]}});
     let extra = json!({"backoffLimitPerIndex": 5, "podFailurePolicy": {"rules": [rule]}});
@@ -196,7 +196,7 @@ fn an_exit_code_can_fail_an_index() {
 }
 
 #[test]
-fn the_pod_failure_policy_can_ignore_disruptions() {
+fn pod_failure_policy_can_ignore_disruptions() {
     let mut fixture = Fixture::new(&["a"]);
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
     job(&mut fixture, json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
@@ -212,7 +212,7 @@ fn the_pod_failure_policy_can_ignore_disruptions() {
 }
 
 #[test]
-fn the_success_policy_completes_a_job_early() {
+fn success_policy_completes_a_job_early() {
     for (rule, needed) in [
         (json!({"succeededIndexes": "0,2"}), ["0", "2"].as_slice()),
         (json!({"succeededIndexes": "1-3", "succeededCount": 1}), &["0", "2"]),

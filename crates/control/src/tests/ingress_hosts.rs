@@ -32,7 +32,7 @@ fn withheld(ingresses: &[&Object], before: &[&Object], after: &[&Object]) -> Str
 }
 
 #[test]
-fn no_change_of_classes_gives_away_a_served_host() {
+fn class_change_never_gives_away_a_served_host() {
     let owner = ingress("owner", "skein", "shop.test", 2);
     let ours = class("nginx", CONTROLLER, false);
     let foreign = class("nginx", FOREIGN, false);
@@ -68,7 +68,7 @@ fn certificates_and_external_backends_are_checked_too() {
 }
 
 #[test]
-fn a_host_that_is_already_shared_stays_shared() {
+fn host_that_is_already_shared_stays_shared() {
     let first = ingress("a", "nginx", "shop.test", 1);
     let second = ingress("b", "nginx", "shop.test", 2);
     let third = ingress("b", "edge", "shop.test", 3);
@@ -78,7 +78,7 @@ fn a_host_that_is_already_shared_stays_shared() {
 }
 
 #[test]
-fn of_two_waiting_ingresses_only_one_that_provably_asked_first_is_served() {
+fn only_a_provably_earlier_ingress_is_served() {
     let mut first = ingress("a", "edge", "shop.test", 1);
     let second = ingress("b", "edge", "shop.test", 2);
     let after = [&class("edge", CONTROLLER, false)];
@@ -89,7 +89,7 @@ fn of_two_waiting_ingresses_only_one_that_provably_asked_first_is_served() {
 }
 
 #[test]
-fn a_waiting_ingress_reserves_only_hosts_that_it_could_get() {
+fn waiting_ingress_reserves_only_available_hosts() {
     let served = ingress("a", "skein", "shop.test", 1);
     let waiting = ingress("b", "edge", "*.test", 2);
     let new = ingress("a", "skein", "blog.test", 3);
@@ -99,7 +99,7 @@ fn a_waiting_ingress_reserves_only_hosts_that_it_could_get() {
 }
 
 #[test]
-fn a_class_that_the_garbage_collector_removes_gives_away_no_host() {
+fn collected_class_gives_away_no_host() {
     let mut fixture = Fixture::new(&[]);
     fixture.create("IngressClass", class("nginx", FOREIGN, false).0);
     fixture.create("Ingress", ingress("owner", "skein", "shop.test", 1).0);

@@ -88,7 +88,7 @@ fn first(fixture: &Fixture) -> String {
 }
 
 #[test]
-fn a_deleted_pod_that_exits_with_zero_counts_as_failed() {
+fn deleted_pod_counts_as_failed_despite_exit_zero() {
     for policy in ["TerminatingOrFailed", "Failed"] {
         for deletion in [Deletion::Plain, Deletion::Forced, Deletion::Eviction] {
             let mut fixture = running(json!({"podReplacementPolicy": policy}));
@@ -108,7 +108,7 @@ fn a_deleted_pod_that_exits_with_zero_counts_as_failed() {
 }
 
 #[test]
-fn a_pod_that_is_deleted_right_after_its_success_is_not_repeated() {
+fn succeeded_pod_is_not_repeated_after_deletion() {
     for deletion in [Deletion::Plain, Deletion::Forced, Deletion::Eviction] {
         let mut fixture = running(json!({"completions": 3}));
         for done in 1..=3 {
@@ -124,7 +124,7 @@ fn a_pod_that_is_deleted_right_after_its_success_is_not_repeated() {
 }
 
 #[test]
-fn would_replace_predicts_whether_a_lost_pod_is_replaced() {
+fn would_replace_predicts_the_controller() {
     let per_index =
         |limit: i64| json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": limit});
     let mut fails_index = per_index(3);
@@ -152,7 +152,7 @@ fn would_replace_predicts_whether_a_lost_pod_is_replaced() {
 }
 
 #[test]
-fn an_ignored_disruption_covers_evictions_but_not_deletions() {
+fn ignore_rule_covers_evictions_not_deletions() {
     for (deletion, failed) in [(Deletion::Eviction, 0), (Deletion::Plain, 1)] {
         let mut fixture = running(json!({"podFailurePolicy": on_disruption("Ignore")}));
         let pod = first(&fixture);
@@ -163,7 +163,7 @@ fn an_ignored_disruption_covers_evictions_but_not_deletions() {
 }
 
 #[test]
-fn a_pod_evicted_by_a_taint_is_counted_once() {
+fn pod_evicted_by_a_taint_is_counted_once() {
     let mut fixture = running(json!({}));
     let node = fixture.active()[0].text("/spec/nodeName").to_string();
     fixture.change("Node", &node, |node| {
@@ -174,7 +174,7 @@ fn a_pod_evicted_by_a_taint_is_counted_once() {
 }
 
 #[test]
-fn an_index_waits_for_its_terminating_pod_even_if_that_never_started() {
+fn index_waits_for_its_terminating_pod() {
     let spec = json!({"completionMode": "Indexed", "completions": 3, "parallelism": 2, "podReplacementPolicy": "Failed"});
     let mut fixture = running(spec);
     let indexes = |fixture: &Fixture| -> Vec<String> {
@@ -195,7 +195,7 @@ fn an_index_waits_for_its_terminating_pod_even_if_that_never_started() {
 }
 
 #[test]
-fn the_failures_of_an_index_outlive_its_pods() {
+fn failures_of_an_index_outlive_its_pods() {
     let mut fixture =
         running(json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 2}));
     for failed in 1..=3 {
@@ -212,7 +212,7 @@ fn the_failures_of_an_index_outlive_its_pods() {
 }
 
 #[test]
-fn pods_that_the_job_deletes_count_only_if_it_has_failed() {
+fn pods_deleted_by_the_job_count_only_on_failure() {
     let mut fixture = running(json!({"completions": 3, "parallelism": 3, "backoffLimit": 0}));
     for (field, value, expected) in [
         ("parallelism", json!(2), (0, 0, 2)),
@@ -252,7 +252,7 @@ fn no_finalizer_outlives_its_job() {
 }
 
 #[test]
-fn a_job_adopts_ownerless_pods_and_releases_those_that_stop_matching() {
+fn job_adopts_and_releases_pods_by_selector() {
     let mut fixture = running(json!({"completions": 2}));
     let disown = |pod: &mut Object| {
         pod.metadata_mut().remove("ownerReferences");
@@ -281,7 +281,7 @@ fn a_job_adopts_ownerless_pods_and_releases_those_that_stop_matching() {
 }
 
 #[test]
-fn a_job_keeps_its_counts_when_the_cluster_version_is_raised() {
+fn counts_survive_a_cluster_version_upgrade() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(4));
     create(&mut fixture, json!({"completions": 103, "parallelism": 100}));
 
@@ -370,7 +370,7 @@ fn random_action(fixture: &mut Fixture, random: &Random, outcomes: &mut Outcomes
 }
 
 #[test]
-fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
+fn counts_are_exact_under_random_faults() {
     const COMPLETIONS: i64 = 12;
 
     for seed in 0..48 {

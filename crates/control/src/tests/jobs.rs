@@ -29,7 +29,7 @@ fn condition(fixture: &Fixture) -> (String, String) {
 }
 
 #[test]
-fn a_job_runs_to_completion_and_keeps_its_pods() {
+fn job_runs_to_completion_and_keeps_its_pods() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"completions": 5, "parallelism": 2}));
     assert_eq!(fixture.active().len(), 2);
@@ -75,7 +75,7 @@ fn failed_pods_are_retried_with_exponential_backoff() {
 }
 
 #[test]
-fn a_retry_that_succeeds_completes_the_job() {
+fn retry_that_succeeds_completes_the_job() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({}));
     finish_all(&mut fixture, "Failed");
@@ -100,7 +100,7 @@ fn exceeding_the_active_deadline_fails_the_job() {
 }
 
 #[test]
-fn a_suspended_job_has_no_pods_until_it_is_resumed() {
+fn suspended_job_has_no_pods_until_it_is_resumed() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"suspend": true}));
     assert_eq!((fixture.list("Pod").len(), condition(&fixture).1), (0, "JobSuspended".into()));
@@ -133,7 +133,7 @@ fn container_restarts_count_towards_the_backoff_limit() {
 }
 
 #[test]
-fn the_failed_condition_is_set_once_all_pods_have_terminated() {
+fn failed_condition_waits_for_pods_to_terminate() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"activeDeadlineSeconds": 30}));
     fixture.advance(31);
@@ -146,7 +146,7 @@ fn the_failed_condition_is_set_once_all_pods_have_terminated() {
 }
 
 #[test]
-fn a_job_managed_by_another_controller_is_ignored() {
+fn job_managed_by_another_controller_is_ignored() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"managedBy": "example.com/queue"}));
     assert!(
@@ -156,7 +156,7 @@ fn a_job_managed_by_another_controller_is_ignored() {
 }
 
 #[test]
-fn the_pod_replacement_policy_can_wait_for_termination() {
+fn pod_replacement_policy_can_wait_for_termination() {
     for (policy, pods) in [("TerminatingOrFailed", 1), ("Failed", 0)] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, json!({"podReplacementPolicy": policy}));
@@ -174,7 +174,7 @@ fn the_pod_replacement_policy_can_wait_for_termination() {
 }
 
 #[test]
-fn a_finished_job_is_deleted_after_its_ttl() {
+fn finished_job_is_deleted_after_its_ttl() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"ttlSecondsAfterFinished": 60}));
     finish_all(&mut fixture, "Succeeded");
@@ -187,7 +187,7 @@ fn a_finished_job_is_deleted_after_its_ttl() {
 }
 
 #[test]
-fn clients_see_the_result_of_a_job_with_a_ttl_of_zero() {
+fn job_result_is_visible_with_a_ttl_of_zero() {
     for (phase, condition) in [("Succeeded", "Complete"), ("Failed", "Failed")] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, json!({"ttlSecondsAfterFinished": 0, "backoffLimit": 0}));
@@ -210,7 +210,7 @@ fn clients_see_the_result_of_a_job_with_a_ttl_of_zero() {
 }
 
 #[test]
-fn the_deadline_counts_from_the_correction_of_a_wrong_clock() {
+fn deadline_restarts_after_a_clock_correction() {
     // The offsets of the node that creates the Job, and of the leader that starts it.
     for (creator, leader) in [(0, DAYS_TO_1970), (DAYS_TO_1970, DAYS_TO_1970), (0, -400), (400, 400)] {
         let mut fixture = Fixture::new(&["a"]);
@@ -229,7 +229,7 @@ fn the_deadline_counts_from_the_correction_of_a_wrong_clock() {
 }
 
 #[test]
-fn a_failure_in_the_future_does_not_delay_the_next_pod() {
+fn failure_in_the_future_does_not_delay_the_next_pod() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.offset_clock(400);
     job(&mut fixture, json!({}));

@@ -10,7 +10,7 @@ fn owning(fields: Value) -> Value {
 }
 
 #[test]
-fn a_controller_owns_what_it_changes_and_derived_objects_have_no_managed_fields() {
+fn controller_owns_only_the_fields_it_changes() {
     let mut fixture = Fixture::new(&["a"]);
     let mut web = deployment("web", 1);
     let entries = owning(json!({"f:spec": {"f:replicas": {}}, "f:status": {"f:replicas": {}}}));
@@ -32,7 +32,7 @@ fn a_controller_owns_what_it_changes_and_derived_objects_have_no_managed_fields(
 }
 
 #[test]
-fn tracking_the_objects_of_controllers_causes_no_writes() {
+fn managed_fields_cause_no_controller_writes() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
 

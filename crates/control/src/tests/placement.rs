@@ -22,7 +22,7 @@ fn node_of(fixture: &Fixture, name: &str) -> String {
 }
 
 #[test]
-fn an_unschedulable_pod_reports_the_reasons_of_all_nodes() {
+fn unschedulable_pod_reports_all_reasons() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.add_node("c", json!({"disk": "ssd"}));
 
@@ -45,7 +45,7 @@ fn an_unschedulable_pod_reports_the_reasons_of_all_nodes() {
 }
 
 #[test]
-fn ephemeral_storage_requests_must_fit_a_node_that_reports_its_disk() {
+fn ephemeral_storage_must_fit_a_reported_disk() {
     let mut fixture = Fixture::new(&["a"]);
     fixture
         .change("Node", "a", |node| node.set(&["status", "allocatable", "ephemeral-storage"], json!("10Gi")));
@@ -68,7 +68,7 @@ fn ephemeral_storage_requests_must_fit_a_node_that_reports_its_disk() {
 }
 
 #[test]
-fn a_pending_pod_is_scheduled_when_capacity_becomes_available() {
+fn pending_pod_is_scheduled_when_capacity_frees() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Pod", pod("first", cpu("3")));
     fixture.settle();
@@ -92,7 +92,7 @@ fn a_pending_pod_is_scheduled_when_capacity_becomes_available() {
 }
 
 #[test]
-fn a_pod_is_scheduled_once_its_scheduling_gates_are_removed() {
+fn scheduling_gates_hold_a_pod_until_removed() {
     let mut fixture = Fixture::new(&["a"]);
     let mut gated = deployment("web", 1);
     gated["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "later"}]);
@@ -112,7 +112,7 @@ fn a_pod_is_scheduled_once_its_scheduling_gates_are_removed() {
 }
 
 #[test]
-fn a_scheduling_pass_accounts_for_its_own_placements() {
+fn scheduling_pass_accounts_for_its_own_placements() {
     let mut fixture = Fixture::new(&["a", "b"]);
     for number in 0..5 {
         fixture.create("Pod", pod(&format!("p{number}"), cpu("2")));
@@ -164,7 +164,7 @@ fn node_affinity_operators_behave_as_in_kubernetes() {
 }
 
 #[test]
-fn a_host_port_is_allocated_once_per_node() {
+fn host_port_is_allocated_once_per_node() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let ports = json!({"containers": [{"name": "c", "image": "x:1", "ports": [{"containerPort": 80, "hostPort": 8080}]}]});
     for name in ["p", "q", "r"] {
@@ -190,7 +190,7 @@ fn pods_of_other_schedulers_are_ignored() {
 }
 
 #[test]
-fn nodes_without_a_free_address_in_the_network_are_avoided() {
+fn nodes_without_a_free_address_are_avoided() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let spec = json!({"cidr": "10.61.0.0/26", "blockSize": 29, "vni": 7});
     fixture.create("Network", json!({"metadata": {"name": "small"}, "spec": spec}));
@@ -212,7 +212,7 @@ fn nodes_without_a_free_address_in_the_network_are_avoided() {
 }
 
 #[test]
-fn a_nodes_number_is_its_position_in_the_clusters_pod_range() {
+fn node_number_is_its_position_in_the_pod_range() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let network =
         api::network::ClusterNetwork { pod_cidr: "10.48.0.0/15".parse().unwrap(), ..Default::default() };

@@ -29,7 +29,7 @@ fn failure(fixture: &Fixture, kind: &str) -> Option<String> {
 }
 
 #[test]
-fn rejected_pods_are_reported_once_and_created_when_the_label_or_the_template_allows() {
+fn rejected_pods_are_reported_once_and_retried() {
     for (kind, by_label) in KINDS.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
         let mut fixture = Fixture::new(&["a"]);
         enforce(&mut fixture, "baseline");
@@ -60,7 +60,7 @@ fn rejected_pods_are_reported_once_and_created_when_the_label_or_the_template_al
 }
 
 #[test]
-fn labels_apply_from_cluster_version_5_and_spare_running_pods() {
+fn enforcement_needs_version_5_and_spares_pods() {
     for kind in KINDS {
         let mut fixture = Fixture::at_version(&["a"], Version(4));
         enforce(&mut fixture, "baseline");
@@ -73,7 +73,7 @@ fn labels_apply_from_cluster_version_5_and_spare_running_pods() {
 }
 
 #[test]
-fn an_update_to_a_rejected_template_keeps_the_old_pods() {
+fn rejected_template_keeps_the_old_pods() {
     for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
         let mut fixture = Fixture::new(&["a"]);
         enforce(&mut fixture, "baseline");
@@ -91,7 +91,7 @@ fn an_update_to_a_rejected_template_keeps_the_old_pods() {
 }
 
 #[test]
-fn a_container_is_rescheduled_only_if_the_level_allows_it() {
+fn container_is_rescheduled_only_if_allowed() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let annotations = json!({"skein.dev/container": "true", "skein.dev/reschedule": "true"});
     let spec = json!({"nodeName": "a", "hostPID": true, "containers": [{"name": "c", "image": "x:1"}]});

@@ -60,7 +60,7 @@ fn nodes_of(fixture: &Fixture, name: &str) -> [String; 2] {
 }
 
 #[test]
-fn the_victims_are_the_least_important_and_the_fewest() {
+fn victims_are_the_least_important_and_the_fewest() {
     for (existing, cpu, expected) in [
         (vec![pod("x", "a", 2, 2), pod("y", "a", 1, 2), pod("z", "b", 3, 4)], 2, "y"),
         (vec![pod("x", "a", 1, 2), pod("y", "a", 1, 2), pod("z", "b", 2, 4)], 4, "x y"),
@@ -75,7 +75,7 @@ fn the_victims_are_the_least_important_and_the_fewest() {
 }
 
 #[test]
-fn a_nomination_holds_the_room_across_a_leader_change() {
+fn nomination_survives_a_leader_change() {
     let mut fixture = running(&["a"], &[pod("x", "a", 1, 2), pod("y", "a", 1, 2)]);
     assert_eq!(add(&mut fixture, pod("new", "", 5, 4)), "x y");
 
@@ -95,7 +95,7 @@ fn a_nomination_holds_the_room_across_a_leader_change() {
 }
 
 #[test]
-fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
+fn nomination_ends_with_its_pod_or_node() {
     let mut fixture = running(&["a"], &[pod("x", "a", 1, 2)]);
     add(&mut fixture, pod("new", "", 5, 4));
     add(&mut fixture, pod("low", "", 1, 1));
@@ -112,7 +112,7 @@ fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
 }
 
 #[test]
-fn rebalancing_does_not_move_a_pod_into_held_room() {
+fn rebalancing_avoids_nominated_capacity() {
     let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 1), pod("y", "b", 9, 1), pod("z", "b", 9, 3)]);
     let target = |fixture: &Fixture| {
         let control = &fixture.control;
@@ -128,7 +128,7 @@ fn rebalancing_does_not_move_a_pod_into_held_room() {
 }
 
 #[test]
-fn other_victims_are_chosen_only_when_the_first_are_stuck() {
+fn stuck_victims_cause_a_new_preemption() {
     let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 2, 4)]);
     add(&mut fixture, pod("new", "", 5, 4));
     fixture.advance(59);
@@ -139,7 +139,7 @@ fn other_victims_are_chosen_only_when_the_first_are_stuck() {
 }
 
 #[test]
-fn a_budget_is_violated_only_if_there_is_no_other_way() {
+fn budget_is_violated_only_as_a_last_resort() {
     let mut existing = [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
     existing[2]["metadata"]["labels"]["app"] = json!("w");
 
@@ -153,7 +153,7 @@ fn a_budget_is_violated_only_if_there_is_no_other_way() {
 }
 
 #[test]
-fn host_ports_and_anti_affinity_are_resolved_and_affinity_is_kept() {
+fn preemption_resolves_ports_and_keeps_affinity() {
     let listening = |mut pod: Value| {
         pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
         pod
@@ -176,7 +176,7 @@ fn host_ports_and_anti_affinity_are_resolved_and_affinity_is_kept() {
 }
 
 #[test]
-fn containers_and_pods_that_would_return_are_never_victims() {
+fn containers_and_node_bound_pods_are_not_victims() {
     let container = |mut pod: Value| {
         pod["metadata"]["annotations"] = json!({api::containers::CONTAINER: "true"});
         pod
@@ -196,7 +196,7 @@ fn containers_and_pods_that_would_return_are_never_victims() {
 }
 
 #[test]
-fn a_daemon_pod_preempts_on_its_own_node_and_is_spared_among_equals() {
+fn daemon_pod_preempts_and_is_spared_among_equals() {
     let mut fixture = Fixture::new(&["a", "b"]);
     for value in [1, 5] {
         class(&mut fixture, value, "PreemptLowerPriority");
@@ -211,7 +211,7 @@ fn a_daemon_pod_preempts_on_its_own_node_and_is_spared_among_equals() {
 }
 
 #[test]
-fn a_fenced_victim_is_replaced_only_after_it_has_stopped() {
+fn fenced_victim_is_replaced_only_once_stopped() {
     let mut fixture = Fixture::new(&["a"]);
     let mut set = workload("db", 1, 1, "4");
     set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(0);

@@ -38,7 +38,7 @@ fn priority(fixture: &Fixture, app: &str) -> Option<i64> {
 }
 
 #[test]
-fn a_pod_gets_the_priority_of_its_class_and_not_that_of_its_template() {
+fn priority_comes_from_the_class_not_the_template() {
     let mut fixture = Fixture::new(&["a"]);
     class(&mut fixture, 7, "Never");
     fixture.create("Deployment", workload("named", 1, 7, "0"));
@@ -65,7 +65,7 @@ fn a_pod_gets_the_priority_of_its_class_and_not_that_of_its_template() {
 }
 
 #[test]
-fn pods_of_earlier_releases_get_their_priority_before_any_is_preempted() {
+fn legacy_pods_get_a_priority_before_preemption() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     for value in [5, 9] {
         class(&mut fixture, value, "PreemptLowerPriority");
@@ -94,7 +94,7 @@ fn pods_of_earlier_releases_get_their_priority_before_any_is_preempted() {
 
 /// With 100 replicas, the important pods are recreated over several steps.
 #[test]
-fn the_important_pods_of_a_dead_node_get_the_remaining_room() {
+fn failover_schedules_high_priority_pods_first() {
     for (replicas, cpu) in [(4, "1"), (100, "40m")] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.change("Node", "a", |node| node.set(&["status", "allocatable", "cpu"], json!("6")));
@@ -114,7 +114,7 @@ fn the_important_pods_of_a_dead_node_get_the_remaining_room() {
 }
 
 #[test]
-fn less_important_pods_wait_for_a_controller_whose_write_is_in_flight() {
+fn low_priority_pods_wait_for_writes_in_flight() {
     let mut fixture = Fixture::new(&["a"]);
     for value in [1, 9] {
         class(&mut fixture, value, "Never");

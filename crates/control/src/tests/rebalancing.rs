@@ -86,7 +86,7 @@ fn new_pod(fixture: &Fixture) -> Object {
 }
 
 #[test]
-fn replicas_spread_out_once_the_node_has_settled_and_then_nothing_happens() {
+fn replicas_spread_once_the_node_has_settled() {
     let mut fixture = after_failure([deployment("web", 6)]);
     run(&mut fixture, 10);
     assert_eq!(counts(&fixture), [3, 3, 0], "off in an upgraded cluster");
@@ -104,7 +104,7 @@ fn replicas_spread_out_once_the_node_has_settled_and_then_nothing_happens() {
 }
 
 #[test]
-fn small_deployments_share_the_load_and_the_plan_predicts_the_moves() {
+fn plan_predicts_the_moves_of_small_deployments() {
     let mut fixture = after_failure((0..6).map(|index| deployment(&format!("app{index}"), 2)));
     let planned = plan(&fixture).moves;
     assert_eq!(counts(&fixture), [6, 6, 0]);
@@ -123,7 +123,7 @@ fn small_deployments_share_the_load_and_the_plan_predicts_the_moves() {
 }
 
 #[test]
-fn deployments_that_must_stay_are_skipped_with_a_reason() {
+fn immovable_deployments_are_skipped_with_a_reason() {
     let volumes = |volume: Value| json!([volume]);
     let empty_dir = volumes(json!({"name": "v", "emptyDir": {}}));
     let mut scratch = Object(pod_spec("scratch", "volumes", empty_dir.clone()));
@@ -172,7 +172,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
 }
 
 #[test]
-fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
+fn moves_respect_affinity_rules() {
     let term = |app: &str| json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}}]);
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
 
@@ -205,7 +205,7 @@ fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
 }
 
 #[test]
-fn a_new_leader_finishes_a_move() {
+fn new_leader_finishes_a_move() {
     let mut fixture = after_failure([deployment("web", 3)]);
     enable(&mut fixture, 100);
     fixture.advance(101);
@@ -220,7 +220,7 @@ fn a_new_leader_finishes_a_move() {
 }
 
 #[test]
-fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
+fn move_is_abandoned_if_the_new_pod_fails() {
     type Fault = fn(&mut Fixture, &Object);
 
     let faults: [(Fault, usize); 3] = [
@@ -255,7 +255,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
 }
 
 #[test]
-fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods() {
+fn interrupted_move_keeps_the_replica_count() {
     type Event = fn(&mut Fixture);
 
     let events: [(Event, usize); 5] = [
@@ -295,7 +295,7 @@ fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods(
 
 /// A node alternates between health and death, with uptimes below, near and above the waiting time.
 #[test]
-fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up() {
+fn flapping_node_causes_a_bounded_number_of_moves() {
     const WAIT: u64 = 10;
 
     for seed in 0..8 {
@@ -336,7 +336,7 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
 }
 
 #[test]
-fn a_move_to_a_node_that_dies_is_reported_as_failed() {
+fn move_to_a_node_that_dies_is_reported_as_failed() {
     let mut fixture = after_failure([deployment("web", 3)]);
     put(&mut fixture, REQUEST, json!({}));
     fixture.advance(2);

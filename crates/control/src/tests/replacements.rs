@@ -56,7 +56,7 @@ fn add_quota(fixture: &mut Fixture, hard: Value) {
 }
 
 /// Answers the pending webhook requests, and returns their number.
-fn answer(fixture: &mut Fixture, admits: bool) -> usize {
+fn respond(fixture: &mut Fixture, admits: bool) -> usize {
     fixture.settle();
     let (requests, _) = fixture.control.take_admissions();
     let count = requests.len();
@@ -83,25 +83,25 @@ fn unready_message(fixture: &Fixture, pod: &str) -> String {
 }
 
 #[test]
-fn a_lost_pod_is_kept_until_a_webhook_admits_its_replacement() {
+fn lost_pod_waits_for_webhook_approval() {
     for mut case in cases() {
         add_webhook(&mut case.fixture, "policy", "policy");
         case.set_health(Health::Dead);
         assert!(case.stays_for(FAILOVER_SECONDS), "the webhook has not answered");
 
-        assert_eq!(answer(&mut case.fixture, false), 1);
+        assert_eq!(respond(&mut case.fixture, false), 1);
         assert!(case.stays_for(1));
         assert!(unready_message(&case.fixture, case.pod.name()).ends_with("cannot be created: denied"));
         assert_eq!(case.fixture.event_count("FailedCreate"), 1);
 
-        assert_eq!(answer(&mut case.fixture, true), 1);
+        assert_eq!(respond(&mut case.fixture, true), 1);
         assert!(!case.stays_for(0));
         assert_eq!(case.fixture.active().len(), 1, "the approval also creates the pod: {}", case.pod.name());
     }
 }
 
 #[test]
-fn a_lost_pod_that_a_quota_or_pod_security_would_reject_stays_and_returns_with_its_node() {
+fn lost_pod_stays_if_its_replacement_is_rejected() {
     type Restriction = fn(&mut Fixture);
 
     let restrictions: [(Restriction, &str); 2] = [
@@ -136,7 +136,7 @@ fn a_lost_pod_that_a_quota_or_pod_security_would_reject_stays_and_returns_with_i
 }
 
 #[test]
-fn a_kept_pod_is_replaced_once_the_quota_allows_it() {
+fn kept_pod_is_replaced_once_the_quota_allows_it() {
     for mut case in cases() {
         add_quota(&mut case.fixture, json!({"requests.cpu": "1"}));
         case.set_health(Health::Dead);
@@ -148,7 +148,7 @@ fn a_kept_pod_is_replaced_once_the_quota_allows_it() {
 }
 
 #[test]
-fn a_pod_that_is_no_longer_needed_or_whose_node_is_removed_is_not_kept() {
+fn lost_pod_is_not_kept_if_unneeded_or_node_removed() {
     let changes: [fn(&mut Case); 2] = [
         |case| case.fixture.change("Deployment", "app", |app| app.set(&["spec", "replicas"], json!(0))),
         |case| case.fixture.delete("Node", &case.node, None),
@@ -166,7 +166,7 @@ fn a_pod_that_is_no_longer_needed_or_whose_node_is_removed_is_not_kept() {
 }
 
 #[test]
-fn an_exceeded_quota_keeps_only_a_pod_that_cannot_be_replaced_in_one_transaction() {
+fn exceeded_quota_keeps_only_stateful_set_pods() {
     for mut case in cases() {
         add_quota(&mut case.fixture, json!({"pods": "0"}));
         case.set_health(Health::Dead);
@@ -204,7 +204,7 @@ fn each_lost_pod_needs_an_approval_of_its_own() {
 }
 
 #[test]
-fn an_ordered_stateful_set_keeps_a_lost_pod_until_the_lower_ordinals_are_available() {
+fn lost_ordered_pod_waits_for_lower_ordinals() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("StatefulSet", deployment("db", 2));
     fixture.converge();
@@ -222,7 +222,7 @@ fn an_ordered_stateful_set_keeps_a_lost_pod_until_the_lower_ordinals_are_availab
 }
 
 #[test]
-fn a_pod_on_a_node_without_an_agent_is_evicted_only_once_its_replacement_is_admitted() {
+fn eviction_waits_for_the_replacements_admission() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("one", 1);
     fixture.deployment("other", 1);
@@ -233,13 +233,13 @@ fn a_pod_on_a_node_without_an_agent_is_evicted_only_once_its_replacement_is_admi
 
     set_health(&mut fixture, "a", Health::AgentDown);
     fixture.advance(301);
-    assert_eq!(answer(&mut fixture, false), 2);
-    assert_eq!(answer(&mut fixture, false), 0, "both owners back off");
+    assert_eq!(respond(&mut fixture, false), 2);
+    assert_eq!(respond(&mut fixture, false), 0, "both owners back off");
     assert_eq!(uids(&fixture), before);
 
     fixture.advance(1);
-    answer(&mut fixture, true);
-    answer(&mut fixture, true);
+    respond(&mut fixture, true);
+    respond(&mut fixture, true);
     assert_eq!(fixture.spread(), [("b".to_string(), 2)].into());
 }
 
@@ -267,7 +267,7 @@ fn forecast(fixture: &Fixture) -> NodeForecast {
 }
 
 #[test]
-fn the_pods_of_two_webhooks_that_need_each_other_are_kept_and_the_forecast_names_the_cycle() {
+fn webhook_cycle_keeps_pods_and_is_forecast() {
     let mut fixture = webhook_pods(&["first", "second"]);
 
     let predicted = forecast(&fixture);
@@ -283,12 +283,12 @@ fn the_pods_of_two_webhooks_that_need_each_other_are_kept_and_the_forecast_names
 
     let before = uids(&fixture);
     fixture.kill_node("a");
-    assert_eq!(answer(&mut fixture, false), 3);
+    assert_eq!(respond(&mut fixture, false), 3);
     assert_eq!(uids(&fixture), before);
 }
 
 #[test]
-fn the_forecast_expects_a_webhook_that_exempts_its_own_pods_to_return_first() {
+fn forecast_recovers_a_self_exempting_webhook() {
     let predicted = forecast(&webhook_pods(&["second"]));
 
     assert_eq!(predicted.risks, ["interruption"]);
@@ -296,7 +296,7 @@ fn the_forecast_expects_a_webhook_that_exempts_its_own_pods_to_return_first() {
 }
 
 #[test]
-fn the_forecast_ignores_a_webhook_that_fails_open() {
+fn forecast_ignores_a_webhook_that_fails_open() {
     let mut fixture = webhook_pods(&["first", "second"]);
     fixture.change("ValidatingWebhookConfiguration", "first", |configuration| {
         configuration.0["webhooks"][0]["failurePolicy"] = json!("Ignore");
@@ -349,7 +349,7 @@ fn moved_pods(fixture: &Fixture, origin: Option<Value>) -> Vec<Object> {
 }
 
 #[test]
-fn a_move_is_refused_while_a_lower_ordinal_is_down_and_waits_while_it_starts() {
+fn move_waits_for_a_lower_ordinal_or_is_refused() {
     let mut fixture = database();
     let readiness = |fixture: &Fixture| rehearse(fixture, &moved_pods(fixture, None), true);
     let first = fixture.get("Pod", "db-0").unwrap();
@@ -366,7 +366,7 @@ fn a_move_is_refused_while_a_lower_ordinal_is_down_and_waits_while_it_starts() {
 }
 
 #[test]
-fn a_move_is_refused_if_a_quota_or_a_webhook_would_reject_its_pod() {
+fn move_is_refused_if_its_pod_would_be_rejected() {
     for (pods, is_allowed) in [("3", true), ("2", false)] {
         let mut fixture = database();
         add_quota(&mut fixture, json!({"pods": pods}));
@@ -388,7 +388,7 @@ fn a_move_is_refused_if_a_quota_or_a_webhook_would_reject_its_pod() {
 }
 
 #[test]
-fn a_restore_protects_only_pods_that_work() {
+fn restore_protects_only_pods_that_work() {
     let mut fixture = database();
     assert_eq!(moved_pods(&fixture, Some(json!(1))).len(), 1);
 
@@ -399,7 +399,7 @@ fn a_restore_protects_only_pods_that_work() {
 }
 
 #[test]
-fn pods_that_serve_each_others_webhooks_may_stop_only_one_at_a_time() {
+fn mutual_webhook_pods_may_stop_only_one_by_one() {
     let fixture = webhook_pods(&["first", "second"]);
     let pods = fixture.active();
 

@@ -20,7 +20,7 @@ fn running(replicas: i64) -> Fixture {
 }
 
 #[test]
-fn pods_are_created_counted_and_replaced_when_their_node_dies() {
+fn pods_are_created_counted_and_replaced() {
     let mut fixture = running(3);
     assert_eq!(fixture.get(KIND, "web").unwrap().int("/status/readyReplicas"), 3);
     assert_eq!(fixture.settle(), 0);
@@ -35,7 +35,7 @@ fn pods_are_created_counted_and_replaced_when_their_node_dies() {
 }
 
 #[test]
-fn only_pods_that_match_the_selector_are_adopted_and_kept() {
+fn only_matching_pods_are_adopted_and_kept() {
     let mut fixture = running(0);
     let spec = json!({"containers": [{"name": "c", "image": "nginx:1"}]});
     for app in ["web", "other"] {

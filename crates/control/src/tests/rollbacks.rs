@@ -56,7 +56,7 @@ fn reasons(fixture: &Fixture) -> Vec<&str> {
 }
 
 #[test]
-fn a_missed_deadline_is_reported_and_then_rolled_back_once() {
+fn missed_deadline_is_reported_and_rolled_back() {
     for strategy in ["RollingUpdate", "Recreate"] {
         let mut fixture = running(strategy);
         deploy(&mut fixture, "bad", true);
@@ -90,7 +90,7 @@ fn a_missed_deadline_is_reported_and_then_rolled_back_once() {
 }
 
 #[test]
-fn a_crash_loop_counts_during_the_rollout_and_shortly_after_it() {
+fn crash_loop_counts_until_shortly_after_rollout() {
     for (seconds_after, expected) in [(None, "nginx:1"), (Some(100), "nginx:1"), (Some(125), "bad")] {
         let mut fixture = running("RollingUpdate");
         deploy(&mut fixture, "bad", true);
@@ -112,7 +112,7 @@ fn a_crash_loop_counts_during_the_rollout_and_shortly_after_it() {
 }
 
 #[test]
-fn the_target_is_the_last_revision_that_succeeded() {
+fn target_is_the_last_revision_that_succeeded() {
     for opts_in_at_once in [true, false] {
         let mut fixture = running("RollingUpdate");
         deploy(&mut fixture, "good", opts_in_at_once);
@@ -128,7 +128,7 @@ fn the_target_is_the_last_revision_that_succeeded() {
 }
 
 #[test]
-fn nothing_is_rolled_back_without_opting_in_while_paused_or_long_after_the_rollout() {
+fn rollback_needs_opt_in_and_an_active_rollout() {
     let mut fixture = running("RollingUpdate");
     deploy(&mut fixture, "bad", false);
     crash(&mut fixture, "bad", 5);
@@ -150,7 +150,7 @@ fn nothing_is_rolled_back_without_opting_in_while_paused_or_long_after_the_rollo
 }
 
 #[test]
-fn a_new_revision_cancels_a_pending_rollback() {
+fn new_revision_cancels_a_pending_rollback() {
     let mut fixture = running("RollingUpdate");
     deploy(&mut fixture, "bad", true);
     crash(&mut fixture, "bad", 3);
@@ -161,7 +161,7 @@ fn a_new_revision_cancels_a_pending_rollback() {
 }
 
 #[test]
-fn a_revision_that_is_replaced_after_its_first_crash_is_no_target() {
+fn revision_that_crashed_is_not_a_target() {
     let mut fixture = running("RollingUpdate");
     deploy(&mut fixture, "bad", true);
     fixture.converge();
@@ -172,7 +172,7 @@ fn a_revision_that_is_replaced_after_its_first_crash_is_no_target() {
 }
 
 #[test]
-fn a_rollout_that_completed_in_the_future_is_no_longer_observed() {
+fn rollout_completed_in_the_future_is_not_observed() {
     let mut fixture = running("RollingUpdate");
     fixture.offset_clock(400);
     deploy(&mut fixture, "good", true);
@@ -186,7 +186,7 @@ fn a_rollout_that_completed_in_the_future_is_no_longer_observed() {
 }
 
 #[test]
-fn a_rollback_that_was_announced_in_the_future_is_carried_out() {
+fn rollback_announced_in_the_future_proceeds() {
     let mut fixture = running("RollingUpdate");
     fixture.offset_clock(400);
     deploy(&mut fixture, "bad", true);
@@ -217,7 +217,7 @@ fn completed_without_pods(seconds_later: u64) -> Fixture {
 }
 
 #[test]
-fn a_completed_rollout_does_not_time_out_while_it_has_no_pod() {
+fn completed_rollout_without_pods_does_not_time_out() {
     for seconds_later in [40, 200] {
         let fixture = completed_without_pods(seconds_later);
 
@@ -230,7 +230,7 @@ fn a_completed_rollout_does_not_time_out_while_it_has_no_pod() {
 }
 
 #[test]
-fn a_return_to_an_earlier_template_can_time_out_without_any_pod() {
+fn return_to_an_earlier_template_can_time_out() {
     let mut fixture = completed_without_pods(0);
     deploy(&mut fixture, "nginx:1", false);
     fixture.advance(31);

@@ -42,7 +42,7 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
 }
 
 #[test]
-fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
+fn rolling_update_respects_its_bounds() {
     for seed in 0..40 {
         let random = Random::new(seed);
         let replicas = 1 + (seed % 7) as i64;
@@ -76,7 +76,7 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
 }
 
 #[test]
-fn a_rollback_reuses_the_old_replica_set() {
+fn rollback_reuses_the_old_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -102,7 +102,7 @@ fn a_rollback_reuses_the_old_replica_set() {
 }
 
 #[test]
-fn another_spelling_of_a_template_does_not_roll_out() {
+fn equivalent_template_does_not_roll_out() {
     for (kind, history) in [("Deployment", "ReplicaSet"), ("StatefulSet", "ControllerRevision")] {
         let mut fixture = Fixture::new(&["a"]);
         let mut manifest = super::fixture::deployment("web", 1);
@@ -157,7 +157,7 @@ fn recreate_waits_until_the_old_pods_are_gone() {
 }
 
 #[test]
-fn a_paused_deployment_scales_but_does_not_roll_out() {
+fn paused_deployment_scales_but_does_not_roll_out() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -173,7 +173,7 @@ fn a_paused_deployment_scales_but_does_not_roll_out() {
 }
 
 #[test]
-fn a_stalled_rollout_reports_progress_deadline_exceeded_once() {
+fn stalled_rollout_reports_its_deadline_once() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -211,7 +211,7 @@ fn min_ready_seconds_delay_availability() {
 }
 
 #[test]
-fn a_recreate_deployment_is_available_only_when_all_replicas_are() {
+fn recreate_is_available_only_with_all_replicas() {
     let mut fixture = Fixture::new(&["a"]);
     let mut body = deployment("web", 2);
     body["spec"]["strategy"] = json!({"type": "Recreate"});
@@ -241,7 +241,7 @@ fn sizes(fixture: &Fixture) -> Vec<i64> {
 }
 
 #[test]
-fn a_paused_partial_rollout_is_scaled_proportionally() {
+fn paused_partial_rollout_is_scaled_proportionally() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     let mut body = deployment("web", 10);
     body["spec"]["strategy"] =
@@ -265,7 +265,7 @@ fn a_paused_partial_rollout_is_scaled_proportionally() {
 }
 
 #[test]
-fn a_change_cause_set_later_is_copied_to_the_replica_set() {
+fn late_change_cause_is_copied_to_the_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
     fixture.converge();
@@ -277,7 +277,7 @@ fn a_change_cause_set_later_is_copied_to_the_replica_set() {
 }
 
 #[test]
-fn a_briefly_ready_pod_does_not_advance_the_rollout() {
+fn briefly_ready_pod_does_not_advance_the_rollout() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("Deployment", deployment("web", 4));
     fixture.converge();
@@ -352,7 +352,7 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
 }
 
 #[test]
-fn a_stuck_rollout_is_scaled_proportionally() {
+fn stuck_rollout_is_scaled_proportionally() {
     let mut fixture = rolling(10, 3, 2);
     set_image(&mut fixture, "broken:1");
     fixture.settle();
@@ -488,7 +488,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
 }
 
 #[test]
-fn the_progress_deadline_counts_from_the_correction_of_a_wrong_clock() {
+fn progress_deadline_restarts_after_a_clock_fix() {
     for days in [DAYS_TO_1970, 400] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.offset_clock(days);
@@ -508,7 +508,7 @@ fn the_progress_deadline_counts_from_the_correction_of_a_wrong_clock() {
 }
 
 #[test]
-fn a_pod_that_became_ready_in_the_future_is_available() {
+fn pod_that_became_ready_in_the_future_is_available() {
     let mut fixture = Fixture::new(&["a"]);
     let mut body = deployment("web", 1);
     body["spec"]["minReadySeconds"] = json!(10);

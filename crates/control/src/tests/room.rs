@@ -77,7 +77,7 @@ fn moved(plan: &RebalancePlan) -> Vec<String> {
 }
 
 #[test]
-fn a_single_replica_moves_to_the_returned_node_without_the_usual_wait() {
+fn single_replica_moves_without_the_usual_wait() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
     run(&mut fixture, 60);
     assert_eq!(database_node(&fixture), "", "automatic rebalancing is off");
@@ -93,7 +93,7 @@ fn a_single_replica_moves_to_the_returned_node_without_the_usual_wait() {
 }
 
 #[test]
-fn a_request_moves_only_the_pods_that_are_in_the_way_as_planned() {
+fn request_moves_only_the_planned_blocking_pods() {
     let deployments =
         [important("large", 1, "2"), important("medium", 1, "1500m"), important("small", 1, "100m")];
     let mut fixture = after_preemption(deployments);
@@ -110,7 +110,7 @@ fn a_request_moves_only_the_pods_that_are_in_the_way_as_planned() {
 }
 
 #[test]
-fn a_pod_that_is_stranded_long_after_the_last_node_has_settled_also_gets_room() {
+fn pod_stranded_later_also_gets_capacity() {
     let mut fixture = database();
     fixture.add_node("b", json!({}));
     enable(&mut fixture, 300);
@@ -146,7 +146,7 @@ fn nothing_moves_unless_the_stranded_pod_then_fits() {
 }
 
 #[test]
-fn a_move_whose_new_pod_crashes_is_not_repeated() {
+fn move_whose_new_pod_crashes_is_not_repeated() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
     enable(&mut fixture, 300);
     fixture.advance(21);

@@ -78,7 +78,7 @@ fn many_pods_of_a_job_are_stopped_in_steps() {
 }
 
 #[test]
-fn a_large_namespace_is_emptied_in_steps() {
+fn large_namespace_is_emptied_in_steps() {
     let mut fixture = Fixture::new(&["a", "b"]);
     large_deployment(&mut fixture, 120);
     fixture.change("Namespace", "default", |namespace| {
@@ -92,7 +92,7 @@ fn a_large_namespace_is_emptied_in_steps() {
 }
 
 #[test]
-fn a_deployment_with_many_large_replica_sets_is_written_in_steps() {
+fn large_replica_sets_are_written_in_steps() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Deployment", deployment("web", 40));
 
@@ -143,7 +143,7 @@ fn large_deployments_do_not_starve_a_small_one() {
 }
 
 #[test]
-fn the_replica_set_of_a_deleted_deployment_creates_no_more_pods() {
+fn deleted_deployment_creates_no_more_pods() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Deployment", oversized_deployment("a"));
     rounds(&mut fixture, 3);
@@ -159,7 +159,7 @@ fn the_replica_set_of_a_deleted_deployment_creates_no_more_pods() {
 }
 
 #[test]
-fn a_job_reports_reaching_the_unscheduled_pod_limit() {
+fn job_reports_reaching_the_unscheduled_pod_limit() {
     let mut fixture = Fixture::new(&["a"]);
     let spec = json!({"containers": [{"name": "c", "image": "nginx:1"}], "restartPolicy": "Never", "nodeSelector": {"disk": "none"}});
     let job = json!({"parallelism": MAX_UNSCHEDULED + 100, "completions": MAX_UNSCHEDULED + 100, "template": {"metadata": {}, "spec": spec}});

@@ -86,7 +86,7 @@ fn assert_not_fenced(case: &mut Case) {
 }
 
 #[test]
-fn the_user_of_a_read_write_once_pod_claim_is_fenced() {
+fn read_write_once_pod_claim_fences_its_user() {
     let mut case = running(with_share("ReadWriteOncePod", 6), "Deployment", claiming(deployment("app", 1)));
 
     assert_fenced(&mut case);
@@ -94,7 +94,7 @@ fn the_user_of_a_read_write_once_pod_claim_is_fenced() {
 }
 
 #[test]
-fn recreate_is_fenced_only_with_one_replica_that_writes_to_a_shared_volume() {
+fn recreate_fences_only_a_single_shared_writer() {
     let start = |workload| running(with_share("ReadWriteOnce", 6), "Deployment", workload);
     let mut reader = claiming(recreating(1));
     reader["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
@@ -108,7 +108,7 @@ fn recreate_is_fenced_only_with_one_replica_that_writes_to_a_shared_volume() {
 }
 
 #[test]
-fn a_local_volume_pins_its_single_writer_without_fencing_it() {
+fn local_volume_pins_its_writer_without_fencing() {
     let mut fixture = Fixture::new(&NODES);
     let spec = json!({"accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "1Gi"}}});
     fixture.create("PersistentVolumeClaim", json!({"metadata": {"name": "data"}, "spec": spec}));
@@ -120,14 +120,14 @@ fn a_local_volume_pins_its_single_writer_without_fencing_it() {
 }
 
 #[test]
-fn a_cron_job_that_forbids_concurrent_runs_is_fenced_even_in_its_last_attempt() {
+fn forbid_policy_fences_even_the_last_attempt() {
     assert_fenced(&mut cron_run("Forbid", 3));
     assert_fenced(&mut cron_run("Forbid", 0));
     assert_not_fenced(&mut cron_run("Allow", 3));
 }
 
 #[test]
-fn an_annotation_turns_fencing_on_for_any_pod() {
+fn annotation_turns_fencing_on_for_any_pod() {
     let mut workload = deployment("app", 1);
     workload["spec"]["template"]["metadata"]["annotations"] = json!({api::FENCING: "true"});
 
@@ -135,7 +135,7 @@ fn an_annotation_turns_fencing_on_for_any_pod() {
 }
 
 #[test]
-fn an_annotation_on_the_deployment_turns_fencing_off_until_it_is_removed() {
+fn deployment_annotation_turns_fencing_off() {
     let mut case = running(with_share("ReadWriteOncePod", 6), "Deployment", claiming(deployment("app", 1)));
 
     case.fixture.change("Deployment", "app", |app| app.set_annotation(api::FENCING, "false"));
@@ -148,7 +148,7 @@ fn an_annotation_on_the_deployment_turns_fencing_off_until_it_is_removed() {
 }
 
 #[test]
-fn an_annotation_on_the_cron_job_releases_a_pod_that_waits_for_a_disarmed_node() {
+fn cron_job_annotation_releases_a_waiting_pod() {
     let mut case = cron_run("Forbid", 3);
     case.publish_record(false);
     case.set_health(Health::Dead);
@@ -159,7 +159,7 @@ fn an_annotation_on_the_cron_job_releases_a_pod_that_waits_for_a_disarmed_node()
 }
 
 #[test]
-fn a_deleted_fenced_pod_is_replaced_only_once_it_has_stopped() {
+fn deleted_fenced_pod_is_replaced_once_stopped() {
     let single = running(with_share("ReadWriteOnce", 6), "Deployment", claiming(recreating(1)));
 
     for mut case in [single, cron_run("Forbid", 3)] {
@@ -173,7 +173,7 @@ fn a_deleted_fenced_pod_is_replaced_only_once_it_has_stopped() {
 }
 
 #[test]
-fn an_orphaned_pod_stays_fenced_until_a_new_owner_replaces_it() {
+fn orphaned_pod_stays_fenced_until_replaced() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
     case.fixture.delete("StatefulSet", "db", Some("orphan"));
     case.publish_record(true);
@@ -187,7 +187,7 @@ fn an_orphaned_pod_stays_fenced_until_a_new_owner_replaces_it() {
 }
 
 #[test]
-fn the_deletion_of_an_orphaned_pod_waits_for_its_lease() {
+fn deletion_of_an_orphaned_pod_waits_for_its_lease() {
     for (kind, workload) in [("StatefulSet", stateful_set("app", 1)), ("Job", job("app", 3))] {
         let mut case = Case::new(kind, workload, true);
         case.set_health(Health::Dead);
@@ -200,7 +200,7 @@ fn the_deletion_of_an_orphaned_pod_waits_for_its_lease() {
 }
 
 #[test]
-fn the_pods_of_an_orphaned_job_or_replica_set_stay_fenced() {
+fn pods_of_orphaned_owners_stay_fenced() {
     let mut run = cron_run("Forbid", 3);
     let name = run.fixture.list("Job")[0].name().to_string();
     run.fixture.change("Job", &name, |job| job.set_annotation(FAILOVER_DELAY, "false"));
@@ -217,7 +217,7 @@ fn the_pods_of_an_orphaned_job_or_replica_set_stay_fenced() {
 }
 
 #[test]
-fn a_pod_that_nothing_replaces_is_never_frozen_and_keeps_its_claim() {
+fn bare_pod_is_never_frozen_and_keeps_its_claim() {
     let spec = claiming(deployment("app", 1))["spec"]["template"]["spec"].take();
     let pod = json!({"metadata": {"name": "bare"}, "spec": spec});
     let mut case = running(with_share("ReadWriteOncePod", 6), "Pod", pod);
@@ -232,7 +232,7 @@ fn a_pod_that_nothing_replaces_is_never_frozen_and_keeps_its_claim() {
 }
 
 #[test]
-fn a_running_pod_gets_its_lease_when_the_cluster_version_rises() {
+fn running_pod_gets_a_lease_after_an_upgrade() {
     let old_cluster =
         || running(with_share("ReadWriteOncePod", 5), "Deployment", claiming(deployment("app", 1)));
     let upgrade = |case: &mut Case| {

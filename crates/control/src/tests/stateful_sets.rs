@@ -99,7 +99,7 @@ fn pods_are_created_in_order_with_stable_dns_names() {
 }
 
 #[test]
-fn parallel_pods_are_created_together_from_the_start_ordinal() {
+fn parallel_pods_start_together_at_the_start_ordinal() {
     let mut fixture = Fixture::new(&["a"]);
     fixture
         .create("StatefulSet", set(3, json!({"podManagementPolicy": "Parallel", "ordinals": {"start": 5}})));
@@ -111,7 +111,7 @@ fn parallel_pods_are_created_together_from_the_start_ordinal() {
 }
 
 #[test]
-fn a_rolling_update_replaces_pods_one_by_one_from_the_highest_ordinal() {
+fn rolling_update_starts_at_the_highest_ordinal() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
@@ -140,7 +140,7 @@ fn a_rolling_update_replaces_pods_one_by_one_from_the_highest_ordinal() {
 }
 
 #[test]
-fn a_failed_update_recovers_after_a_rollback() {
+fn failed_update_recovers_after_a_rollback() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
@@ -159,7 +159,7 @@ fn a_failed_update_recovers_after_a_rollback() {
 }
 
 #[test]
-fn pods_below_the_partition_keep_their_revision_when_recreated() {
+fn pods_below_the_partition_keep_their_revision() {
     let mut fixture = Fixture::new(&["a"]);
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
     fixture.create("StatefulSet", set(3, json!({"updateStrategy": strategy})));
@@ -209,7 +209,7 @@ fn min_ready_seconds_delay_the_next_pod() {
 }
 
 #[test]
-fn claims_are_created_with_the_pod_and_reused_by_its_replacement() {
+fn claims_are_reused_by_a_replacement_pod() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"volumeClaimTemplates": claims()})));
     assert_eq!(fixture.settle(), 1);
@@ -262,7 +262,7 @@ fn claims_are_deleted_according_to_the_retention_policy() {
 }
 
 #[test]
-fn a_pod_waits_for_a_terminating_claim() {
+fn pod_waits_for_a_terminating_claim() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"volumeClaimTemplates": claims()})));
     fixture.converge();
@@ -281,7 +281,7 @@ fn a_pod_waits_for_a_terminating_claim() {
 }
 
 #[test]
-fn a_pod_on_a_dead_node_is_deleted_before_it_is_recreated() {
+fn lost_pod_is_deleted_before_it_is_recreated() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
@@ -305,7 +305,7 @@ fn a_pod_on_a_dead_node_is_deleted_before_it_is_recreated() {
 }
 
 #[test]
-fn a_failed_pod_is_recreated_even_if_its_node_is_dead() {
+fn failed_pod_is_recreated_even_if_its_node_is_dead() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(1, json!({})));
     fixture.converge();
@@ -324,7 +324,7 @@ fn a_failed_pod_is_recreated_even_if_its_node_is_dead() {
 }
 
 #[test]
-fn a_recreated_set_adopts_its_pods_and_revisions() {
+fn recreated_set_adopts_its_pods_and_revisions() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
@@ -341,7 +341,7 @@ fn a_recreated_set_adopts_its_pods_and_revisions() {
 }
 
 #[test]
-fn a_pod_name_conflict_is_reported_and_retried() {
+fn pod_name_conflict_is_reported_and_retried() {
     let mut fixture = Fixture::new(&["a"]);
     let other =
         json!({"metadata": {"name": "web-0"}, "spec": {"containers": [{"name": "c", "image": "nginx:9"}]}});
@@ -357,7 +357,7 @@ fn a_pod_name_conflict_is_reported_and_retried() {
 }
 
 #[test]
-fn revisions_beyond_the_history_limit_are_pruned_unless_in_use() {
+fn old_revisions_are_pruned_unless_in_use() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"revisionHistoryLimit": 1})));
 
@@ -378,7 +378,7 @@ fn revisions_beyond_the_history_limit_are_pruned_unless_in_use() {
 }
 
 #[test]
-fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
+fn ordered_scale_down_waits_for_ready_pods() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
@@ -408,7 +408,7 @@ fn set_started(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn an_update_waits_for_a_busy_pod_and_then_keeps_its_order() {
+fn update_waits_for_a_busy_pod_and_keeps_order() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
@@ -427,7 +427,7 @@ fn an_update_waits_for_a_busy_pod_and_then_keeps_its_order() {
 }
 
 #[test]
-fn an_update_repairs_a_first_revision_that_never_worked() {
+fn update_repairs_a_first_revision_that_never_worked() {
     for crashes in [false, true] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.create("StatefulSet", set(2, json!({})));

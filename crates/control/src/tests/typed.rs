@@ -50,7 +50,7 @@ fn unknown_fields_survive_the_writes_of_controllers() {
 }
 
 #[test]
-fn a_custom_kind_is_not_mistaken_for_the_built_in_kind_of_the_same_name() {
+fn custom_kind_differs_from_a_built_in_namesake() {
     static CUSTOM: Kind = Kind { group: "serving.example.com", ..*Service::KIND };
 
     for (kind, is_core) in [(Service::KIND, true), (&CUSTOM, false)] {

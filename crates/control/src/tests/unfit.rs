@@ -50,7 +50,7 @@ fn explanation(fixture: &Fixture, pod: &Object) -> Option<String> {
 }
 
 #[test]
-fn an_unfit_node_loses_its_address_and_gets_no_pods() {
+fn unfit_node_loses_its_address_and_gets_no_pods() {
     for cause in Cause::ALL {
         let mut fixture = serving(3, json!({"type": "LoadBalancer"}));
         let unfit = holder(&fixture);
@@ -67,7 +67,7 @@ fn an_unfit_node_loses_its_address_and_gets_no_pods() {
 }
 
 #[test]
-fn an_unfit_node_keeps_an_address_that_only_it_can_serve() {
+fn unfit_node_keeps_an_address_that_only_it_can_serve() {
     let mut fixture = serving(1, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
     let unfit = holder(&fixture);
 
@@ -76,7 +76,7 @@ fn an_unfit_node_keeps_an_address_that_only_it_can_serve() {
 }
 
 #[test]
-fn endpoints_on_unfit_nodes_are_ready_only_if_there_are_no_others() {
+fn endpoints_on_unfit_nodes_are_a_last_resort() {
     let mut fixture = serving(3, json!({}));
     set_verdict(&mut fixture, "a", Some(Cause::StoreStalled));
     set_verdict(&mut fixture, "b", Some(Cause::NetworkBlocked));
@@ -106,7 +106,7 @@ fn endpoints_stay_ready_for_clients_that_have_no_other() {
 }
 
 #[test]
-fn an_unfit_node_is_no_endpoint_of_the_api() {
+fn unfit_node_is_not_an_api_endpoint() {
     for cause in Cause::ALL {
         let mut fixture = Fixture::new(&["a", "b"]);
         for name in ["a", "b"] {
@@ -124,7 +124,7 @@ fn an_unfit_node_is_no_endpoint_of_the_api() {
 }
 
 #[test]
-fn a_stale_nodes_waiting_pods_are_replaced_at_once_and_its_running_pods_after_five_minutes() {
+fn stale_node_loses_pending_then_running_pods() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -164,7 +164,7 @@ fn fenced(is_armed: bool) -> (Fixture, Object, String) {
 }
 
 #[test]
-fn a_fenced_pod_on_a_stale_node_is_replaced_after_its_lease_which_nobody_renews() {
+fn fenced_pod_leaves_a_stale_node_after_its_lease() {
     let (mut fixture, pod, node) = fenced(true);
     set_verdict(&mut fixture, &node, Some(Cause::StoreFull));
     assert_eq!(fencing::confirmed_record(&fixture.view(), &node), Record::default());
@@ -177,7 +177,7 @@ fn a_fenced_pod_on_a_stale_node_is_replaced_after_its_lease_which_nobody_renews(
 }
 
 #[test]
-fn a_fenced_pod_without_a_lease_waits_for_its_stale_node_and_says_so() {
+fn pod_without_a_lease_waits_for_its_stale_node() {
     let (mut fixture, pod, node) = fenced(false);
     set_verdict(&mut fixture, &node, Some(Cause::StoreStalled));
     fixture.advance(3_600);
@@ -190,7 +190,7 @@ fn a_fenced_pod_without_a_lease_waits_for_its_stale_node_and_says_so() {
 }
 
 #[test]
-fn a_node_with_an_unfit_network_keeps_its_leases() {
+fn node_with_an_unfit_network_keeps_its_leases() {
     let (mut fixture, pod, node) = fenced(true);
     set_verdict(&mut fixture, &node, Some(Cause::NetworkBlocked));
     fixture.advance(3_600);

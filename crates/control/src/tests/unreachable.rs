@@ -94,7 +94,7 @@ impl Case {
 }
 
 #[test]
-fn a_fenced_pod_is_replaced_once_its_lease_has_expired() {
+fn fenced_pod_is_replaced_once_its_lease_has_expired() {
     for health in [Health::Dead, Health::AgentDown] {
         for (kind, workload) in [("StatefulSet", stateful_set("db", 1)), ("Job", job("work", 3))] {
             let mut case = Case::new(kind, workload, true);
@@ -106,7 +106,7 @@ fn a_fenced_pod_is_replaced_once_its_lease_has_expired() {
 }
 
 #[test]
-fn the_lease_wait_restarts_after_a_leader_change_or_a_brief_recovery() {
+fn lease_wait_restarts_on_new_leader_or_recovery() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
     case.set_health(Health::Dead);
     assert!(case.stays_for(12));
@@ -120,7 +120,7 @@ fn the_lease_wait_restarts_after_a_leader_change_or_a_brief_recovery() {
 }
 
 #[test]
-fn a_replacement_is_rejected_if_the_node_recovers_before_the_commit() {
+fn node_recovery_rejects_a_planned_replacement() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
     case.set_health(Health::Dead);
     assert!(case.stays_for(12));
@@ -133,7 +133,7 @@ fn a_replacement_is_rejected_if_the_node_recovers_before_the_commit() {
 }
 
 #[test]
-fn scaling_down_and_removing_the_node_also_wait_for_the_lease() {
+fn scale_down_and_node_removal_wait_for_the_lease() {
     let mut set = stateful_set("db", 1);
     set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(0);
     let mut case = Case::new("StatefulSet", set.clone(), true);
@@ -147,7 +147,7 @@ fn scaling_down_and_removing_the_node_also_wait_for_the_lease() {
 }
 
 #[test]
-fn a_pod_of_a_disarmed_node_waits_for_an_operator() {
+fn pod_of_a_disarmed_node_waits_for_an_operator() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), false);
     case.set_health(Health::Dead);
     assert!(case.stays_for(10_000));
@@ -163,7 +163,7 @@ fn a_pod_of_a_disarmed_node_waits_for_an_operator() {
 }
 
 #[test]
-fn an_annotation_on_the_pod_or_its_owner_restores_immediate_replacement() {
+fn fencing_opt_out_restores_immediate_replacement() {
     for pointer in ["/metadata", "/spec/template/metadata"] {
         let mut set = stateful_set("db", 1);
         set.pointer_mut(pointer).unwrap()["annotations"] = json!({api::FENCING: "false"});
@@ -176,7 +176,7 @@ fn an_annotation_on_the_pod_or_its_owner_restores_immediate_replacement() {
 }
 
 #[test]
-fn a_toleration_delays_the_replacement_of_any_pod() {
+fn toleration_delays_the_replacement_of_any_pod() {
     let mut case = Case::new("StatefulSet", tolerating(stateful_set("db", 1), json!(100)), true);
     assert_eq!(case.lease(), Some(110));
     case.set_health(Health::Dead);
@@ -195,7 +195,7 @@ fn a_toleration_delays_the_replacement_of_any_pod() {
 }
 
 #[test]
-fn a_pod_that_tolerates_every_taint_still_fails_over_immediately() {
+fn wildcard_toleration_does_not_delay_failover() {
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
     let mut case = Case::new("Deployment", web, true);
@@ -204,7 +204,7 @@ fn a_pod_that_tolerates_every_taint_still_fails_over_immediately() {
 }
 
 #[test]
-fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
+fn pinned_pod_is_neither_frozen_nor_replaced() {
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
     let pins = [
         ("/spec", "volumeClaimTemplates", json!([claim])),
@@ -233,7 +233,7 @@ fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
 }
 
 #[test]
-fn a_pinned_pod_is_replaced_once_another_node_matches() {
+fn pinned_pod_is_replaced_once_another_node_matches() {
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "b"});
 
@@ -246,7 +246,7 @@ fn a_pinned_pod_is_replaced_once_another_node_matches() {
 }
 
 #[test]
-fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_failed() {
+fn last_job_attempt_outlives_a_short_partition() {
     let mut case = Case::new("Job", job("once", 0), true);
     assert_eq!(case.lease(), None);
 
@@ -257,7 +257,7 @@ fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_faile
 }
 
 #[test]
-fn pods_that_would_together_fail_their_job_outlive_a_short_partition() {
+fn last_attempts_on_one_node_are_counted_together() {
     let mut work = job("work", 1);
     work["spec"]["podReplacementPolicy"] = json!("TerminatingOrFailed");
     work["spec"]["parallelism"] = json!(6);
@@ -270,7 +270,7 @@ fn pods_that_would_together_fail_their_job_outlive_a_short_partition() {
 }
 
 #[test]
-fn deleting_the_node_object_of_a_member_does_not_bypass_fencing() {
+fn node_deletion_does_not_bypass_fencing() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), false);
     let node = case.node.clone();
     case.fixture.set_member(&node, true);

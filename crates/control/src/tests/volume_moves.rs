@@ -56,7 +56,7 @@ fn enter(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {
 }
 
 #[test]
-fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
+fn volumes_of_one_pod_move_together() {
     let mut fixture = fixture();
     let record = plan(&fixture, None, None).unwrap();
     assert_eq!((&*record.from, &*record.to), ("a", "b"));
@@ -71,7 +71,7 @@ fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
 }
 
 #[test]
-fn a_move_that_cannot_succeed_is_refused_with_the_reason() {
+fn impossible_move_is_refused_with_a_reason() {
     let mut fixture = fixture();
     let refused = |fixture: &Fixture, node, expected: &str| {
         let error = plan(fixture, node, None).unwrap_err();
@@ -99,7 +99,7 @@ fn a_move_that_cannot_succeed_is_refused_with_the_reason() {
 }
 
 #[test]
-fn other_data_can_replace_a_volume_on_its_own_node() {
+fn restore_can_replace_a_volume_in_place() {
     let fixture = fixture();
     let record = plan(&fixture, None, Some(json!(1))).unwrap();
     assert_eq!((&*record.to, record.volumes.len(), record.abandons_source), ("a", 1, false));
@@ -108,7 +108,7 @@ fn other_data_can_replace_a_volume_on_its_own_node() {
 }
 
 #[test]
-fn a_replacement_waits_for_the_end_of_the_move_and_starts_where_the_data_is() {
+fn replacement_pod_waits_for_the_move_to_end() {
     for (end, node) in [(MovePhase::Moved, "b"), (MovePhase::Failed, "a")] {
         let mut fixture = fixture();
         let record = plan(&fixture, Some("b"), None).unwrap();
@@ -147,7 +147,7 @@ fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
 }
 
 #[test]
-fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
+fn each_phase_has_one_acting_node() {
     use Action::{Fill, Finish, Remove, StopUsers, Wait};
 
     for (phase, expected) in [
@@ -165,7 +165,7 @@ fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
 }
 
 #[test]
-fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stopped() {
+fn move_fails_when_its_node_stays_unreachable() {
     let fails = |record: &VolumeMove, source_absent_ms, target_absent_ms| {
         let facts = Facts { source_absent_ms, target_absent_ms, ..Facts::default() };
         actions(record, facts).iter().all(|action| matches!(action, Action::Fail(_)))
@@ -194,7 +194,7 @@ fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stoppe
 }
 
 #[test]
-fn a_move_from_before_a_recovery_ends_without_removing_either_directory() {
+fn move_ends_after_recovery_and_keeps_both_copies() {
     for action in actions(&record(MovePhase::Finishing), Facts { epoch: 1, ..Facts::default() }) {
         assert!(
             matches!(action, Action::Close(record) if record.is_closed && record.phase == MovePhase::Failed)

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fixture::{Fixture, compares_all};
 
 #[test]
-fn a_deployment_creates_and_schedules_its_pods_in_one_transaction() {
+fn deployment_schedules_pods_in_one_transaction() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.deployment("web", 3);
     let batches = fixture.plan();
@@ -21,7 +21,7 @@ fn a_deployment_creates_and_schedules_its_pods_in_one_transaction() {
 }
 
 #[test]
-fn created_pods_have_the_metadata_and_defaults_of_the_api_server() {
+fn created_pods_have_api_server_defaults() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
     fixture.settle();
@@ -77,7 +77,7 @@ fn unready_pods_are_deleted_first() {
 }
 
 #[test]
-fn a_deleted_pod_is_replaced() {
+fn deleted_pod_is_replaced() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -89,7 +89,7 @@ fn a_deleted_pod_is_replaced() {
 }
 
 #[test]
-fn an_orphan_that_matches_is_adopted() {
+fn orphan_that_matches_is_adopted() {
     let mut fixture = Fixture::new(&["a"]);
     let web = fixture.deployment("web", 2);
     fixture.settle();
@@ -102,7 +102,7 @@ fn an_orphan_that_matches_is_adopted() {
 }
 
 #[test]
-fn a_converged_cluster_plans_nothing() {
+fn converged_cluster_plans_nothing() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.deployment("web", 5);
     fixture.create(
@@ -124,7 +124,7 @@ fn a_converged_cluster_plans_nothing() {
 }
 
 #[test]
-fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
+fn status_has_the_fields_that_kubectl_reads() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.settle();
@@ -174,7 +174,7 @@ fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
 }
 
 #[test]
-fn a_relabeled_pod_is_released_and_replaced() {
+fn relabeled_pod_is_released_and_replaced() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();

@@ -115,7 +115,7 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
 }
 
 /// A claim and its volume.
-fn bound(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), String> {
+fn bound_claim(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), String> {
     let claim = view.object(PersistentVolumeClaim::KIND, namespace, name);
     let claim =
         claim.ok_or_else(|| format!("no such volume: {name}; list volumes with 'skein volume ls'"))?;
@@ -156,7 +156,7 @@ fn check_movable(claim: &Object, volume: &Object, from: &str) -> Result<(), Stri
 /// The requested claims, and those on the same node that are mounted together with them.
 fn group(view: &View, request: &MoveRequest, from: &str) -> BTreeSet<String> {
     let is_here = |name: &String| {
-        bound(view, &request.namespace, name)
+        bound_claim(view, &request.namespace, name)
             .is_ok_and(|(_, volume)| directory::volume_node(&volume) == Some(from))
     };
     let mut group: BTreeSet<String> = request.claims.iter().cloned().collect();
@@ -177,7 +177,7 @@ pub fn plan(
     mut record: VolumeMove,
 ) -> Result<VolumeMove, String> {
     let first = request.claims.first().ok_or("name the volume to move")?;
-    let (claim, volume) = bound(view, &request.namespace, first)?;
+    let (claim, volume) = bound_claim(view, &request.namespace, first)?;
     record.from = directory::volume_node(&volume).unwrap_or_default().into();
     check_movable(&claim, &volume, &record.from)?;
 
@@ -217,7 +217,7 @@ pub fn plan(
     };
     let mut claims = Vec::new();
     for name in names {
-        let (claim, volume) = bound(view, &request.namespace, &name)?;
+        let (claim, volume) = bound_claim(view, &request.namespace, &name)?;
         check_movable(&claim, &volume, &record.from)?;
 
         if record.origin.is_some() && !request.claims.contains(&name) {

@@ -2,14 +2,14 @@
 //! whole cluster.
 //!
 //! [`settling`] decides which nodes may receive pods, [`eligibility`] which Deployments may move, [`choice`]
-//! picks the next move, and [`moving`] carries it out. Moves that free [`room`] for a pending pod come first. A move
+//! picks the next move, and [`moving`] carries it out. Moves that free [`capacity`] for a pending pod come first. A move
 //! is recorded in its new pod, so a new leader continues it. Everything else is kept in memory, and a new leader
 //! waits the full time again.
 
+mod capacity;
 mod choice;
 mod eligibility;
 pub(crate) mod moving;
-mod room;
 mod settling;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,7 +184,7 @@ impl Rebalancer {
         delay_ms: u64,
     ) -> Option<Choice<'a>> {
         let now = cx.now.millis;
-        let stranded = room::stranded(cx);
+        let stranded = capacity::stranded(cx);
         if stranded.is_empty() {
             self.next_search = None;
             self.reserved.clear();
@@ -205,7 +205,7 @@ impl Rebalancer {
             self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
         let (movable, _) = self.classify(cx, Purpose::Room);
-        let found = room::search(cx, &stranded, &movable, receivers);
+        let found = capacity::search(cx, &stranded, &movable, receivers);
 
         self.reserved = found.reserved;
         if found.next_move.is_some() {
@@ -258,7 +258,7 @@ fn all_targets(cx: &Context<'_>) -> Vec<String> {
 pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let mut control = Control::new(view, 0, "", network);
     let mut plan = RebalancePlan::default();
-    room::plan(&mut control, view, now, &mut plan);
+    capacity::plan(&mut control, view, now, &mut plan);
 
     let (sets, mut balance) = {
         let cx = control.context(view, now);

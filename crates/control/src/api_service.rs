@@ -48,9 +48,10 @@ pub fn setting(view: &View) -> Setting {
 pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let desired = endpoints_by_port(cx, view);
-    let Some((&port, _)) = desired.first_key_value().filter(|_| cx.is_namespace_active(NAMESPACE)) else {
+    let Some((&port, _)) = desired.first_key_value() else { return step };
+    if !cx.is_namespace_active(NAMESPACE) {
         return step;
-    };
+    }
 
     let address = cx.network.api_address().to_string();
     match cx.cached(key) {
@@ -70,10 +71,10 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
 pub(crate) fn is_stable(cx: &Context<'_>, key: &ObjectKey) -> bool {
     *key == stable_key()
         && (setting(cx.view).address.is_some()
-            || cx.cached(key).is_some_and(|found| is_own(cx, &found.object)))
+            || cx.cached(key).is_some_and(|cached| has_reserved_ip(cx, &cached.object)))
 }
 
-fn is_own(cx: &Context<'_>, service: &Object) -> bool {
+fn has_reserved_ip(cx: &Context<'_>, service: &Object) -> bool {
     Service::of(service).spec().cluster_ip().parse() == Ok(cx.network.stable_api_address())
 }
 
@@ -92,7 +93,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut desired =
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
-        Some(cached) if address.is_none() || !is_own(cx, &cached.object) => {
+        Some(cached) if address.is_none() || !has_reserved_ip(cx, &cached.object) => {
             removal::finish(key, cached, &mut step)
         }
         Some(cached) => {

@@ -2,14 +2,14 @@
 //! whole cluster.
 //!
 //! [`settling`] decides which nodes may receive pods, [`eligibility`] which Deployments may move, [`choice`]
-//! picks the next move, and [`moving`] carries it out. Moves that make [`room`] for a pending pod come first. A move
+//! picks the next move, and [`moving`] carries it out. Moves that free [`capacity`] for a pending pod come first. A move
 //! is recorded in its new pod, so a new leader continues it. Everything else is kept in memory, and a new leader
 //! waits the full time again.
 
+mod capacity;
 mod choice;
 mod eligibility;
 pub(crate) mod moving;
-mod room;
 mod settling;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,9 +41,9 @@ pub const DEFAULT: RebalancingSetting = RebalancingSetting { enabled: true, afte
 const MOVE_INTERVAL_MS: u64 = 1_000;
 /// Milliseconds between checks of Deployments that cannot move yet.
 const RETRY_MS: u64 = 30_000;
-/// Milliseconds between searches for room for stranded pods. A node must also be healthy for this long to receive pods
+/// Milliseconds between searches for capacity for stranded pods. A node must also be healthy for this long to receive pods
 /// for that purpose. It is short, because a workload is down in the meantime.
-const ROOM_INTERVAL_MS: u64 = 10_000;
+const CAPACITY_SEARCH_INTERVAL_MS: u64 = 10_000;
 /// How often a ReplicaSet's new pod may disappear before the set is left alone.
 const MAX_ATTEMPTS: u32 = 5;
 
@@ -63,9 +63,9 @@ pub(crate) struct Rebalancer {
     not_before: u64,
     /// The move that was in progress at the last reconciliation.
     watched: Option<Watched>,
-    /// When to search for room again. Set while pods are stranded.
+    /// When to search for capacity again. Set while pods are stranded.
     next_search: Option<u64>,
-    /// The nodes on which the last search found room being freed.
+    /// The nodes on which the last search found capacity being freed.
     reserved: Vec<String>,
 }
 
@@ -117,8 +117,12 @@ impl Rebalancer {
         match current.advance(cx, step) {
             Progress::Waiting => self.watched = Some(current.watch()),
             Progress::Released => {}
-            Progress::Finished => drop(self.attempts.remove(set)),
-            Progress::Failed => drop(self.attempts.insert(set.into(), MAX_ATTEMPTS)),
+            Progress::Finished => {
+                self.attempts.remove(set);
+            }
+            Progress::Failed => {
+                self.attempts.insert(set.into(), MAX_ATTEMPTS);
+            }
         }
 
         self.pause(cx, MOVE_INTERVAL_MS)
@@ -133,7 +137,7 @@ impl Rebalancer {
             self.next_search = None;
             return None;
         }
-        if let Some(choice) = self.search_room(cx, is_requested, delay_ms) {
+        if let Some(choice) = self.search_capacity(cx, is_requested, delay_ms) {
             return self.begin(cx, &choice, step);
         }
 
@@ -144,7 +148,7 @@ impl Rebalancer {
 
         let mut is_deferred = cx.eviction_paused || receivers.len() < targets.len();
         if !receivers.is_empty() && !cx.eviction_paused {
-            let (movable, skipped) = self.survey(cx, Purpose::Balance);
+            let (movable, skipped) = self.classify(cx, Purpose::Balance);
             let balance = Balance::read(cx, &receivers);
 
             let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
@@ -155,6 +159,7 @@ impl Rebalancer {
             is_deferred |=
                 skipped.iter().any(|skip| skip.reason.is_temporary() && balance.is_uneven(cx, skip.set));
         }
+
         if is_requested {
             step.raw_deletes.push(REQUEST.into());
             return self.pause(cx, MOVE_INTERVAL_MS);
@@ -163,22 +168,23 @@ impl Rebalancer {
             return self.pause(cx, RETRY_MS.min(delay_ms).max(MOVE_INTERVAL_MS));
         }
 
-        // A failed move must not be repeated by every search for room.
+        // A failed move must not be repeated by every search for capacity.
         if !targets.is_empty() || self.next_search.is_none() {
             self.attempts.clear();
         }
+
         self.settling.next_settled(delay_ms).into_iter().chain(self.next_search).min()
     }
 
-    /// The next move that makes room for a stranded pod.
-    fn search_room<'a>(
+    /// The next move that frees capacity for a stranded pod.
+    fn search_capacity<'a>(
         &mut self,
         cx: &'a Context<'a>,
         is_requested: bool,
         delay_ms: u64,
     ) -> Option<Choice<'a>> {
         let now = cx.now.millis;
-        let stranded = room::stranded(cx);
+        let stranded = capacity::stranded(cx);
         if stranded.is_empty() {
             self.next_search = None;
             self.reserved.clear();
@@ -188,7 +194,7 @@ impl Rebalancer {
             return None;
         }
 
-        self.next_search = Some(now + ROOM_INTERVAL_MS);
+        self.next_search = Some(now + CAPACITY_SEARCH_INTERVAL_MS);
         if cx.eviction_paused {
             return None;
         }
@@ -196,20 +202,20 @@ impl Rebalancer {
         let receivers = if is_requested {
             all_targets(cx)
         } else {
-            self.settling.settled(now, delay_ms.min(ROOM_INTERVAL_MS))
+            self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
-        let (movable, _) = self.survey(cx, Purpose::Room);
-        let room = room::search(cx, &stranded, &movable, receivers);
+        let (movable, _) = self.classify(cx, Purpose::Room);
+        let found = capacity::search(cx, &stranded, &movable, receivers);
 
-        self.reserved = room.reserved;
-        if room.next_move.is_some() {
+        self.reserved = found.reserved;
+        if found.next_move.is_some() {
             self.next_search = Some(now);
         }
-        room.next_move
+        found.next_move
     }
 
-    /// Like [`eligibility::survey`], without the ReplicaSets whose moves have failed.
-    fn survey<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+    /// Like [`eligibility::classify`], without the ReplicaSets whose moves have failed.
+    fn classify<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
         let (mut movable, skipped) = eligibility::survey(cx, purpose);
         movable.retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
 
@@ -227,6 +233,7 @@ impl Rebalancer {
             (Some(_), false) => *attempts = MAX_ATTEMPTS,
             (None, false) => *attempts += 1,
         }
+
         self.pause(cx, MOVE_INTERVAL_MS)
     }
 
@@ -251,7 +258,7 @@ fn all_targets(cx: &Context<'_>) -> Vec<String> {
 pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let mut control = Control::new(view, 0, "", network);
     let mut plan = RebalancePlan::default();
-    room::plan(&mut control, view, now, &mut plan);
+    capacity::plan(&mut control, view, now, &mut plan);
 
     let (sets, mut balance) = {
         let cx = control.context(view, now);
@@ -282,9 +289,9 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
     plan.skipped.extend(uneven.map(skipped_deployment));
 
-    // A Deployment is listed once, and not as skipped if it moves to make room.
+    // A Deployment is listed once, and not as skipped if it moves to free capacity.
     let mut listed: BTreeSet<(String, String)> =
-        plan.moves.iter().map(|one| (one.namespace.clone(), one.deployment.clone())).collect();
+        plan.moves.iter().map(|planned| (planned.namespace.clone(), planned.deployment.clone())).collect();
     plan.skipped.retain(|skip| listed.insert((skip.namespace.clone(), skip.deployment.clone())));
 
     plan

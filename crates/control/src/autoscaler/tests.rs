@@ -11,7 +11,7 @@ fn autoscaler(behavior: Value) -> Object {
     Object(json!({"spec": {"minReplicas": 2, "maxReplicas": 40, "metrics": [cpu], "behavior": behavior}}))
 }
 
-fn at_once() -> Object {
+fn without_stabilization() -> Object {
     autoscaler(json!({"scaleDown": {"stabilizationWindowSeconds": 0}}))
 }
 
@@ -36,7 +36,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
         state.decide(autoscaler, Some(&Object(json!({"spec": {"replicas": current}}))), &measured, now);
     *autoscaler = decision.updated;
 
-    for (replicas, _) in decision.scale.iter() {
+    if let Some((replicas, _)) = &decision.scale {
         state.record_scaling(replicas - current, now);
     }
 
@@ -44,7 +44,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
 }
 
 #[test]
-fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
+fn replicas_follow_usage_damped_by_unknown_pods() {
     for (usage, expected) in [
         (&[100, 100][..], 4),
         (&[54, 54, 54], 3),
@@ -60,12 +60,16 @@ fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
         (&[-1], 2),
         (&[], 0),
     ] {
-        assert_eq!(step(&mut Autoscaler::default(), &mut at_once(), 0, usage), expected, "{usage:?}");
+        assert_eq!(
+            step(&mut Autoscaler::default(), &mut without_stabilization(), 0, usage),
+            expected,
+            "{usage:?}"
+        );
     }
 }
 
 #[test]
-fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
+fn scale_down_window_survives_a_leader_change() {
     let mut state = Autoscaler::default();
     let mut object = autoscaler(Value::Null);
     assert_eq!([0, 299, 300].map(|second| step(&mut state, &mut object, second, &[25; 8])), [8, 8, 4]);
@@ -76,27 +80,27 @@ fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
 #[test]
 fn policies_limit_the_change_in_each_period() {
     let policies = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}, {"type": "Percent", "value": 25, "periodSeconds": 60}]);
-    let with = |select: &str| {
+    let with_policy = |select: &str| {
         let rules = json!({"policies": policies, "selectPolicy": select, "stabilizationWindowSeconds": 0});
         autoscaler(json!({"scaleUp": rules, "scaleDown": rules}))
     };
 
     for (select, up, down) in [("Max", 13, 7), ("Min", 11, 9), ("Disabled", 10, 10)] {
         let sizes =
-            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with(select), 0, &[usage; 10]));
+            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with_policy(select), 0, &[usage; 10]));
         assert_eq!(sizes, [up, down], "{select}");
     }
 
     let mut state = Autoscaler::default();
-    let mut object = with("Min");
+    let mut object = with_policy("Min");
     assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);
     assert_eq!(step(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]), 11, "a new leader");
     assert_eq!([59, 60].map(|second| step(&mut state, &mut object, second, &[500; 11])), [11, 12]);
 }
 
 #[test]
-fn a_metric_that_fails_prevents_only_scaling_down() {
-    let mut object = at_once();
+fn failed_metric_prevents_only_scaling_down() {
+    let mut object = without_stabilization();
     object.0["spec"]["metrics"].as_array_mut().unwrap().push(json!({"type": "External"}));
     assert_eq!([100, 0].map(|usage| step(&mut Autoscaler::default(), &mut object, 0, &[usage; 4])), [8, 4]);
     assert!(conditions::get(&object, "ScalingActive").unwrap().message().contains("External"));
@@ -104,7 +108,7 @@ fn a_metric_that_fails_prevents_only_scaling_down() {
 
 #[test]
 fn memory_is_compared_with_an_average_value() {
-    let mut object = at_once();
+    let mut object = without_stabilization();
     object.0["spec"]["metrics"][0]["resource"] =
         json!({"name": "memory", "target": {"averageValue": "512Ki"}});
     assert_eq!(step(&mut Autoscaler::default(), &mut object, 0, &[0; 3]), 6);

@@ -32,9 +32,10 @@ pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
         None => state.old.is_none() && !surges,
     };
     let in_progress = states.iter().filter(is_in_progress).count();
-    let mut allowance = if surges { bounds.surge } else { bounds.unavailable }.saturating_sub(in_progress);
-    let mut actions = Vec::new();
+    let limit = if surges { bounds.surge } else { bounds.unavailable };
+    let mut allowance = limit.saturating_sub(in_progress);
 
+    let mut actions = Vec::new();
     for (index, state) in states.iter().enumerate() {
         match (state.new, state.old) {
             (None, Some(false)) => actions.push((index, action)),
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn without_surge_old_pods_are_deleted_up_to_max_unavailable() {
+    fn update_without_surge_obeys_max_unavailable() {
         for (nodes, unavailable, expected) in [
             ("O O O", 1, "x.."),
             ("O O O", 2, "xx."),
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn with_surge_the_new_pod_is_created_first() {
+    fn update_with_surge_creates_the_new_pod_first() {
         for (nodes, surge, expected) in [
             ("O O O", 1, "+.."),
             ("nO O O", 1, "..."),

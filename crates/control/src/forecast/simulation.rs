@@ -41,7 +41,7 @@ pub struct Outcome {
 struct Simulation<'a> {
     control: &'a mut Control,
     view: &'a View,
-    began: Now,
+    started_at: Now,
     now: Now,
     /// Every written object as it was before.
     originals: BTreeMap<ObjectKey, Option<Cached>>,
@@ -65,7 +65,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
     let mut simulation = Simulation {
         control,
         view,
-        began: now,
+        started_at: now,
         now,
         originals: BTreeMap::new(),
         pods: terminating.iter().cloned().collect(),
@@ -84,7 +84,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
 }
 
 /// Excludes work that would change pods for reasons unrelated to the failure, and work that affects no pod.
-fn takes_part(work: &Work) -> bool {
+fn is_simulated(work: &Work) -> bool {
     let starts_changes = matches!(
         work,
         Work::Deployment(_)
@@ -112,7 +112,7 @@ impl Simulation<'_> {
     /// Runs the queued work. Returns whether the controllers converged.
     fn run_controllers(&mut self) -> bool {
         while let Some(work) = self.control.work_queue.queue.pop_first() {
-            if !takes_part(&work) {
+            if !is_simulated(&work) {
                 continue;
             }
 
@@ -124,8 +124,12 @@ impl Simulation<'_> {
 
             for mut step in self.control.reconcile(self.view, self.now, &work) {
                 self.control.admissions.note(&work, &mut step.admission);
-                self.control.timers.extend(step.wake.map(|at| (monotonic(self.now, at), work.clone())));
-                self.control.work_queue.queue.extend(step.requeue.then(|| work.clone()));
+                if let Some(at) = step.wake {
+                    self.control.timers.insert((monotonic(self.now, at), work.clone()));
+                }
+                if step.requeue {
+                    self.control.work_queue.queue.insert(work.clone());
+                }
                 self.apply(step);
             }
         }
@@ -160,9 +164,10 @@ impl Simulation<'_> {
 
     /// Whether the simulation created this pod, or gave it its node.
     fn is_new(&self, key: &ObjectKey, pod: &Object) -> bool {
-        let place = |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
+        let placement =
+            |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
         let original = self.originals.get(key);
-        original.is_some_and(|old| old.as_ref().is_none_or(|old| place(&old.object) != place(pod)))
+        original.is_some_and(|old| old.as_ref().is_none_or(|old| placement(&old.object) != placement(pod)))
     }
 
     /// The tracked pods on reachable nodes.
@@ -178,7 +183,7 @@ impl Simulation<'_> {
         let mut started = Vec::new();
         for (key, pod) in self.managed_pods() {
             let phase = Pod::of(pod).status().phase();
-            let has_ended = matches!(phase, PodPhase::Succeeded | PodPhase::Failed);
+            let has_ended = Pod::of(pod).has_ended();
             match stops_at(pod) {
                 Some(at) if at > self.now.wall => {}
                 Some(_) if pod.finalizers().is_empty() => step.delete(key.clone()),
@@ -187,8 +192,8 @@ impl Simulation<'_> {
                 }
                 None if !has_ended && phase != PodPhase::Running && self.is_new(key, pod) => {
                     step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
-                    started
-                        .push((pod.uid().to_string(), (self.now.millis - self.began.millis).div_ceil(1000)));
+                    let elapsed_seconds = (self.now.millis - self.started_at.millis).div_ceil(1000);
+                    started.push((pod.uid().to_string(), elapsed_seconds));
                 }
                 _ => {}
             }
@@ -221,10 +226,10 @@ impl Simulation<'_> {
         let stops = self.managed_pods().filter_map(|(_, pod)| stops_at(pod)).filter(|at| *at > self.now.wall);
         let timer = self.control.timers.first().map(|(at, _)| *at);
         let next = stops.map(|at| monotonic(self.now, at)).chain(timer).min();
-        let Some(millis) = next.filter(|at| at - self.began.millis <= HORIZON_MS) else { return false };
+        let Some(millis) = next.filter(|at| at - self.started_at.millis <= HORIZON_MS) else { return false };
 
-        let elapsed = SignedDuration::from_millis((millis - self.began.millis).cast_signed());
-        self.now = Now { millis, wall: self.began.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
+        let elapsed = SignedDuration::from_millis((millis - self.started_at.millis).cast_signed());
+        self.now = Now { millis, wall: self.started_at.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
 
         while let Some((_, work)) = self.control.timers.first().filter(|(at, _)| *at <= millis).cloned() {
             self.control.timers.pop_first();
@@ -254,8 +259,9 @@ impl Simulation<'_> {
             if info.node == dead {
                 let prefix = format!("Node {dead} is unreachable. ");
                 let reason = self.waiting.get(old.uid()).or_else(|| self.waiting.get(old.controller_uid()?));
-                let reason = reason.map(|reason| reason.trim_start_matches(&prefix));
-                outcome.waiting.extend(reason.map(|reason| (old.clone(), reason.into())));
+                if let Some(reason) = reason {
+                    outcome.waiting.push((old.clone(), reason.trim_start_matches(&prefix).into()));
+                }
             } else if info.is_active()
                 && !nodes::is_lost(cache, &info.node)
                 && current.is_none_or(|pod| pod.uid() != old.uid())

@@ -34,15 +34,15 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
     }
 
     let pod = &pods[(random.next() % pods.len() as u64) as usize];
-    match pod.is_deleting() {
-        true => fixture.remove(pod),
-        false if !pod.text("/spec/nodeName").is_empty() => fixture.set_pod(pod, "Running", true),
-        false => {}
+    if pod.is_deleting() {
+        fixture.remove(pod);
+    } else if !pod.text("/spec/nodeName").is_empty() {
+        fixture.set_pod(pod, "Running", true);
     }
 }
 
 #[test]
-fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
+fn rolling_update_respects_its_bounds() {
     for seed in 0..40 {
         let random = Random::new(seed);
         let replicas = 1 + (seed % 7) as i64;
@@ -62,9 +62,9 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
                 fixture.apply(batch);
             }
 
-            let all = fixture.active().len() as i64;
+            let total = fixture.active().len() as i64;
             let ready_count = ready(&fixture) as i64;
-            assert!(all <= replicas + surge, "seed {seed} round {round}: {all} pods");
+            assert!(total <= replicas + surge, "seed {seed} round {round}: {total} pods");
             assert!(ready_count >= replicas - unavailable, "seed {seed} round {round}: {ready_count} ready");
 
             random_event(&mut fixture, &random);
@@ -76,7 +76,7 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
 }
 
 #[test]
-fn a_rollback_reuses_the_old_replica_set() {
+fn rollback_reuses_the_old_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -102,7 +102,7 @@ fn a_rollback_reuses_the_old_replica_set() {
 }
 
 #[test]
-fn another_spelling_of_a_template_does_not_roll_out() {
+fn equivalent_template_does_not_roll_out() {
     for (kind, history) in [("Deployment", "ReplicaSet"), ("StatefulSet", "ControllerRevision")] {
         let mut fixture = Fixture::new(&["a"]);
         let mut manifest = super::fixture::deployment("web", 1);
@@ -157,7 +157,7 @@ fn recreate_waits_until_the_old_pods_are_gone() {
 }
 
 #[test]
-fn a_paused_deployment_scales_but_does_not_roll_out() {
+fn paused_deployment_scales_but_does_not_roll_out() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -173,7 +173,7 @@ fn a_paused_deployment_scales_but_does_not_roll_out() {
 }
 
 #[test]
-fn a_stalled_rollout_reports_progress_deadline_exceeded_once() {
+fn stalled_rollout_reports_its_deadline_once() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
@@ -211,7 +211,7 @@ fn min_ready_seconds_delay_availability() {
 }
 
 #[test]
-fn a_recreate_deployment_is_available_only_when_all_replicas_are() {
+fn recreate_is_available_only_with_all_replicas() {
     let mut fixture = Fixture::new(&["a"]);
     let mut body = deployment("web", 2);
     body["spec"]["strategy"] = json!({"type": "Recreate"});
@@ -241,7 +241,7 @@ fn sizes(fixture: &Fixture) -> Vec<i64> {
 }
 
 #[test]
-fn a_paused_partial_rollout_is_scaled_proportionally() {
+fn paused_partial_rollout_is_scaled_proportionally() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     let mut body = deployment("web", 10);
     body["spec"]["strategy"] =
@@ -265,7 +265,7 @@ fn a_paused_partial_rollout_is_scaled_proportionally() {
 }
 
 #[test]
-fn a_change_cause_set_later_is_copied_to_the_replica_set() {
+fn late_change_cause_is_copied_to_the_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
     fixture.converge();
@@ -277,7 +277,7 @@ fn a_change_cause_set_later_is_copied_to_the_replica_set() {
 }
 
 #[test]
-fn a_briefly_ready_pod_does_not_advance_the_rollout() {
+fn briefly_ready_pod_does_not_advance_the_rollout() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.create("Deployment", deployment("web", 4));
     fixture.converge();
@@ -288,12 +288,12 @@ fn a_briefly_ready_pod_does_not_advance_the_rollout() {
         let of_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
         let placed = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
         let new: Vec<_> = fixture.active().into_iter().filter(|pod| of_image(pod) && placed(pod)).collect();
-        for pod in new.iter() {
+        for pod in &new {
             fixture.set_pod(pod, "Running", true);
         }
 
         fixture.settle();
-        for pod in new.iter() {
+        for pod in &new {
             fixture.set_pod(pod, "Running", false);
         }
 
@@ -352,7 +352,7 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
 }
 
 #[test]
-fn a_stuck_rollout_is_scaled_proportionally() {
+fn stuck_rollout_is_scaled_proportionally() {
     let mut fixture = rolling(10, 3, 2);
     set_image(&mut fixture, "broken:1");
     fixture.settle();
@@ -405,8 +405,8 @@ fn available(fixture: &Fixture) -> Vec<String> {
     let sets = fixture.list("ReplicaSet");
     let is_available = |pod: &api::Object| {
         let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
-        let seconds =
-            if set.text(IMAGE) == web.text(IMAGE) { &web } else { set }.int("/spec/minReadySeconds");
+        let source = if set.text(IMAGE) == web.text(IMAGE) { &web } else { set };
+        let seconds = source.int("/spec/minReadySeconds");
         crate::pod::PodInfo::read(pod)
             .available_from(seconds, fixture.now().wall)
             .is_some_and(|at| at <= fixture.now().wall)
@@ -430,22 +430,26 @@ fn no_sequence_of_edits_violates_max_unavailable() {
             let was_available = available(&fixture);
             for batch in fixture.plan() {
                 fixture.apply(batch);
-                let now = ready(&fixture);
+                let ready_count = ready(&fixture);
                 let min_available = min_available(&fixture);
                 assert!(
-                    now >= min_available.min(was_ready),
-                    "seed {seed} round {round}: {now} ready, {min_available} needed"
+                    ready_count >= min_available.min(was_ready),
+                    "seed {seed} round {round}: {ready_count} ready, {min_available} needed"
                 );
 
-                let kept = fixture
+                let still_active = fixture
                     .active()
                     .iter()
                     .filter(|pod| was_available.iter().any(|name| name == pod.name()))
                     .count();
-                assert!(kept >= min_available.min(was_available.len()), "seed {seed} round {round}");
+                assert!(still_active >= min_available.min(was_available.len()), "seed {seed} round {round}");
             }
 
-            for pod in fixture.list("Pod").iter().filter(|_| random.next().is_multiple_of(2)) {
+            for pod in &fixture.list("Pod") {
+                if !random.next().is_multiple_of(2) {
+                    continue;
+                }
+
                 let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
                 if pod.is_deleting() {
                     fixture.remove(pod);
@@ -484,7 +488,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
 }
 
 #[test]
-fn the_progress_deadline_counts_from_the_correction_of_a_wrong_clock() {
+fn progress_deadline_restarts_after_a_clock_fix() {
     for days in [DAYS_TO_1970, 400] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.offset_clock(days);
@@ -504,7 +508,7 @@ fn the_progress_deadline_counts_from_the_correction_of_a_wrong_clock() {
 }
 
 #[test]
-fn a_pod_that_became_ready_in_the_future_is_available() {
+fn pod_that_became_ready_in_the_future_is_available() {
     let mut fixture = Fixture::new(&["a"]);
     let mut body = deployment("web", 1);
     body["spec"]["minReadySeconds"] = json!(10);

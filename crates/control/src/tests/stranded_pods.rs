@@ -1,4 +1,4 @@
-//! Tests that pods which can move make room for one that cannot.
+//! Tests that pods which can move free capacity for one that cannot.
 
 use api::skein_v1::RebalancePlan;
 use serde_json::{Value, json};
@@ -58,19 +58,26 @@ fn database_node(fixture: &Fixture) -> String {
 fn run(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
-        for one in fixture.list("Deployment") {
-            assert!(one.int("/status/readyReplicas") >= one.int("/spec/replicas"), "{}", one.0);
+        for workload in fixture.list("Deployment") {
+            assert!(
+                workload.int("/status/readyReplicas") >= workload.int("/spec/replicas"),
+                "{}",
+                workload.0
+            );
         }
         fixture.run_nodes();
     }
 }
 
 fn moved(plan: &RebalancePlan) -> Vec<String> {
-    plan.moves.iter().map(|one| format!("{} {} {}", one.deployment, one.from, one.to)).collect()
+    plan.moves
+        .iter()
+        .map(|planned| format!("{} {} {}", planned.deployment, planned.from, planned.to))
+        .collect()
 }
 
 #[test]
-fn a_single_replica_moves_to_the_returned_node_without_the_usual_wait() {
+fn single_replica_moves_without_the_usual_wait() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
     run(&mut fixture, 60);
     assert_eq!(database_node(&fixture), "", "automatic rebalancing is off");
@@ -86,7 +93,7 @@ fn a_single_replica_moves_to_the_returned_node_without_the_usual_wait() {
 }
 
 #[test]
-fn a_request_moves_only_the_pods_that_are_in_the_way_as_planned() {
+fn request_moves_only_the_planned_blocking_pods() {
     let deployments =
         [important("large", 1, "2"), important("medium", 1, "1500m"), important("small", 1, "100m")];
     let mut fixture = after_preemption(deployments);
@@ -103,7 +110,7 @@ fn a_request_moves_only_the_pods_that_are_in_the_way_as_planned() {
 }
 
 #[test]
-fn a_pod_that_is_stranded_long_after_the_last_node_has_settled_also_gets_room() {
+fn pod_stranded_later_also_gets_capacity() {
     let mut fixture = database();
     fixture.add_node("b", json!({}));
     enable(&mut fixture, 300);
@@ -139,7 +146,7 @@ fn nothing_moves_unless_the_stranded_pod_then_fits() {
 }
 
 #[test]
-fn a_move_whose_new_pod_crashes_is_not_repeated() {
+fn move_whose_new_pod_crashes_is_not_repeated() {
     let mut fixture = after_preemption([important("web", 1, "3")]);
     enable(&mut fixture, 300);
     fixture.advance(21);

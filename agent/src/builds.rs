@@ -18,10 +18,8 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::Sender;
 
-use super::images::{ImageError, copies, find, named, platforms, pulls};
 use crate::clock;
-use crate::images::Images;
-use crate::images::build_cache;
+use crate::images::{ImageError, Images, build_cache, copies, find, named, platforms, pulls};
 use crate::network::FabricHandle;
 use crate::pods::addresses::Addresses;
 
@@ -46,7 +44,7 @@ pub async fn run(
     let _building = builder.images.building.read().await;
 
     // Files that are exported need no image, unless it was given a name.
-    let is_kept = request.options.export.is_none() || !request.tags.is_empty();
+    let should_record = request.options.export.is_none() || !request.tags.is_empty();
 
     let host = Host {
         builder: builder.clone(),
@@ -64,7 +62,7 @@ pub async fn run(
             &host,
         )?;
 
-        if is_kept {
+        if should_record {
             host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
                 .map_err(|error| build_error(&error))?;
         }
@@ -73,7 +71,7 @@ pub async fn run(
     });
 
     let built = building.await.map_err(|error| build_error(&error))??;
-    if !is_kept {
+    if !should_record {
         return Ok(built.manifest);
     }
 
@@ -110,7 +108,7 @@ impl Host {
     /// Runs `work`, and cancels it if the client disconnects.
     async fn until_disconnect<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         tokio::select! {
-            done = work => done,
+            result = work => result,
             () = self.lines.closed() => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }

@@ -1,7 +1,7 @@
 //! Monitors the disk space for images, containers and logs.
 //!
 //! Under disk pressure it deletes unused data, and has waiting pods recreated on other nodes. The store
-//! monitors its own disk ([`crate::store`]).
+//! monitors its own disk ([`crate::store`]). [`pinned`] protects the images of containers from that collection.
 
 pub(crate) mod deleted_logs;
 pub(crate) mod pinned;
@@ -22,9 +22,7 @@ use tracing::{info, warn};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::images;
-use crate::images::Images;
-use crate::images::build_cache;
+use crate::images::{self, Images, build_cache};
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, Objects, Target, holds};
 use crate::store::read_object;
@@ -76,19 +74,22 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
             }
 
             let full = cluster.store.disk_full();
-            let why =
+            let reason =
                 sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
-            match why {
+            match reason {
                 None if round.is_multiple_of(COLLECT_WHEN_IDLE) => collect(&runtime, &images, true).await,
-                None => (waiting, checks) = (BTreeMap::new(), 0),
-                Some(why) => {
+                None => {
+                    waiting.clear();
+                    checks = 0;
+                }
+                Some(reason) => {
                     deleted_logs::release(&runtime).await;
                     if checks.is_multiple_of(COLLECT) {
                         collect(&runtime, &images, false).await;
                     }
 
                     checks += 1;
-                    waiting = handle_waiting_pods(cluster, &images.objects, &waiting, &why).await;
+                    waiting = handle_waiting_pods(cluster, &images.objects, &waiting, &reason).await;
                 }
             }
 
@@ -101,8 +102,8 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
 
 /// A message about the first path that is low on space. It stays the same while the shortage lasts.
 pub fn short(data: &Path, was_low: bool) -> Option<String> {
-    let is_low = |place: &PathBuf| {
-        statvfs(place).is_ok_and(|disk| {
+    let is_low = |path: &PathBuf| {
+        statvfs(path).is_ok_and(|disk| {
             let bytes = |blocks| blocks * disk.fragment_size();
             is_below_reserve(bytes(disk.blocks()), bytes(disk.blocks_available()), MAX_RESERVE, was_low)
                 // A twentieth of the inodes must be free. Some file systems report none.
@@ -110,30 +111,30 @@ pub fn short(data: &Path, was_low: bool) -> Option<String> {
         })
     };
 
-    let place = MONITORED_PATHS.iter().map(|place| data.join(place)).find(is_low)?;
+    let path = MONITORED_PATHS.iter().map(|path| data.join(path)).find(is_low)?;
     Some(format!(
         "the disk of {} is low on space for images, containers and logs: remove unused images ('skein image rm'), pods or other files",
-        place.display()
+        path.display()
     ))
 }
 
 /// How many bytes should be free on the disk of `place`, and how many are.
-pub fn reserve_and_free(place: &Path) -> (u64, u64) {
-    statvfs(place).map_or((0, 0), |disk| {
+pub fn reserve_and_free(path: &Path) -> (u64, u64) {
+    statvfs(path).map_or((0, 0), |disk| {
         let bytes = |blocks| blocks * disk.fragment_size();
         ((bytes(disk.blocks()) / 10).min(MAX_RESERVE), bytes(disk.blocks_available()))
     })
 }
 
-/// Whether less than a tenth is free, and less than `enough`. A low disk needs 50% more to recover, so that it does not flap.
-fn is_below_reserve(all: u64, free: u64, enough: u64, was_low: bool) -> bool {
-    let least = (all / 10).min(enough);
-    free < if was_low { least + least / 2 } else { least }
+/// Whether less than a tenth is free, and less than `max_reserve`. A low disk needs 50% more to recover, so that it does not flap.
+fn is_below_reserve(total: u64, free: u64, max_reserve: u64, was_low: bool) -> bool {
+    let reserve = (total / 10).min(max_reserve);
+    free < if was_low { reserve + reserve / 2 } else { reserve }
 }
 
 /// Deletes the images that are no longer in the cluster.
 pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool) {
-    let Ok(_alone) = images.building.try_write() else { return };
+    let Ok(_exclusive) = images.building.try_write() else { return };
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return };
 
@@ -143,7 +144,7 @@ pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool
     let Some(live) = live else { return };
 
     let pushed = images.catalog.uploads.needed();
-    let cached = build_cache::blobs(&view).into_iter().filter(|_| keeps_build_cache);
+    let cached = if keeps_build_cache { build_cache::blobs(&view) } else { Vec::new() };
     let held = holds::all(&view).filter_map(|image| images::digests(&image));
     let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
 
@@ -153,9 +154,9 @@ pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool
     }
 
     match runtime.collect_garbage(live, MIN_GARBAGE_AGE).await {
-        Ok(gone) if gone.blobs.is_empty() && gone.layers.is_empty() => {}
-        Ok(gone) => {
-            info!(bytes = gone.bytes, blobs = gone.blobs.len(), "removed the data of deleted images")
+        Ok(removed) if removed.blobs.is_empty() && removed.layers.is_empty() => {}
+        Ok(removed) => {
+            info!(bytes = removed.bytes, blobs = removed.blobs.len(), "removed the data of deleted images")
         }
         Err(error) => warn!(%error, "cannot remove the data of deleted images"),
     }
@@ -167,7 +168,7 @@ async fn handle_waiting_pods(
     cluster: &Cluster,
     objects: &Objects,
     before: &BTreeMap<String, u32>,
-    why: &str,
+    reason: &str,
 ) -> BTreeMap<String, u32> {
     let view = cluster.store.view();
     let mut waiting = BTreeMap::new();
@@ -177,7 +178,7 @@ async fn handle_waiting_pods(
 
         if checks == 1 {
             let message =
-                format!("Node {} has too little disk space to start the pod: {why}", cluster.name());
+                format!("Node {} has too little disk space to start the pod: {reason}", cluster.name());
             Report::warning(Pod::KIND, &pod, "NodeHasDiskPressure", &message).send(cluster).await;
         }
 
@@ -196,18 +197,19 @@ async fn handle_waiting_pods(
 /// The pods of a node that have not started any container.
 fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
     let prefix = keys::prefix(Pod::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
+    let pods = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
 
-    let waits = |pod: &Object| {
+    let is_waiting = |pod: &Object| {
         let spec = Pod::of(pod).spec();
         let status = Pod::of(pod).status();
         let mut containers = status.init_container_statuses().chain(status.container_statuses());
-        let has_started = containers.any(|one| !one.state().waiting().exists() || one.restart_count() != 0);
+        let has_started = containers
+            .any(|container| !container.state().waiting().exists() || container.restart_count() != 0);
         let is_pending = matches!(status.phase(), PodPhase::Unset | PodPhase::Other("") | PodPhase::Pending);
         spec.node_name() == node && is_pending && !has_started && !pod.is_deleting()
     };
 
-    all.filter(waits).collect()
+    pods.filter(is_waiting).collect()
 }
 
 /// Whether its controller would replace this pod with one that can be scheduled on another node.
@@ -289,8 +291,8 @@ mod tests {
             ["alone", "bound", "free", "orphan", "stays"]
         );
 
-        let left: Vec<&str> =
+        let recreated: Vec<&str> =
             waiting.iter().filter(|pod| is_recreated_elsewhere(&view, pod)).map(Object::name).collect();
-        assert_eq!(left, ["free"]);
+        assert_eq!(recreated, ["free"]);
     }
 }

@@ -1,6 +1,7 @@
-//! Resolves an image name to its record and blobs.
+//! The cluster's images: this node's image store, and the resolution of an image name to its record and blobs.
 //!
-//! [`copies`] fetches blobs from other nodes, and [`pulls`] from registries.
+//! [`copies`] replicates blobs between nodes, and has the leader repair missing copies. [`pulls`] and `push` talk to
+//! other registries; [`catalog`] and [`manifests`] back the cluster's own.
 
 pub(crate) mod build_cache;
 pub(crate) mod catalog;
@@ -19,8 +20,7 @@ use api::kinds::Kind;
 use api::reference::{OWN_REGISTRY, Reference, ReferenceError};
 use api::typed::{Image, ImageBlob};
 use api::{Object, keys};
-use images::Digest;
-use images::{ImageStore, UnpackError};
+use images::{Digest, ImageStore, UnpackError};
 use raft_store::View;
 use serde_json::json;
 
@@ -119,8 +119,8 @@ pub fn lacks_port(registry: &str) -> Option<ImageError> {
 /// Podman names an image built as `app` `localhost/app`, whereas other tools resolve `app` to Docker Hub.
 fn of_podman(view: &View, name: &str) -> Option<ImageError> {
     let short = name.strip_prefix("docker.io/library/").unwrap_or(name);
-    let is_there = !short.contains(['/', '@']) && find(view, &format!("localhost/{short}")).is_some();
-    is_there.then(|| ImageError::OfPodman { name: short.into() })
+    let exists = !short.contains(['/', '@']) && find(view, &format!("localhost/{short}")).is_some();
+    exists.then(|| ImageError::OfPodman { name: short.into() })
 }
 
 /// The record of an image, by its name or else by the reference's digest under any name.
@@ -153,12 +153,12 @@ fn with_id(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>,
     let id = text.strip_prefix("sha256:").unwrap_or(text);
 
     let is_id = !id.is_empty() && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    let begins =
+    let has_prefix =
         |image: &Object| Image::of(image).spec().digest().trim_start_matches("sha256:").starts_with(id);
-    let found: Vec<Object> = all.filter(|image| is_id && begins(image)).collect();
-    let different: BTreeSet<&str> = found.iter().map(|image| Image::of(image).spec().digest()).collect();
+    let found: Vec<Object> = all.filter(|image| is_id && has_prefix(image)).collect();
+    let distinct: BTreeSet<&str> = found.iter().map(|image| Image::of(image).spec().digest()).collect();
 
-    match different.len() {
+    match distinct.len() {
         0 => Err(ImageError::NoSuch { name: shown() }),
         1 => Ok(found),
         _ => {
@@ -191,7 +191,7 @@ fn listed<'a>(blobs: impl Iterator<Item = ImageBlob<'a>>) -> Result<Vec<(Digest,
     blobs.map(|blob| Ok((parse_digest(blob.digest())?, u64::try_from(blob.size()).unwrap_or(0)))).collect()
 }
 
-/// Every blob that an image needs; `None` where its record is damaged.
+/// Every blob that an image needs; `None` if its record is corrupted.
 pub fn digests(image: &Object) -> Option<Vec<Digest>> {
     Some(blobs_of(image).ok()?.into_iter().map(|(digest, _)| digest).collect())
 }

@@ -1,5 +1,5 @@
 //! Drives this node's Ingress proxy: configures it from Ingresses, Secrets and endpoints, opens its ports and
-//! records events.
+//! records events. On the leader, [`acme`] issues and renews the certificates.
 //!
 //! The proxy runs only while an Ingress exists, and opens its ports only once it has a routing table.
 
@@ -50,8 +50,8 @@ impl Ingresses {
     fn matching(is_wanted: fn(&Object) -> bool) -> Ingresses {
         let read = |object: &Object| object.clone().without_resource_version();
         Ingresses {
-            objects: ObjectCache::of(Ingress::KIND, move |one| is_wanted(one).then(|| read(one))),
-            classes: ObjectCache::of(IngressClass::KIND, move |one| Some(read(one))),
+            objects: ObjectCache::of(Ingress::KIND, move |object| is_wanted(object).then(|| read(object))),
+            classes: ObjectCache::of(IngressClass::KIND, move |object| Some(read(object))),
         }
     }
 
@@ -70,9 +70,9 @@ impl Ingresses {
     }
 
     fn served(&self, key: &Key) -> Option<&Object> {
-        self.objects
-            .get(key)
-            .filter(|one| ingress_hosts::is_served(one, self.classes.all()) && !ingress::is_canary(one))
+        self.objects.get(key).filter(|object| {
+            ingress_hosts::is_served(object, self.classes.all()) && !ingress::is_canary(object)
+        })
     }
 
     /// The reason and message for an Ingress that no controller serves.
@@ -87,9 +87,9 @@ impl Ingresses {
 
     /// The oldest first.
     fn ours(&self) -> Vec<&Object> {
-        let mut ours: Vec<_> = self.objects.entries().filter_map(|(key, _)| self.served(key)).collect();
-        ours.sort_by_key(|one| one.meta().creation_timestamp().as_str());
-        ours
+        let mut served: Vec<_> = self.objects.entries().filter_map(|(key, _)| self.served(key)).collect();
+        served.sort_by_key(|object| object.meta().creation_timestamp().as_str());
+        served
     }
 }
 
@@ -147,11 +147,20 @@ pub async fn run(
     let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
     let mut suspects = paths.avoided.clone();
     let groups = Groups::new();
-
     let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
-    let (opener, ports, ages) = Default::default();
-    let mut driver =
-        Driver { cluster, objects, paths, ingress, lifecycle, groups, settings, opener, ports, ages };
+    let mut driver = Driver {
+        cluster,
+        objects,
+        paths,
+        ingress,
+        lifecycle,
+        groups,
+        settings,
+        opener: Opener::default(),
+        ports: Ports::default(),
+        ages: BTreeMap::new(),
+    };
+
     let mut rounds = tokio::time::interval(ROUND);
     let mut is_round = true;
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -179,13 +188,13 @@ impl Driver {
         }
 
         let was_running = self.ports.proxy().is_some();
-        let toggles =
+        let must_toggle_ports =
             (is_new || is_round) && self.ports.want(&self.cluster, &self.lifecycle, !self.groups.is_empty());
         self.configure(view, !was_running && self.ports.proxy().is_some());
 
-        if toggles || is_round {
+        if must_toggle_ports || is_round {
             let state = self.ports.open(view, self.cluster.name());
-            self.ingress.send_if_modified(|now| now.replace(state.clone()) != Some(state));
+            self.ingress.send_if_modified(|current| current.replace(state.clone()) != Some(state));
         }
 
         if is_round {
@@ -224,31 +233,31 @@ impl Driver {
     /// Reports the faults that outlast a round, by when a manifest's other objects exist. Only the leader
     /// reports those common to all nodes.
     fn report_faults(&mut self) {
-        const AGAIN: u32 = 900;
+        const REPEAT_ROUNDS: u32 = 900;
 
-        let leads = self.cluster.store.leadership().borrow().epoch.is_some();
+        let is_leader = self.cluster.store.leadership().borrow().epoch.is_some();
         let mut faults = BTreeSet::<Fault>::new();
-        let of_all = |reason, why: &String| {
-            self.groups.served().map(|key| (key.clone(), reason, why.clone())).collect::<Vec<_>>()
+        let for_all_served = |reason, message: &String| {
+            self.groups.served().map(|key| (key.clone(), reason, message.clone())).collect::<Vec<_>>()
         };
 
-        if leads {
+        if is_leader {
             faults.extend(self.groups.faults().cloned());
             faults.extend(
                 self.settings
                     .all()
-                    .filter_map(|one| one.as_ref().err())
-                    .flat_map(|why| of_all("Invalid", why)),
+                    .filter_map(|setting| setting.as_ref().err())
+                    .flat_map(|message| for_all_served("Invalid", message)),
             );
         }
 
-        if let Some(Listening::PortTaken(why)) = &*self.ingress.borrow() {
-            faults.extend(of_all("PortTaken", why));
+        if let Some(Listening::PortTaken(message)) = &*self.ingress.borrow() {
+            faults.extend(for_all_served("PortTaken", message));
         }
 
         self.ages = faults
             .into_iter()
-            .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % AGAIN)))
+            .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % REPEAT_ROUNDS)))
             .collect();
 
         for ((key, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {

@@ -1,8 +1,9 @@
-//! The node's network driver: translates cluster objects into the desired state that `netfabric` applies to
-//! the kernel, on every change.
+//! This node's networking. The driver in this file translates cluster objects into the desired state that
+//! `netfabric` applies to the kernel, on every change.
 //!
 //! That state covers the nodes, the local pods with their host ports, and the Services with their ready
-//! endpoints that this node can reach.
+//! endpoints that this node can reach. The submodules compute parts of it, and run the tasks beside the driver:
+//! DNS, encryption, path probes and ARP for load balancer addresses.
 
 pub(crate) mod dns;
 pub(crate) mod draining;
@@ -38,8 +39,7 @@ use tracing::{debug, warn};
 
 use crate::clock::spawn;
 use crate::config::PublishAddresses;
-use crate::identity::roster;
-use crate::identity::roster::{Member, Roster, in_view};
+use crate::identity::roster::{self, Member, Roster, in_view};
 use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, Store, Subscription};
 use control::health::Health;
@@ -112,22 +112,22 @@ impl FabricHandle {
 
     /// Gives a pod exactly these interfaces. Those that it already has are not disturbed.
     pub async fn attach_all(&self, uid: &str, interfaces: Vec<LocalPod>) -> Result<(), FabricError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.commands.send(Command::Attach(uid.into(), interfaces, reply)).map_err(|_| FabricError::Ended)?;
-        answer.await.map_err(|_| FabricError::Ended)?
+        response.await.map_err(|_| FabricError::Ended)?
     }
 
     /// Describes how the kernel differs from the desired state.
     pub async fn check(&self) -> Vec<String> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = self.commands.send(Command::Check(reply));
-        answer.await.unwrap_or_else(|_| vec![FabricError::Ended.to_string()])
+        response.await.unwrap_or_else(|_| vec![FabricError::Ended.to_string()])
     }
 
     pub async fn detach(&self, uid: &str) {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if self.commands.send(Command::Detach(uid.into(), reply)).is_ok() {
-            let _ = answer.await;
+            let _ = response.await;
         }
     }
 }
@@ -158,9 +158,9 @@ pub struct Sources {
 /// Starts the driver.
 pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (commands, receiver) = mpsc::unbounded_channel();
-    let (conditions, watching) = watch::channel(Vec::new());
-    let (published, addresses) = watch::channel(BTreeSet::new());
-    let (applied, follows) = watch::channel(Revision(0));
+    let (conditions, conditions_receiver) = watch::channel(Vec::new());
+    let (published, published_receiver) = watch::channel(BTreeSet::new());
+    let (applied, applied_receiver) = watch::channel(Revision(0));
 
     let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
     for pod in sources.pods.iter() {
@@ -193,9 +193,9 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let named = watch::Sender::new(Revision(0));
     FabricHandle {
         commands,
-        conditions: watching,
-        published: addresses,
-        applied: follows,
+        conditions: conditions_receiver,
+        published: published_receiver,
+        applied: applied_receiver,
         named,
         refresh,
         store,
@@ -234,38 +234,38 @@ impl Driver {
         let desired = self.desired();
         self.reconcile(desired, true).await;
 
-        let mut last = None;
+        let mut last_desired = None;
         let mut full_pass = tokio::time::interval(FULL_PASS);
         loop {
-            let mut waiting = Vec::new();
-            let mut full = false;
-            let mut disturbed = false;
-            let mut stored = false;
+            let mut batch = Vec::new();
+            let mut is_full_pass = false;
+            let mut has_drifted = false;
+            let mut has_store_changed = false;
             tokio::select! {
                 command = commands.recv() => match command {
-                    Some(command) => waiting.push(command),
+                    Some(command) => batch.push(command),
                     None => return,
                 },
                 changed = self.changes.changed() => match changed {
-                    Ok(()) => stored = true,
+                    Ok(()) => has_store_changed = true,
                     Err(_) => return,
                 },
-                () = refresh.notified() => stored = true,
+                () = refresh.notified() => has_store_changed = true,
                 changed = self.sources.avoided.changed() => if changed.is_err() { return },
                 changed = self.sources.removed.changed() => if changed.is_err() { return },
                 changed = self.held.changed() => if changed.is_err() { return },
                 () = self.sources.tunnels.changed() => {}
-                () = self.fabric.disturbed() => disturbed = true,
-                _ = full_pass.tick() => full = true,
+                () = self.fabric.disturbed() => has_drifted = true,
+                _ = full_pass.tick() => is_full_pass = true,
             }
 
             // Batch the queued commands. The view is read afterwards, so that no pod is attached with a state older than itself.
             while let Ok(command) = commands.try_recv() {
-                waiting.push(command);
+                batch.push(command);
             }
 
             // Most changes in the store do not affect the network.
-            if !self.read_view() && stored && waiting.is_empty() {
+            if !self.read_view() && has_store_changed && batch.is_empty() {
                 self.publish_applied();
                 continue;
             }
@@ -273,7 +273,7 @@ impl Driver {
             let mut replies = Vec::new();
             let mut detached = Vec::new();
             let mut checks = Vec::new();
-            for command in waiting {
+            for command in batch {
                 match command {
                     Command::Attach(uid, interfaces, reply) => {
                         self.pods.insert(uid.clone(), interfaces);
@@ -288,27 +288,27 @@ impl Driver {
             }
 
             let desired = self.desired();
-            let is_forced = full || disturbed || !replies.is_empty() || !detached.is_empty();
-            if !is_forced && last.as_ref() == Some(&desired) {
+            let is_forced = is_full_pass || has_drifted || !replies.is_empty() || !detached.is_empty();
+            if !is_forced && last_desired.as_ref() == Some(&desired) {
                 self.publish_applied();
                 self.check(checks, &desired).await;
                 continue;
             }
 
-            let failures = self.reconcile(desired.clone(), full).await;
-            if full && !self.conditions.borrow().is_empty() {
+            let failures = self.reconcile(desired.clone(), is_full_pass).await;
+            if is_full_pass && !self.conditions.borrow().is_empty() {
                 full_pass.reset_after(FULL_PASS_BLOCKED);
-            } else if full {
+            } else if is_full_pass {
                 full_pass
                     .reset_after(FULL_PASS * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32);
             }
 
             self.check(checks, &desired).await;
-            last = Some(desired);
+            last_desired = Some(desired);
 
             for (uid, reply) in replies {
-                let own = failures.get(&uid).cloned();
-                let _ = reply.send(own.map_or(Ok(()), |why| Err(FabricError::Attach(why))));
+                let failure = failures.get(&uid).cloned();
+                let _ = reply.send(failure.map_or(Ok(()), |reason| Err(FabricError::Attach(reason))));
             }
 
             for reply in detached {
@@ -339,11 +339,11 @@ impl Driver {
             self.published.send_replace(report.node_port_addresses.clone());
         }
 
-        let mut by_pod = BTreeMap::new();
         for failure in new_failures(&self.failed, &report.failures) {
             warn!(?failure, "part of the network could not be configured");
         }
 
+        let mut by_pod = BTreeMap::new();
         for failure in &report.failures {
             if let Subject::Pod(uid) = &failure.subject {
                 by_pod.insert(uid.0.clone(), failure.reason.clone());
@@ -351,7 +351,9 @@ impl Driver {
         }
 
         if let Some(reason) = report.rules_failure() {
-            self.pods.keys().for_each(|uid| _ = by_pod.entry(uid.clone()).or_insert_with(|| reason.clone()));
+            for uid in self.pods.keys() {
+                by_pod.entry(uid.clone()).or_insert_with(|| reason.clone());
+            }
         }
 
         self.failed = report.failures;
@@ -370,6 +372,7 @@ impl Driver {
     /// Reads the newest view. Returns whether the network's state has changed.
     fn read_view(&mut self) -> bool {
         let view = self.changes.view();
+        // Not `||`: both must advance.
         self.known.follow(&view) | self.sources.tunnels.follow(&view)
     }
 
@@ -427,15 +430,15 @@ impl NetworkState {
     /// Advances to this view. Returns whether the network's state has changed.
     fn follow(&mut self, view: &View) -> bool {
         self.revision = view.revision();
-        let mut differs = self.listed.has_changed(view);
-        if differs {
+        let mut has_changed = self.listed.has_changed(view);
+        if has_changed {
             self.members = in_view(view);
             self.fixed = fixed::all(view);
         }
 
-        self.unhealthy.follow(view, |_, _, _| differs = true);
-        differs |= self.policies.follow(view);
-        self.services.follow(view) || differs || self.members.is_empty()
+        self.unhealthy.follow(view, |_, _, _| has_changed = true);
+        has_changed |= self.policies.follow(view);
+        self.services.follow(view) || has_changed || self.members.is_empty()
     }
 
     fn desired(
@@ -452,7 +455,7 @@ impl NetworkState {
         };
         let suspected = members.iter().filter(|member| suspects.contains(&member.node_id()));
 
-        let out = Excluded {
+        let excluded = Excluded {
             suspected: suspected
                 .map(|member| member.name.clone())
                 .chain(nodes_that_are(Health::AgentDown))
@@ -465,7 +468,7 @@ impl NetworkState {
             self.services.own_address = Some((listed, local));
         }
 
-        self.services.exclude(out.clone());
+        self.services.exclude(excluded.clone());
         let services = self.services.desired(&me.name);
 
         let networks = &self.services.networks;
@@ -473,10 +476,10 @@ impl NetworkState {
             name: member.name.as_str().into(),
             underlay: member.address.ip(),
             networks: networks.all().filter_map(|network| part(network, member)).collect(),
-            serves_dns: !out.suspected.contains(&member.name) && !out.dead.contains(&member.name),
+            serves_dns: !excluded.suspected.contains(&member.name) && !excluded.dead.contains(&member.name),
         };
 
-        let own = networks.all().filter_map(|network| {
+        let local_networks = networks.all().filter_map(|network| {
             let PeerNetwork { id, block, overlay } = part(network, me)?;
             let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
             let fixed = fixed.map(|(address, node)| (*address, node.as_str().into())).collect();
@@ -491,13 +494,13 @@ impl NetworkState {
             })
         });
 
-        let dead = members.iter().filter(|member| out.dead.contains(&member.name));
+        let dead = members.iter().filter(|member| excluded.dead.contains(&member.name));
         let Settings { network, local_address, publish_addresses, checksum_offload } = &self.settings;
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
         let [local, fallback] = network.dns_addresses();
         Desired {
             node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
-            networks: own.collect(),
+            networks: local_networks.collect(),
             peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
             filters: self.policies.filters(&pods, local),
             pods,
@@ -537,7 +540,7 @@ fn part(network: &api::network::Network, member: &Member) -> Option<PeerNetwork>
 
 /// A local pod's interfaces. Its host ports lead to the first.
 pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPod> {
-    let all = leases.iter().enumerate().map(|(index, Lease { address, interface })| {
+    let interfaces = leases.iter().enumerate().map(|(index, Lease { address, interface })| {
         let pod = local_pod(spec, *address, netns.into());
         LocalPod {
             interface: *interface,
@@ -546,7 +549,7 @@ pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPo
         }
     });
 
-    all.collect()
+    interfaces.collect()
 }
 
 /// A local pod with one interface, as its sandbox was created.

@@ -1,6 +1,7 @@
-//! Maintains this node's Node object: capacity and conditions.
+//! This node in the cluster: maintains its Node object (capacity, conditions and taints), and shuts the node down
+//! gracefully ([`shutdown`]).
 //!
-//! It is written only when something changes. There is no heartbeat.
+//! The object is written only when something changes. There is no heartbeat.
 
 mod rule_failures;
 pub(crate) mod shutdown;
@@ -20,11 +21,9 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::clock;
 use crate::clock::comparison::Suspicion;
 use crate::cluster::Cluster;
 use crate::config::PublishAddresses;
-use crate::disks;
 use crate::identity::roster;
 use crate::members::clock_check::CLOCK_SUSPECT;
 use crate::members::join;
@@ -32,10 +31,10 @@ use crate::members::lifecycle::{Lifecycle, Stage};
 use crate::members::node_settings::MEASURED_RESOURCES;
 use crate::network::FabricHandle;
 use crate::network::ingress_state::{IngressState, Listening};
-use crate::network::paths::Paths;
-use crate::network::paths::tracker;
+use crate::network::paths::{Paths, tracker};
 use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL};
 use crate::store::{TransactError, TransactionBuilder, read_object};
+use crate::{clock, disks};
 use control::health::{self, Health};
 
 /// The condition of a node whose network another program's rules drop.
@@ -76,16 +75,15 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut disk_full = cluster.store.disk_full();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
-
     let mut broken = sources.paths.broken.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
-    let own = keys::object(Node::KIND, "", cluster.name());
-    let mut changes = cluster.store.subscribe().key(own).key(roster::key(cluster.name()));
+    let node_key = keys::object(Node::KIND, "", cluster.name());
+    let mut changes = cluster.store.subscribe().key(node_key).key(roster::key(cluster.name()));
     loop {
         let view = changes.view();
         let is_member = !sources.lifecycle.is_removed();
         let problems = Problems { shortage: shortage.borrow().clone(), rules: rules.borrow().clone() };
-        if let Some(plan) = is_member.then(|| status_update(&sources, &view, &problems)).flatten() {
+        if is_member && let Some(plan) = status_update(&sources, &view, &problems) {
             match cluster.store.transact(plan.build(), None).await {
                 Ok(_) | Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => {
@@ -133,19 +131,20 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
 
     let old = read_object(entry)?.without_resource_version();
     let mut new = with_current_status(sources, &old, problems);
-    (new != old).then(|| {
-        api::managed::system::record(Node::KIND, &old, &mut new, crate::clock::agreed());
-        TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec())
-    })
+    if new == old {
+        return None;
+    }
+
+    api::managed::system::record(Node::KIND, &old, &mut new, clock::agreed());
+    Some(TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec()))
 }
 
 fn with_current_status(sources: &StatusSources, node: &Object, problems: &Problems) -> Object {
     let cluster = &sources.cluster;
-    let ready = is_true(node, "Ready");
-
-    let tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
+    let is_ready = is_true(node, "Ready");
+    let is_tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
     let is_shutting_down = *sources.lifecycle.shutdown.borrow() != Stage::Up;
-    let is_current = (ready || is_shutting_down) && !tainted;
+    let is_current = (is_ready || is_shutting_down) && !is_tainted;
     let mut new =
         if is_current { node.clone() } else { health::with_health(node, Health::Healthy, clock::agreed()) };
 
@@ -192,7 +191,9 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
 fn annotate_published(node: &mut Object, setting: &PublishAddresses, addresses: &BTreeSet<Ipv4Addr>) {
     match setting {
         PublishAddresses::All => node.set_annotation(PUBLISHED_ON, "0.0.0.0"),
-        PublishAddresses::Primary => drop(node.edit_meta().annotations().key(PUBLISHED_ON).remove()),
+        PublishAddresses::Primary => {
+            node.edit_meta().annotations().key(PUBLISHED_ON).remove();
+        }
         PublishAddresses::Ranges(_) if addresses.is_empty() => {}
         PublishAddresses::Ranges(_) => {
             let shown = addresses.iter().filter(|address| !address.is_loopback());
@@ -210,13 +211,12 @@ fn set_condition(node: &mut Object, name: &str, status: &str, reason: &str, mess
 fn disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str>) {
     let full =
         "the store's disk is full, so this node cannot accept writes. Free up space in its data directory";
-    match (store_full.then_some(full), shortage) {
-        (Some(full), _) => set_condition(node, DISK_PRESSURE, "True", STORE_FULL, full),
-        (None, Some(shortage)) => set_condition(node, DISK_PRESSURE, "True", "LittleRoom", shortage),
-        (None, None) if has_condition(node, DISK_PRESSURE) => {
-            set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the node has enough disk space")
-        }
-        (None, None) => {}
+    if store_full {
+        set_condition(node, DISK_PRESSURE, "True", STORE_FULL, full);
+    } else if let Some(shortage) = shortage {
+        set_condition(node, DISK_PRESSURE, "True", "LittleRoom", shortage);
+    } else if has_condition(node, DISK_PRESSURE) {
+        set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the node has enough disk space");
     }
 }
 
@@ -248,7 +248,7 @@ fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
             "Listening",
             "the Ingress proxy is listening on ports 80 and 443",
         ),
-        Some(Listening::PortTaken(why)) => set_condition(node, name, "False", "PortTaken", why),
+        Some(Listening::PortTaken(message)) => set_condition(node, name, "False", "PortTaken", message),
         Some(Listening::Unwanted) if has_condition(node, name) => {
             set_condition(node, name, "False", "NoIngress", "this node serves no Ingress")
         }
@@ -343,9 +343,9 @@ fn network_condition(node: &mut Object, conditions: &[Condition], rules: Option<
         })
         .collect();
 
-    let known = has_condition(node, NETWORK_BLOCKED);
+    let was_reported = has_condition(node, NETWORK_BLOCKED);
     match texts.as_slice() {
-        [] if known => set_condition(
+        [] if was_reported => set_condition(
             node,
             NETWORK_BLOCKED,
             "False",

@@ -1,5 +1,7 @@
-//! The pod worker: runs one task for each pod on this node, which carries out [`plan`] and reports the pod's
-//! status.
+//! The pod worker, skein's kubelet: runs one task for each pod on this node ([`pod_task`]), which carries out
+//! [`plan`] and reports the pod's [`status`].
+//!
+//! The other submodules build the runtime's specs, and handle a pod's addresses, volumes, probes and leases.
 
 pub(crate) mod addresses;
 pub(crate) mod claims;
@@ -37,10 +39,9 @@ use api::{Object, keys};
 use control::fencing::is_force_deleted;
 use control::health::Health;
 use raft_store::{Entry, Revision, View};
-use runtime::Events;
-use runtime::Runtime;
 use runtime::ids::PodUid;
 use runtime::state::Event;
+use runtime::{Events, Runtime};
 use tokio::sync::watch;
 use tracing::{Instrument, debug_span, info};
 
@@ -132,13 +133,13 @@ impl Worker {
     /// A removed node never gets one, and only has to stop its pods.
     async fn wait_for_quorum(&mut self) {
         let cluster = self.cluster.clone();
-        let began = clock::millis();
+        let started_ms = clock::millis();
         let mut loaded = None;
 
         while cluster.store.linearizable().await.is_none() && !self.host.lifecycle.is_removed() {
             let Some(view) = cluster.store.local_now() else { continue };
             let situation = Situation {
-                waited_ms: clock::millis().saturating_sub(began),
+                waited_ms: clock::millis().saturating_sub(started_ms),
                 has_leader: cluster.store.leader().is_some(),
                 is_membership_disputed: cluster.roster.get(cluster.me()).is_none()
                     || cluster.mesh.is_refused()
@@ -158,15 +159,15 @@ impl Worker {
         let states = self.host.runtime.pods().await.into_iter();
         let present: BTreeSet<PodUid> =
             states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
-        let mut own = self.own(view);
-        for (_, pod) in own.extract_if(.., |uid, _| !present.contains(uid)) {
+        let mut assigned = self.own(view);
+        for (_, pod) in assigned.extract_if(.., |uid, _| !present.contains(uid)) {
             let reason = without_quorum::Hold::NotSetUp;
             info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
         }
-        self.keep_addresses(view, &own);
+        self.keep_addresses(view, &assigned);
 
         let mut wanted = BTreeMap::new();
-        for (uid, pod) in own {
+        for (uid, pod) in assigned {
             if !self.tasks.contains_key(&uid)
                 && let Err(reason) = without_quorum::check(view, &pod)
             {
@@ -183,11 +184,11 @@ impl Worker {
     /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
     async fn begin(&mut self) -> Revision {
         let view = self.cluster.store.view();
-        let own = self.own(&view);
-        self.keep_addresses(&view, &own);
+        let assigned = self.own(&view);
+        self.keep_addresses(&view, &assigned);
 
         // Assigned pods come first: a task that starts without an object removes its pod.
-        self.load(&view, own);
+        self.load(&view, assigned);
 
         for state in self.host.runtime.pods().await {
             let uid = state.spec.uid;
@@ -203,20 +204,21 @@ impl Worker {
     /// The pods of this node, as the store has them.
     fn own(&self, view: &View) -> BTreeMap<PodUid, Object> {
         let prefix = keys::prefix(Pod::KIND, None);
-        let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
-        let own = all.filter(|pod| Pod::of(pod).spec().node_name() == self.cluster.name());
-        own.filter_map(|pod| Some((PodUid::new(pod.uid()).ok()?, Arc::unwrap_or_clone(pod)))).collect()
+        let pods = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
+        let assigned = pods.filter(|pod| Pod::of(pod).spec().node_name() == self.cluster.name());
+        assigned.filter_map(|pod| Some((PodUid::new(pod.uid()).ok()?, Arc::unwrap_or_clone(pod)))).collect()
     }
 
     /// Restores the pods' addresses from the store, because a reboot clears the allocations.
     fn keep_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
         let networks = Networks::in_view(view);
-        let machine = self.cluster.identity.member.block;
+        let block_number = self.cluster.identity.member.block;
         for (uid, pod) in pods {
-            let stays = !pod.is_deleting() && !fields::has_ended(pod);
+            let is_active = !pod.is_deleting() && !Pod::of(pod).has_ended();
             if let Ok(address) = Pod::of(pod).status().pod_ip().parse()
-                && stays
-                && let Some(block) = networks.of_address(address).and_then(|network| network.block(machine))
+                && is_active
+                && let Some(block) =
+                    networks.of_address(address).and_then(|network| network.block(block_number))
             {
                 self.host.addresses.keep(uid.as_str(), address, block);
             }
@@ -262,10 +264,9 @@ impl Worker {
     }
 
     fn apply(&mut self, before: Option<&Object>, after: Option<&Object>) {
-        let here = |object: &Object| Pod::of(object).spec().node_name() == self.cluster.name();
-        let before_uid = before.filter(|object| here(object)).map(|object| object.uid().to_string());
-        let after = after.filter(|object| here(object));
-
+        let is_assigned = |object: &Object| Pod::of(object).spec().node_name() == self.cluster.name();
+        let before_uid = before.filter(|object| is_assigned(object)).map(|object| object.uid().to_string());
+        let after = after.filter(|object| is_assigned(object));
         let after_uid = after.map(|object| object.uid().to_string());
         if self.is_unreachable
             && (before_uid != after_uid || after.is_some_and(is_force_deleted))
@@ -297,7 +298,9 @@ impl Worker {
 
     /// Grants a graceful stop to a pod that was given up during a partition. A fenced pod gets none: its replacement may be running.
     fn mark_replaced(&self, uid: &PodUid, pod: Option<Object>) {
-        if let Some(pod) = pod.filter(|_| !self.host.runtime.deadlines().contains_key(uid)) {
+        if let Some(pod) = pod
+            && !self.host.runtime.deadlines().contains_key(uid)
+        {
             self.shared.replaced.add(uid, pod, clock::wall());
         }
     }
@@ -318,14 +321,14 @@ impl Worker {
 
         let shared = self.shared.clone();
         let addresses = self.host.addresses.clone();
-        let name = uid.clone();
+        let task_uid = uid.clone();
         info!(pod = %uid.as_str(), "starting the pod's task");
 
         spawn(async move {
             task.run().instrument(span).await;
             // The address may have been restored for a pod that never started again.
-            addresses.release(name.as_str());
-            shared.forget(&name);
+            addresses.release(task_uid.as_str());
+            shared.forget(&task_uid);
         });
 
         self.tasks.insert(uid, sender);

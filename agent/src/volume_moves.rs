@@ -19,10 +19,9 @@ use std::time::Duration;
 use api::errors::ApiError;
 use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{Node, PersistentVolume};
-use control::Now;
-use control::features;
 use control::health::Health;
 use control::moves::{self, Action, Facts, Readiness};
+use control::{Now, features};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Runtime;
 use serde_json::Value;
@@ -36,8 +35,7 @@ use crate::images::Images;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Objects};
 use crate::store::{Attempts, Subscription};
-use crate::volumes;
-use crate::volumes::jobs::Remove;
+use crate::volumes::{self, jobs::Remove};
 use record::object;
 pub use source::serve;
 use target::Target;
@@ -92,22 +90,22 @@ impl Mover {
     pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
         let id = format!("{:012x}", clock::random_u64() >> 16);
         let epoch = self.cluster.identity.epoch;
-        let blank = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
+        let template = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
             if view.version() < features::VOLUME_MOVES {
-                let why = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
-                return Err(ApiError::BadRequest(why.into()));
+                let message = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
+                return Err(ApiError::BadRequest(message.into()));
             }
 
             let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
             let state = view.clone();
-            let asked = request.clone();
-            let blank = blank.clone();
-            let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
+            let move_request = request.clone();
+            let template = template.clone();
+            let planned =
+                clock::blocking(move || moves::plan(&state, setting, &move_request, template)).await;
             let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
-
             let planned = planned.map_err(ApiError::BadRequest)?;
             if let Readiness::Refused(reason) = replacements::check(self, &view, &planned).await? {
                 return Err(ApiError::BadRequest(reason));
@@ -125,12 +123,12 @@ impl Mover {
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await?;
-            let found = moves::get(&view, id).ok_or_else(|| not_found(id))?;
-            if found.phase.has_ended() {
-                return Ok(found);
+            let stored = moves::get(&view, id).ok_or_else(|| not_found(id))?;
+            if stored.phase.has_ended() {
+                return Ok(stored);
             }
 
-            let failed = moves::failed(&found, "it was cancelled");
+            let failed = moves::failed(&stored, "it was cancelled");
             if record::write(&self.cluster, &view, &failed).await? {
                 return Ok(failed);
             }
@@ -147,7 +145,7 @@ impl Mover {
     pub async fn status(&self, id: &str) -> Result<MoveStatus, ApiError> {
         let view = self.objects.view(Freshness::Linearizable).await?;
         let record = moves::get(&view, id).ok_or_else(|| not_found(id))?;
-        let target = self.cluster.roster.by_name(&record.to).filter(|_| !record.phase.has_ended());
+        let target = if record.phase.has_ended() { None } else { self.cluster.roster.by_name(&record.to) };
         let response = match target.map(|member| member.node_id()) {
             Some(node) if node == self.cluster.me() => Some(self.progress(id)),
             Some(node) => self.cluster.mesh.request(node, Request::MoveProgress { id: id.into() }).await.ok(),
@@ -276,7 +274,7 @@ impl Observer<'_> {
         for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
             let is_up =
                 object(&view, Node::KIND, "", name).is_some_and(|node| Health::of(&node) == Health::Healthy);
-            *since = (!is_up).then(|| since.unwrap_or(now));
+            *since = if is_up { None } else { Some(since.unwrap_or(now)) };
         }
 
         let [source_absent_ms, target_absent_ms] = self.absent_since.map(|since| now - since.unwrap_or(now));
@@ -286,7 +284,7 @@ impl Observer<'_> {
             epoch: self.cluster.identity.epoch,
             source_absent_ms,
             target_absent_ms,
-            obstacle: takes_part.then(|| moves::obstacle(&view, &record)).flatten(),
+            obstacle: if takes_part { moves::obstacle(&view, &record) } else { None },
             is_keeper_removed: view.get(roster::key(moves::keeper(&record)).as_bytes()).is_none(),
         };
 
@@ -296,7 +294,7 @@ impl Observer<'_> {
 
     async fn until_other_than(&mut self, record: &VolumeMove, action: &Action) {
         let tick = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
-        while self.decide().is_some_and(|(now, next)| now.phase == record.phase && next == *action) {
+        while self.decide().is_some_and(|(current, next)| current.phase == record.phase && next == *action) {
             tokio::select! {
                 Ok(()) = self.changes.changed() => {}
                 () = tokio::time::sleep(tick) => {}

@@ -54,8 +54,8 @@ pub async fn query<J: Job>(job: J) -> io::Result<J::Output> {
 /// The volumes that are bound to a node.
 pub fn on_node(view: &View, node: &str) -> Vec<Arc<Object>> {
     let prefix = keys::prefix(PersistentVolume::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
-    all.filter(|volume| directory::volume_node(volume) == Some(node)).collect()
+    let volumes = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
+    volumes.filter(|volume| directory::volume_node(volume) == Some(node)).collect()
 }
 
 /// Groups paths by their parent, and so by disk, for one helper each.
@@ -72,7 +72,9 @@ pub async fn record_directory(objects: &Objects, name: &str, exists: bool) -> Re
     let change = |volume: &Object| {
         let mut finalizers = volume.finalizers();
         finalizers.retain(|name| *name != DIRECTORY_FINALIZER);
-        finalizers.extend(exists.then_some(DIRECTORY_FINALIZER));
+        if exists {
+            finalizers.push(DIRECTORY_FINALIZER);
+        }
 
         let mut changed = volume.clone();
         changed.edit_meta().finalizers().set_json(finalizers);

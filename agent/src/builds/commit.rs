@@ -30,9 +30,10 @@ pub struct PodCommit {
 
 pub async fn commit(runtime: &Runtime, images: &Images, request: &[u8]) -> Response {
     let committed = async { create_image(runtime, images, serde_json::from_slice(request)?).await };
-    committed
-        .await
-        .map_or_else(|error| Response::Refused(error.to_string()), |id| Response::Committed(id.to_string()))
+    match committed.await {
+        Ok(id) => Response::Committed(id.to_string()),
+        Err(error) => Response::Refused(error.to_string()),
+    }
 }
 
 pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response {
@@ -40,12 +41,11 @@ pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response 
         let (uid, name) = names(uid, container)?;
         runtime.changes(&uid, &name, false, |_, changes| Ok(changes.lines().collect::<Vec<_>>())).await
     };
+    let encoded_size =
+        |lines: &[String]| lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>();
+
     match listed.await {
-        Ok(lines)
-            if lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>() < FRAME_LIMIT =>
-        {
-            Response::Differences(lines)
-        }
+        Ok(lines) if encoded_size(&lines) < FRAME_LIMIT => Response::Differences(lines),
         Ok(lines) => Response::Refused(format!(
             "too many changes to list ({}); 'skein commit' includes them all",
             lines.len()
@@ -67,28 +67,32 @@ async fn create_image(
     let pod = Object(pod);
     let store = images.store.clone();
     let (uid, name) = names(pod.uid(), &request.container)?;
-    let made = runtime.changes(&uid, &name, request.pause, move |image, changes| {
+    let sealed = runtime.changes(&uid, &name, request.pause, move |image, changes| {
         let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
         apply_settings(&mut draft, &pod, &request.container);
 
         for change in &request.changes {
-            draft.change(change).map_err(|why| io::Error::other(format!("--change {change:?}: {why}")))?;
+            draft
+                .change(change)
+                .map_err(|error| io::Error::other(format!("--change {change:?}: {error}")))?;
         }
 
         draft.author = request.author.or(draft.author);
-        let line = json!({"created_by": format!("commit {}", pod.name()), "comment": request.message});
+        let history = json!({"created_by": format!("commit {}", pod.name()), "comment": request.message});
         draft
-            .push(line, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
+            .push(history, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
             .map_err(io::Error::other)?;
 
         draft.seal(&store)
     });
 
-    super::record(images, &made.await?, request.tag.as_slice()).await.map_err(io::Error::other)
+    super::record(images, &sealed.await?, request.tag.as_slice()).await.map_err(io::Error::other)
 }
 
 fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
-    let Some(container) = Pod::of(pod).spec().containers().find(|one| one.name() == name) else { return };
+    let Some(container) = Pod::of(pod).spec().containers().find(|container| container.name() == name) else {
+        return;
+    };
     for (name, value) in literal_variables(container) {
         draft.set_variable(name, &value);
     }
@@ -104,9 +108,11 @@ fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
         ("User", json!(user), !user.is_empty()),
     ];
 
-    draft.settings.extend(
-        settings.into_iter().filter(|(_, _, is_set)| *is_set).map(|(name, value, _)| (name.into(), value)),
-    );
+    for (name, value, is_set) in settings {
+        if is_set {
+            draft.settings.insert(name.into(), value);
+        }
+    }
 }
 
 /// A pod writes `$` as `$$`.
@@ -122,9 +128,12 @@ fn literal_variables(container: Container<'_>) -> impl Iterator<Item = (&str, St
 
 /// `USER` or `USER:GROUP`, or empty if the image's user applies.
 fn user(pod: &Object, container: Container<'_>) -> String {
-    let own = container.security_context();
-    let shared = Pod::of(pod).spec().security_context();
-    let ids = [own.run_as_user().or(shared.run_as_user()), own.run_as_group().or(shared.run_as_group())];
+    let container_context = container.security_context();
+    let pod_context = Pod::of(pod).spec().security_context();
+    let ids = [
+        container_context.run_as_user().or(pod_context.run_as_user()),
+        container_context.run_as_group().or(pod_context.run_as_group()),
+    ];
     let ids: Vec<String> = ids.into_iter().map_while(|id| Some(id?.to_string())).collect();
     containers::user(pod).map_or(ids.join(":"), String::from)
 }

@@ -22,8 +22,7 @@ use serde_json::json;
 use super::{Builder, Host};
 use crate::clock;
 use crate::images::build_cache;
-use crate::network;
-use crate::network::networks;
+use crate::network::{self, networks};
 use crate::pods::spec;
 
 const NAME: &str = "build";
@@ -77,14 +76,12 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
         runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
     });
 
-    match ended.await? {
-        exit if exit.oom_killed => {
-            return Err(io::Error::other("the command was killed: the node ran out of memory"));
-        }
-        exit if exit.code != 0 => {
-            return Err(io::Error::other(format!("the command exited with code {}", exit.code)));
-        }
-        _ => {}
+    let exit = ended.await?;
+    if exit.oom_killed {
+        return Err(io::Error::other("the command was killed: the node ran out of memory"));
+    }
+    if exit.code != 0 {
+        return Err(io::Error::other(format!("the command exited with code {}", exit.code)));
     }
 
     let store = runtime.images().clone();
@@ -94,14 +91,14 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
 async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
     let cluster = &images.cluster;
-    let is_alone = network == Some("none");
+    let is_isolated = network == Some("none");
 
     let (gateways, fixed): (Vec<_>, Vec<_>) =
         host.hosts.iter().partition(|(_, address)| address == "host-gateway");
     let aliases: Vec<_> =
         fixed.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
     let mut pod = Object(json!({
-        "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_alone)}},
+        "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_isolated)}},
         "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": NAME}]},
     }));
     Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }
@@ -114,7 +111,7 @@ async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result
         spec::sandbox(&pod, &address.to_string(), NAME, "", cluster.network()).map_err(io::Error::other)?;
 
     match runtime.create_pod(spec.clone()).await.map_err(io::Error::other)?.network_namespace {
-        Some(netns) if !is_alone => {
+        Some(netns) if !is_isolated => {
             fabric.attach(network::local_pod(&spec, address, netns)).await.map_err(io::Error::other)
         }
         _ => Ok(()),

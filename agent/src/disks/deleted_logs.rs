@@ -24,7 +24,11 @@ pub fn namespace_uid(view: &View, name: &str) -> Option<String> {
 /// The UID of a pod's namespace. `None` if the pod is gone, because the name may have been reused.
 pub fn namespace_uid_of(view: &View, pod: &Object) -> Option<String> {
     let stored = shared_object(view.get(keys::object(Pod::KIND, pod.namespace(), pod.name()).as_bytes())?)?;
-    namespace_uid(view, pod.namespace()).filter(|_| stored.uid() == pod.uid())
+    if stored.uid() != pod.uid() {
+        return None;
+    }
+
+    namespace_uid(view, pod.namespace())
 }
 
 /// Runs until the process ends.

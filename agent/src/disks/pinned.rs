@@ -40,9 +40,12 @@ pub async fn run(local: Arc<Images>) {
             let view = changes.view();
             is_done = true;
 
-            for transaction in epoch.map(|_| plan(&view, &clock::uuid)).unwrap_or_default() {
-                is_done &= cluster.store.transact(transaction, epoch).await.is_ok();
+            if epoch.is_some() {
+                for transaction in plan(&view, &clock::uuid) {
+                    is_done &= cluster.store.transact(transaction, epoch).await.is_ok();
+                }
             }
+
             record_local_images(&local, &view).await;
         }
 
@@ -69,7 +72,7 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
         containers::pin(&mut annotated, digest);
 
         if annotated != pod {
-            api::managed::system::record(Pod::KIND, &pod, &mut annotated, crate::clock::wall());
+            api::managed::system::record(Pod::KIND, &pod, &mut annotated, clock::wall());
             let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
             plans.push(unchanged(&key).put(&key, annotated.to_vec()));
         }
@@ -82,8 +85,12 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
     }
 
     let prefix = keys::prefix(images(), None);
-    let entries = view.prefix(prefix.as_bytes(), None).filter(|_| !pinned.is_empty());
-    let named: BTreeMap<String, Object> = entries.filter_map(read_unversioned).map(by_digest).collect();
+    let named: BTreeMap<String, Object> = if pinned.is_empty() {
+        BTreeMap::new()
+    } else {
+        view.prefix(prefix.as_bytes(), None).filter_map(read_unversioned).map(by_digest).collect()
+    };
+
     for digest in &pinned {
         let key = holds::key(digest);
         match (named.get(digest), held.get(digest)) {
@@ -131,10 +138,10 @@ pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
 
 /// Records the pinned images that only this node still has, because their tags were removed before a hold existed.
 async fn record_local_images(images: &Images, view: &View) {
-    let own = holds::containers(view)
+    let local_pods = holds::containers(view)
         .into_iter()
         .filter(|pod| Pod::of(pod).spec().node_name() == images.cluster.name());
-    let names = own.filter_map(|pod| {
+    let names = local_pods.filter_map(|pod| {
         let digest = containers::image(&pod).filter(|digest| holds::record(view, digest).is_none())?;
         let name = Pod::of(&pod).spec().containers().next().map_or("", |container| container.image());
         Some((digest.parse().ok()?, digest_reference(name, digest)))

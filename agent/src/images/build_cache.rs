@@ -65,10 +65,9 @@ pub async fn forget(store: &Store, view: &View) -> Result<usize, TransactError> 
         .prefix(PREFIX.as_bytes(), None)
         .map(|entry| String::from_utf8_lossy(entry.key()).into())
         .collect();
-    for some in keys.chunks(1_000) {
-        store
-            .transact(some.iter().fold(TransactionBuilder::new(), |plan, key| plan.delete(key)).build(), None)
-            .await?;
+    for batch in keys.chunks(1_000) {
+        let deletions = batch.iter().fold(TransactionBuilder::new(), |plan, key| plan.delete(key));
+        store.transact(deletions.build(), None).await?;
     }
 
     Ok(keys.len())

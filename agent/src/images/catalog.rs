@@ -40,8 +40,8 @@ impl Catalog {
 
     /// Queries the catalog at this view, or at a later one that it has already seen.
     pub fn ask<T>(&self, view: &View, query: impl FnOnce(&Shelf<Key>) -> T) -> T {
-        let mut known = self.known.lock();
-        let Known { records, index, revision } = &mut *known;
+        let mut state = self.known.lock();
+        let Known { records, index, revision } = &mut *state;
         if view.revision() > *revision {
             *revision = view.revision();
             records.follow(view, |key, before, after| index.change(key, before, after));

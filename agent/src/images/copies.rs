@@ -132,7 +132,7 @@ impl Images {
         let failed = Mutex::new(self.cluster.suspects());
         let fetch = async |(digest, size): &(Digest, u64)| {
             let lock = self.lock_of(digest);
-            let _one = lock.lock().await;
+            let _guard = lock.lock().await;
 
             if self.store.has(digest) || self.fetch_from_any(&holders, &failed, digest, *size).await {
                 return Ok(());
@@ -156,15 +156,15 @@ impl Images {
     /// Fetches a blob that this node lacks from any other node.
     pub async fn fetch_from_any_node(&self, digest: &Digest, size: u64) -> bool {
         let lock = self.lock_of(digest);
-        let _one = lock.lock().await;
+        let _guard = lock.lock().await;
         self.store.has(digest)
             || self.fetch_from_any(&[], &Mutex::new(self.cluster.suspects()), digest, size).await
     }
 
     fn lock_of(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.fetching.lock();
-        all.retain(|_, lock| Arc::strong_count(lock) > 1);
-        all.entry(*digest).or_default().clone()
+        let mut locks = self.fetching.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        locks.entry(*digest).or_default().clone()
     }
 
     /// Fetches one blob from any node that has it. Nodes that `failed` before are tried last.
@@ -202,14 +202,14 @@ impl Images {
     /// Fetches one blob from one member, unless this node has it or receives it meanwhile.
     pub async fn fetch(&self, from: NodeId, digest: &Digest, size: u64) -> Result<(), ImageError> {
         let lock = self.lock_of(digest);
-        let _one = lock.lock().await;
+        let _guard = lock.lock().await;
         if self.store.renew(digest) { Ok(()) } else { self.download(from, digest, size).await }
     }
 
     /// Downloads one blob from one member, verifies and syncs it. The caller holds the blob's lock.
     async fn download(&self, from: NodeId, digest: &Digest, size: u64) -> Result<(), ImageError> {
         let name = self.cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
-        let failed = |why: String| ImageError::Fetch { from: name.clone(), why };
+        let failed = |reason: String| ImageError::Fetch { from: name.clone(), why: reason };
 
         let request = Request::FetchBlob(digest.to_string());
         let (_send, mut receive) = self
@@ -219,11 +219,11 @@ impl Images {
             .await
             .map_err(|error: MeshError| failed(error.to_string()))?;
 
-        let silent = || failed(format!("the peer sent no data for {} s", IDLE_TIMEOUT.as_secs()));
-        let answer = tokio::time::timeout(IDLE_TIMEOUT, wire::read_frame::<Response>(&mut receive)).await;
-        match answer.map_err(|_| silent())? {
-            Ok(Response::Blob { size: has }) if has == size => {}
-            Ok(Response::Refused(why)) => return Err(failed(why)),
+        let timed_out = || failed(format!("the peer sent no data for {} s", IDLE_TIMEOUT.as_secs()));
+        let response = tokio::time::timeout(IDLE_TIMEOUT, wire::read_frame::<Response>(&mut receive)).await;
+        match response.map_err(|_| timed_out())? {
+            Ok(Response::Blob { size: peer_size }) if peer_size == size => {}
+            Ok(Response::Refused(reason)) => return Err(failed(reason)),
             Ok(_) => return Err(failed("the peer's copy has a different size".into())),
             Err(error) => return Err(failed(error.to_string())),
         }
@@ -289,12 +289,12 @@ impl Images {
     ) -> Result<Vec<Object>, ImageError> {
         let store = self.store.clone();
         let wanted = platforms::wanted(&self.cluster.store.view());
-        let refuses = |name: Option<&str>| match name {
+        let refusal = |name: Option<&str>| match name {
             None => Some(ImageError::NoName.to_string()),
             Some(name) => named(name).err().map(|error| error.to_string()),
         };
 
-        let loading = clock::blocking(move || store.load_if(archive, name.as_deref(), &wanted, refuses));
+        let loading = clock::blocking(move || store.load_if(archive, name.as_deref(), &wanted, refusal));
         let loaded = loading.await.map_err(|error| ImageError::Archive(error.to_string()))?;
         let loaded = loaded.map_err(|error| ImageError::Archive(error.to_string()))?;
         let mut recorded = Vec::new();
@@ -346,7 +346,7 @@ pub(super) async fn keep_and_record_with(
     }
 
     let is_absent = |wanted: &&String| {
-        image.index.is_some() && image.all().all(|one| one.architecture.as_ref() != Some(wanted))
+        image.index.is_some() && image.all().all(|variant| variant.architecture.as_ref() != Some(wanted))
     };
     entries.extend(searched.iter().filter(is_absent).map(|architecture| (architecture.clone(), None)));
     platforms::record(&mut spec, &images.cluster.store.view(), entries);

@@ -25,7 +25,7 @@ use crate::store::object_cache::Key;
 use crate::store::{Attempts, TransactError, TransactionBuilder};
 
 /// The maximum number of manifests in one index.
-const MANIFESTS_MAX: usize = 1_000;
+const MAX_MANIFESTS: usize = 1_000;
 /// Attempts to write a record while others push the same name.
 const MAX_ATTEMPTS: usize = 20;
 const CONTENDED: &str = "too many concurrent pushes to the same name: try again";
@@ -79,10 +79,10 @@ impl Images {
         let put = clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
         put.map_err(|error| busy(&error))?.map_err(|error| busy(&error))?;
 
-        for blob in needed.seen.iter().filter(|(blob, _)| !self.store.renew(blob)) {
-            if !self.fetch_from_any_node(blob.0, *blob.1).await {
-                self.catalog.uploads.take_away(repository, blob.0);
-                return Err(Fault::ManifestBlob(*blob.0, repository.into()));
+        for (blob, size) in &needed.seen {
+            if !self.store.renew(blob) && !self.fetch_from_any_node(blob, *size).await {
+                self.catalog.uploads.take_away(repository, blob);
+                return Err(Fault::ManifestBlob(*blob, repository.into()));
             }
         }
 
@@ -148,22 +148,22 @@ impl Images {
         Ok(entries)
     }
 
-    /// All blobs of a manifest and of its child manifests, if the repository has them. `own` is the primary child.
+    /// All blobs of a manifest and of its child manifests, if the repository has them. `primary` is the primary child.
     async fn needed(
         &self,
         view: &View,
         repository: &str,
         (root, bytes): (Digest, &[u8]),
-        own: Option<Digest>,
+        primary: Option<Digest>,
     ) -> Result<Needed, Fault> {
         let mut needed = Needed::default();
-        let mut waiting = VecDeque::from([(root, bytes.to_vec(), false)]);
-        while let Some((digest, bytes, is_elsewhere)) = waiting.pop_front() {
+        let mut queue = VecDeque::from([(root, bytes.to_vec(), false)]);
+        while let Some((digest, bytes, is_elsewhere)) = queue.pop_front() {
             if !needed.add(digest, bytes.len() as u64, true, is_elsewhere) {
                 continue;
             }
-            if waiting.len() > MANIFESTS_MAX {
-                return Err(Fault::Manifest(format!("the index has more than {MANIFESTS_MAX} manifests")));
+            if queue.len() > MAX_MANIFESTS {
+                return Err(Fault::Manifest(format!("the index has more than {MAX_MANIFESTS} manifests")));
             }
 
             let document = Document::parse(&bytes, "")?;
@@ -179,13 +179,13 @@ impl Images {
             }
 
             // An index may list images that were never pushed here, because users push only the platforms that they have.
-            let mut found: Vec<_> = document.manifests().map(|manifest| manifest.digest).collect();
-            found.sort_by_key(|digest| Some(*digest) != own);
+            let mut children: Vec<_> = document.manifests().map(|manifest| manifest.digest).collect();
+            children.sort_by_key(|digest| Some(*digest) != primary);
 
-            for manifest in found {
+            for manifest in children {
                 let name = ManifestName::Digest(manifest);
                 if let Some((_, bytes)) = self.manifest(view, repository, &name).await? {
-                    waiting.push_back((manifest, bytes, is_elsewhere || Some(manifest) != own));
+                    queue.push_back((manifest, bytes, is_elsewhere || Some(manifest) != primary));
                 }
             }
         }
@@ -195,8 +195,8 @@ impl Images {
 
     /// The size of a blob that the repository has, or that was just uploaded to it.
     pub fn size_in(&self, view: &View, repository: &str, digest: &Digest) -> Option<u64> {
-        let brought = self.catalog.uploads.brought(repository, digest, clock::millis());
-        brought
+        let uploaded = self.catalog.uploads.brought(repository, digest, clock::millis());
+        uploaded
             .or_else(|| self.catalog.ask(view, |index| index.blob(repository, digest).map(|(_, size)| size)))
     }
 
@@ -207,8 +207,8 @@ impl Images {
         digest: &Digest,
         may_read: impl Fn(&str) -> bool,
     ) -> Option<u64> {
-        let brought = self.catalog.uploads.brought_anywhere(digest, &may_read);
-        brought.or_else(|| self.catalog.ask(view, |index| index.anywhere(digest, &may_read)))
+        let uploaded = self.catalog.uploads.brought_anywhere(digest, &may_read);
+        uploaded.or_else(|| self.catalog.ask(view, |index| index.anywhere(digest, &may_read)))
     }
 
     /// Whether a reachable node has a blob. One that was lost with its holders must be pushed again.
@@ -271,7 +271,7 @@ impl Images {
     ) -> Result<Revision, Fault> {
         // The manifest's own digest comes first.
         let manifests = ImageSpec::new(spec).blobs().filter(|blob| blob.is_manifest());
-        let brought: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
+        let included: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
         let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
         while attempts.next().await.is_some() {
             let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
@@ -282,19 +282,21 @@ impl Images {
             let before = view.get(key.as_bytes());
             plan = plan.expect_unchanged(&key, before);
 
-            if let Some((kept, object)) = self.kept_by_digest(&view, repository, key.as_bytes(), &brought) {
-                plan = plan.put(&kept, object.to_vec());
+            if let Some((digest_key, object)) =
+                self.kept_by_digest(&view, repository, key.as_bytes(), &included)
+            {
+                plan = plan.put(&digest_key, object.to_vec());
             }
 
-            for gone in self.catalog.ask(&view, |index| index.nameless(repository, &brought)) {
-                if gone != key.as_bytes() {
-                    plan = plan.delete(&String::from_utf8_lossy(&gone));
+            for obsolete in self.catalog.ask(&view, |index| index.nameless(repository, &included)) {
+                if obsolete != key.as_bytes() {
+                    plan = plan.delete(&String::from_utf8_lossy(&obsolete));
                 }
             }
 
             match self.cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
-                done => return done.map_err(|error| busy(&error)),
+                result => return result.map_err(|error| busy(&error)),
             }
         }
 
@@ -307,7 +309,7 @@ impl Images {
         view: &View,
         repository: &str,
         key: &[u8],
-        brought: &[Digest],
+        included: &[Digest],
     ) -> Option<(String, Object)> {
         let old = record(view, &key.to_vec())?;
         let (digest, has_others) = self.catalog.ask(view, |index| {
@@ -316,13 +318,13 @@ impl Images {
         })?;
 
         let has_subject = !Image::of(&old).spec().subject().is_empty();
-        if has_others || brought.first() == Some(&digest) || (!has_subject && brought.contains(&digest)) {
+        if has_others || included.first() == Some(&digest) || (!has_subject && included.contains(&digest)) {
             return None;
         }
 
         let reference = reference(repository, &ManifestName::Digest(digest));
-        let kept = image_object(&reference, Image::of(&old).spec().json(), Image::of(&old).status().json());
-        Some((keys::object(images(), "", kept.name()), kept))
+        let object = image_object(&reference, Image::of(&old).spec().json(), Image::of(&old).status().json());
+        Some((keys::object(images(), "", object.name()), object))
     }
 
     /// Deletes a tag, or a manifest with all its names.
@@ -333,7 +335,7 @@ impl Images {
             let plan = self.without(&view, repository, name)?;
             match self.cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
-                done => return done.map(drop).map_err(|error| busy(&error)),
+                result => return result.map(drop).map_err(|error| busy(&error)),
             }
         }
 
@@ -362,8 +364,8 @@ impl Images {
         match name {
             ManifestName::Tag(_) => {
                 plan = delete(plan, &key);
-                if let Some((kept, object)) = self.kept_by_digest(view, repository, &key, &[]) {
-                    plan = plan.put(&kept, object.to_vec());
+                if let Some((digest_key, object)) = self.kept_by_digest(view, repository, &key, &[]) {
+                    plan = plan.put(&digest_key, object.to_vec());
                 }
             }
             ManifestName::Digest(_) => {

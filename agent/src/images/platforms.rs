@@ -71,7 +71,10 @@ fn has_index(image: &Object) -> bool {
 /// Fails if the image's index has nothing for this node. An image without an index is tried anyway, as by Docker and
 /// containerd, because its config may be mislabelled or the node may have an emulator.
 pub fn check(image: &Object) -> Result<(), ImageError> {
-    mismatch(image).filter(|_| has_index(image)).map_or(Ok(()), Err)
+    match mismatch(image) {
+        Some(error) if has_index(image) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Describes an image that is not for this node's architecture.

@@ -43,8 +43,11 @@ impl Images {
         let add = |current: &Object| {
             let mut current = current.clone();
             let is_same = Image::of(&current).spec().digest() == spec.digest();
-            let names = current.annotation(PULLED_BY).filter(|_| is_same && !is_open_to(&current, namespace));
-            if let Some(names) = names.map(|names| format!("{names},{namespace}")) {
+            if is_same
+                && !is_open_to(&current, namespace)
+                && let Some(names) = current.annotation(PULLED_BY)
+            {
+                let names = format!("{names},{namespace}");
                 current.set_annotation(PULLED_BY, &names);
             }
 

@@ -1,6 +1,6 @@
 //! Tracks the per-layer progress of an image transfer, in memory on the node that performs it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,9 +32,9 @@ struct Layer {
 pub struct Progress(Mutex<Vec<Layer>>);
 
 impl Progress {
-    /// Starts tracking these layers. `there` selects those that need no transfer.
-    pub fn begin(&self, layers: &[(Digest, u64)], there: impl Fn(&Digest) -> bool) {
-        let stage = |digest| if there(digest) { Stage::Exists } else { Stage::Waiting };
+    /// Starts tracking these layers. `exists` selects those that need no transfer.
+    pub fn begin(&self, layers: &[(Digest, u64)], exists: impl Fn(&Digest) -> bool) {
+        let stage = |digest| if exists(digest) { Stage::Exists } else { Stage::Waiting };
         let all = layers.iter().map(|(digest, size)| Layer {
             digest: *digest,
             size: *size,
@@ -42,8 +42,8 @@ impl Progress {
             moved: Arc::default(),
         });
 
-        let mut known = BTreeMap::new();
-        *self.layers() = all.filter(|layer| known.insert(layer.digest, ()).is_none()).collect();
+        let mut seen = BTreeSet::new();
+        *self.layers() = all.filter(|layer| seen.insert(layer.digest)).collect();
     }
 
     /// The counter of a layer's transferred bytes.

@@ -101,7 +101,7 @@ impl Images {
     /// Pulls an image on some node and returns its record.
     pub async fn pull(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, ImageError> {
         let cluster = &self.cluster;
-        let refused = |why: String| {
+        let not_pulled = |why: String| {
             let of_podman = of_podman(&cluster.store.view(), &pull_request.reference);
             let why = of_podman.map_or(why.clone(), |error| format!("{error}; {why}"));
             ImageError::NotPulled { reference: pull_request.reference.clone(), why }
@@ -112,11 +112,11 @@ impl Images {
         let pull_request = &PullRequest { reference: reference.to_string(), ..pull_request.clone() };
 
         if reference.registry() == OWN_REGISTRY {
-            let known = find(&cluster.store.view(), &pull_request.reference);
-            return known.ok_or_else(|| refused("the image is not in the cluster's registry".into()));
+            let existing = find(&cluster.store.view(), &pull_request.reference);
+            return existing.ok_or_else(|| not_pulled("the image is not in the cluster's registry".into()));
         }
 
-        let first = puller(cluster, &pull_request.reference);
+        let chosen = puller(cluster, &pull_request.reference);
         // A registry on the loopback interface is this node's own.
         let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
         let is_local = host == "localhost"
@@ -125,29 +125,29 @@ impl Images {
                 .parse::<std::net::IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
 
-        if first != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
+        if chosen != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
-            match cluster.mesh.request_bulk(first, request).await {
+            match cluster.mesh.request_bulk(chosen, request).await {
                 Ok(Response::Pulled(image)) => {
                     return serde_json::from_slice(&image)
                         .map(Object)
                         .map_err(|error| ImageError::Damaged(error.to_string()));
                 }
-                // A mere update check can wait.
-                Ok(Response::NotPulled { why, settled: true }) => return Err(refused(why)),
+                Ok(Response::NotPulled { why, settled: true }) => return Err(not_pulled(why)),
                 // The cause may be that node's network or its hosts.toml.
+                // A mere update check can wait.
                 Ok(Response::NotPulled { why, .. }) if pull_request.refresh => {
-                    let node = cluster.roster.all().into_iter().find(|member| member.node_id() == first);
-                    let node = node.map_or_else(|| first.to_string(), |member| member.name.clone());
-                    return Err(refused(format!("{why} (attempted on node {node})")));
+                    let node = cluster.roster.all().into_iter().find(|member| member.node_id() == chosen);
+                    let node = node.map_or_else(|| chosen.to_string(), |member| member.name.clone());
+                    return Err(not_pulled(format!("{why} (attempted on node {node})")));
                 }
                 other => {
-                    debug!(%first, ?other, "the chosen node cannot pull the image: pulling it on this node")
+                    debug!(first = %chosen, ?other, "the chosen node cannot pull the image: pulling it on this node")
                 }
             }
         }
 
-        self.pull_here(pull_request).await.map_err(|refusal| refused(refusal.why))
+        self.pull_here(pull_request).await.map_err(|refusal| not_pulled(refusal.why))
     }
 
     /// The progress of a pull that this node waits for, on whichever node runs it; null if none does.
@@ -159,14 +159,14 @@ impl Images {
 
         let pull_request = PullRequest { reference, ..pull_request.clone() };
         let key = pull_request.key();
-        let first = puller(cluster, &pull_request.reference);
+        let chosen = puller(cluster, &pull_request.reference);
 
-        let here = self.progress_of(&key);
-        if !here.is_null() || first == cluster.me() || cluster.store.view().version() < features::PULLS {
-            return here;
+        let local = self.progress_of(&key);
+        if !local.is_null() || chosen == cluster.me() || cluster.store.view().version() < features::PULLS {
+            return local;
         }
 
-        match cluster.mesh.request(first, Request::PullProgress(key)).await {
+        match cluster.mesh.request(chosen, Request::PullProgress(key)).await {
             Ok(Response::PullProgress(report)) => serde_json::from_slice(&report).unwrap_or_default(),
             _ => Value::Null,
         }
@@ -220,28 +220,29 @@ impl Images {
 
     async fn pull_now(&self, pull_request: &PullRequest, progress: &Progress) -> Result<Object, Refusal> {
         let cluster = &self.cluster;
-        let known = find(&cluster.store.view(), &pull_request.reference);
+        let existing = find(&cluster.store.view(), &pull_request.reference);
         let mut wanted = platforms::wanted(&cluster.store.view());
-        let is_complete =
-            known.as_ref().is_some_and(|known| !wanted.iter().any(|one| platforms::is_pending(known, one)));
+        let is_complete = existing.as_ref().is_some_and(|existing| {
+            !wanted.iter().any(|architecture| platforms::is_pending(existing, architecture))
+        });
 
         let reference = named(&pull_request.reference).map_err(settled)?;
-        let source = match known.as_ref().filter(|_| !pull_request.refresh) {
-            Some(known) if is_complete => return Ok(known.clone()),
+        let source = match existing.as_ref().filter(|_| !pull_request.refresh) {
+            Some(existing) if is_complete => return Ok(existing.clone()),
             // A node of a new architecture gets the version that the others run, even if the tag has moved.
-            Some(known) => {
-                let index = Image::of(known).spec().index();
+            Some(existing) => {
+                let index = Image::of(existing).spec().index();
                 named(&format!("{}/{}@{index}", reference.registry(), reference.path())).map_err(settled)?
             }
             None => reference.clone(),
         };
 
         // Keeps the image's ID.
-        let first = known.as_ref().map(|known| platforms::entries(known)[0].0);
+        let first = existing.as_ref().map(|existing| platforms::entries(existing)[0].0);
         wanted.sort_by_key(|architecture| Some(architecture.as_str()) != first);
 
         let host = reference.registry().to_string();
-        if known.is_some() && !pull_request.typed && self.pulls.is_silent(&host) {
+        if existing.is_some() && !pull_request.typed && self.pulls.is_silent(&host) {
             return Err(Refusal {
                 why: format!("registry {host} did not respond to a recent request"),
                 settled: false,
@@ -255,13 +256,13 @@ impl Images {
         let pulled = async {
             let registry = Registry::new(&source, Path::new(PLACES), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
-            if let Some(known) = known.filter(|known| is_complete && is_held(cluster, known))
-                && has_digest(&known, &registry.digest().await?.to_string())
+            if let Some(existing) = existing.filter(|existing| is_complete && is_held(cluster, existing))
+                && has_digest(&existing, &registry.digest().await?.to_string())
             {
-                return Ok(known);
+                return Ok(existing);
             }
 
-            let began = clock::millis();
+            let started_ms = clock::millis();
             let found = registry.find(&wanted).await?;
             let blobs: Vec<_> = found.iter().flat_map(|found| found.blobs.clone()).collect();
             check_space(&cluster.config.data, &blobs)?;
@@ -281,7 +282,7 @@ impl Images {
             let image =
                 keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
                     .await?;
-            info!(image = %reference, took_ms = clock::millis() - began, "pulled");
+            info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
 
             Ok(image)
         };
@@ -311,9 +312,9 @@ impl Images {
         found: Found,
         progress: &Progress,
     ) -> Result<Loaded, PullError> {
-        let lacking: BTreeSet<(Digest, u64)> =
+        let missing: BTreeSet<(Digest, u64)> =
             found.blobs.iter().copied().filter(|(digest, _)| !self.store.has(digest)).collect();
-        stream::iter(lacking.into_iter().map(Ok))
+        stream::iter(missing.into_iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
             .await?;
 
@@ -339,10 +340,10 @@ impl Images {
         let downloaded = registry.blob(&digest, size, &sender, &progress.counter(&digest)).await;
         drop(sender);
 
-        let unkept = |why| {
-            PullError::Store(format!("cannot store the image from registry {}: {why}", registry.name()))
+        let store_failed = |reason| {
+            PullError::Store(format!("cannot store the image from registry {}: {reason}", registry.name()))
         };
-        let written = written(writer, size).await.map_err(unkept);
+        let written = written(writer, size).await.map_err(store_failed);
 
         // A failed download is the cause of a failed write, so it is reported first.
         downloaded?;
@@ -365,7 +366,7 @@ enum PullError {
 
 /// Fails early if even the compressed blobs do not fit on the disk.
 fn check_space(data: &Path, blobs: &[(Digest, u64)]) -> Result<(), PullError> {
-    let needed = blobs.iter().fold(0u64, |all, (_, size)| all.saturating_add(*size));
+    let needed = blobs.iter().fold(0u64, |total, (_, size)| total.saturating_add(*size));
     let free = statvfs(data).map_or(u64::MAX, |disk| disk.blocks_available() * disk.fragment_size());
     if needed <= free {
         return Ok(());
@@ -390,7 +391,7 @@ fn settled(error: ImageError) -> Refusal {
 /// The node that pulls an image. All callers choose the same one among those that take new copies.
 fn puller(cluster: &Cluster, reference: &str) -> NodeId {
     let nodes = nodes_now(cluster);
-    let takers = nodes.0.iter().filter(|(name, _)| nodes.takes_copies(name));
-    let first = takers.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
+    let eligible = nodes.0.iter().filter(|(name, _)| nodes.takes_copies(name));
+    let first = eligible.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
     first.map_or(cluster.me(), |(_, node)| node.id)
 }

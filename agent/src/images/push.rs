@@ -48,10 +48,10 @@ impl Images {
     ) -> Result<Pushed, ImageError> {
         if reference.registry() == OWN_REGISTRY {
             let all = blobs_of(image)?;
-            let meant =
+            let root =
                 index_of(image, &all).map_or_else(|| parse_digest(Image::of(image).spec().digest()), Ok)?;
-            let size = all.iter().find(|(digest, _)| *digest == meant).map_or(0, |(_, size)| *size);
-            return Ok(Pushed { digest: meant, size });
+            let size = all.iter().find(|(digest, _)| *digest == root).map_or(0, |(_, size)| *size);
+            return Ok(Pushed { digest: root, size });
         }
 
         let Payload { manifests, blobs } = self.payload(image).await?;
@@ -73,9 +73,9 @@ impl Images {
             .await
             .map_err(failed)?;
 
-        let (last, below) =
+        let (last, children) =
             manifests.split_last().ok_or_else(|| ImageError::Damaged("the image is empty".into()))?;
-        for (digest, kind, document) in below {
+        for (digest, kind, document) in children {
             registry.push_manifest(document, kind, Some(digest)).await.map_err(failed)?;
         }
 
@@ -86,17 +86,17 @@ impl Images {
 
     /// The index with all its images if the cluster has them, or else only the image for this platform.
     async fn payload(&self, image: &Object) -> Result<Payload, ImageError> {
-        let all = blobs_of(image)?;
-        let own = parse_digest(super::platforms::manifest(image))?;
+        let blobs = blobs_of(image)?;
+        let native = parse_digest(super::platforms::manifest(image))?;
 
-        if let Some(index) = index_of(image, &all)
-            && let Some(payload) = self.gathered(image, index, &all).await?
+        if let Some(index) = index_of(image, &blobs)
+            && let Some(payload) = self.gathered(image, index, &blobs).await?
         {
             return Ok(payload);
         }
 
-        let alone = self.gathered(image, own, &all).await?;
-        alone.ok_or_else(|| ImageError::Damaged("the image's manifest is missing".into()))
+        let single = self.gathered(image, native, &blobs).await?;
+        single.ok_or_else(|| ImageError::Damaged("the image's manifest is missing".into()))
     }
 
     /// A manifest and everything that it references, if all of that is among the image's blobs.
@@ -109,8 +109,8 @@ impl Images {
         let mut manifests = Vec::new();
         let mut blobs = Vec::new();
         let mut seen = BTreeSet::new();
-        let mut waiting = VecDeque::from([root]);
-        while let Some(digest) = waiting.pop_front() {
+        let mut queue = VecDeque::from([root]);
+        while let Some(digest) = queue.pop_front() {
             if !all.iter().any(|(blob, _)| *blob == digest) {
                 return Ok(None);
             }
@@ -120,8 +120,8 @@ impl Images {
             let new = document.blobs().filter(|blob| seen.insert(blob.digest));
             blobs.extend(new.map(|blob| (blob.digest, blob.size)));
 
-            let below = document.manifests().filter(|manifest| seen.insert(manifest.digest));
-            waiting.extend(below.map(|manifest| manifest.digest));
+            let children = document.manifests().filter(|manifest| seen.insert(manifest.digest));
+            queue.extend(children.map(|manifest| manifest.digest));
             manifests.push((digest, document.media_type, bytes));
         }
 

@@ -38,8 +38,8 @@ fn desired_certificates(
     ingresses: &Ingresses,
     view: &View,
 ) -> BTreeMap<(String, String), DesiredCertificate> {
-    let mut all = BTreeMap::new();
-    let served = |one: &&Object| !Ingress::of(one).status().load_balancer().ingress().is_empty();
+    let mut certificates = BTreeMap::new();
+    let served = |object: &&Object| !Ingress::of(object).status().load_balancer().ingress().is_empty();
     for ingress in ingresses.ours().into_iter().filter(served) {
         let Some((kind, name)) = api::ingress::issuer(ingress) else { continue };
         let kind = api::certificates::issuer_kind(kind);
@@ -61,13 +61,13 @@ fn desired_certificates(
                 retry: String::new(),
             };
 
-            let desired = all.entry((ingress.namespace().into(), new.secret.clone())).or_insert(new);
+            let desired = certificates.entry((ingress.namespace().into(), new.secret.clone())).or_insert(new);
             desired.names.extend(tls.hosts().map(String::from));
             desired.retry += ingress.annotation(ACME_RETRY).unwrap_or("");
         }
     }
 
-    all
+    certificates
 }
 
 fn issuer_settings(ingress: &Object, kind: &Kind, name: &str, view: &View) -> Result<IssuerSettings, String> {
@@ -87,11 +87,14 @@ fn issuer_settings(ingress: &Object, kind: &Kind, name: &str, view: &View) -> Re
 }
 
 /// A task with its inputs. It stops when this is dropped.
-struct Task<T>(T, JoinHandle<()>);
+struct Task<T> {
+    inputs: T,
+    handle: JoinHandle<()>,
+}
 
 impl<T> Drop for Task<T> {
     fn drop(&mut self) {
-        self.1.abort();
+        self.handle.abort();
     }
 }
 
@@ -101,16 +104,16 @@ fn update<K: Ord, T: Clone + PartialEq>(
     desired: BTreeMap<K, T>,
     start: impl Fn(T) -> JoinHandle<()>,
 ) {
-    tasks.retain(|key, task| desired.get(key) == Some(&task.0));
+    tasks.retain(|key, task| desired.get(key) == Some(&task.inputs));
     for (key, desired) in desired {
-        tasks.entry(key).or_insert_with(|| Task(desired.clone(), start(desired)));
+        tasks.entry(key).or_insert_with(|| Task { inputs: desired.clone(), handle: start(desired) });
     }
 }
 
 /// Runs until the process ends, and is active while this node is the leader.
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     let mut leadership = cluster.store.leadership();
-    let mut ingresses = Ingresses::matching(|one| api::ingress::issuer(one).is_some());
+    let mut ingresses = Ingresses::matching(|object| api::ingress::issuer(object).is_some());
     while let Ok(Some(epoch)) = leadership.wait_for(|now| now.epoch.is_some()).await.map(|now| now.epoch) {
         let kinds = [ISSUERS[0], ISSUERS[1], Certificate::KIND];
         let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
@@ -127,8 +130,8 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
             let signed = signed::desired(&ingresses.ours(), &view);
             drop(view);
 
-            for place in signed.values().filter_map(signed::Desired::claim) {
-                ordered.remove(&place);
+            for secret in signed.values().filter_map(signed::Desired::claim) {
+                ordered.remove(&secret);
             }
 
             update(&mut ordering, ordered, |desired| spawn(certificate::maintain(leader.clone(), desired)));

@@ -52,7 +52,9 @@ impl Backends {
         self.unhealthy.follow(view, |_, _, _| affects_all = true);
         self.services.follow(view, |key, _, _| changed.extend([key.clone()]));
         self.slices.follow(view, |key, old, new| {
-            old.iter().for_each(|old| _ = self.slices_of.remove(&(old.service.clone(), key.clone())));
+            if let Some(old) = old {
+                self.slices_of.remove(&(old.service.clone(), key.clone()));
+            }
             self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
             changed.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
@@ -82,14 +84,16 @@ impl Backends {
 
     /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read`.
     pub fn endpoints(&self, backend: &Backend, read: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
-        let (mut key, mut port, outside) =
+        let (mut key, mut port, external_name) =
             self.port(&backend.namespace, &backend.service, &backend.port, read)?;
         let protocol = backend.protocol.or_else(|| Protocol::named(port.app_protocol()?)).unwrap_or_default();
-        if !outside.is_empty() {
+        if !external_name.is_empty() {
             let number = if port.exists() { port.port().to_string() } else { backend.port.clone() };
-            let own = outside.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
-            let Some((name, namespace)) = own.and_then(|own| own.split_once('.')) else {
-                let ready = number.parse().map(|number| (outside.into(), number)).into_iter().collect();
+            let cluster_name =
+                external_name.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
+            let Some((name, namespace)) = cluster_name.and_then(|cluster_name| cluster_name.split_once('.'))
+            else {
+                let ready = number.parse().map(|number| (external_name.into(), number)).into_iter().collect();
                 return Ok(Endpoints { protocol, ready, lost: Vec::new() });
             };
 
@@ -137,7 +141,7 @@ impl Backends {
         let key = keys::object(Service::KIND, namespace, name).into_bytes();
         read.insert(key.clone());
 
-        let (ports, outside) = self
+        let (ports, external_name) = self
             .services
             .get(&key)
             .ok_or_else(|| format!("Service {name} not found in namespace {namespace}"))?;
@@ -145,7 +149,7 @@ impl Backends {
             let is_named = !wanted.is_empty() && port.name() == wanted;
             port.protocol() != typed::Protocol::UDP && (is_named || wanted.parse::<i64>() == Ok(port.port()))
         };
-        let unlisted = (!outside.is_empty()).then_some(ServicePort::new(&Value::Null));
+        let unlisted = (!external_name.is_empty()).then_some(ServicePort::new(&Value::Null));
         let port = ports.iter().map(ServicePort::new).find(is_wanted).or(unlisted);
 
         Ok((
@@ -153,7 +157,7 @@ impl Backends {
             port.ok_or_else(|| {
                 format!("Service {name} has no port {wanted}: use a port of the Service, not of its pods")
             })?,
-            outside,
+            external_name,
         ))
     }
 }

@@ -96,8 +96,9 @@ impl Groups {
     }
 
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
-        let own = self.groups.values().flat_map(|group| group.faults.iter().chain(&group.missing_backends));
-        own.chain(self.unserved.values())
+        let of_groups =
+            self.groups.values().flat_map(|group| group.faults.iter().chain(&group.missing_backends));
+        of_groups.chain(self.unserved.values())
     }
 
     fn readers_of(&self, key: &Key) -> impl Iterator<Item = GroupId> + use<'_> {
@@ -112,7 +113,7 @@ impl Groups {
 
         changed.retain(|key| {
             match self.ingresses.why_unserved(key) {
-                Some((reason, why)) => self.unserved.insert(key.clone(), (key.clone(), reason, why)),
+                Some((reason, message)) => self.unserved.insert(key.clone(), (key.clone(), reason, message)),
                 None => self.unserved.remove(key),
             };
             self.ingresses.served(key).is_some()
@@ -121,9 +122,9 @@ impl Groups {
         let hosts = changed.iter().filter_map(|key| self.ingresses.served(key)).flat_map(host_keys);
         stale.extend(hosts.flat_map(|host| self.readers_of(&host)));
 
-        let differs = !stale.is_empty() || !changed.is_empty();
+        let has_changed = !stale.is_empty() || !changed.is_empty();
         self.rebuild(stale, changed, view, opener);
-        differs
+        has_changed
     }
 
     /// Rebuilds the groups whose Secrets could not be decrypted.
@@ -146,11 +147,9 @@ impl Groups {
     fn rebuild(&mut self, stale: BTreeSet<GroupId>, mut loose: BTreeSet<Key>, view: &View, opener: &Opener) {
         for id in stale {
             let Some(group) = self.groups.remove(&id) else { continue };
-            group
-                .inputs
-                .into_iter()
-                .chain(group.services)
-                .for_each(|key| _ = self.readers.remove(&(key, id)));
+            for key in group.inputs.into_iter().chain(group.services) {
+                self.readers.remove(&(key, id));
+            }
 
             self.locked.remove(&id);
             self.unpublished.remove(&id);
@@ -163,7 +162,9 @@ impl Groups {
             let (group, is_locked) = Group::of(members, view, opener);
             let id = self.next_id;
             self.readers.extend(group.inputs.iter().map(|key| (key.clone(), id)));
-            self.locked.extend(is_locked.then_some(id));
+            if is_locked {
+                self.locked.insert(id);
+            }
             self.unpublished.insert(id);
             self.groups.insert(id, group);
             self.next_id += 1;
@@ -193,19 +194,23 @@ impl Groups {
         let mut update = Update { removed: std::mem::take(&mut self.removed), added: Vec::new() };
         for id in std::mem::take(&mut self.unpublished) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
-            std::mem::take(&mut group.services)
-                .into_iter()
-                .for_each(|key| _ = self.readers.remove(&(key, id)));
+            for key in std::mem::take(&mut group.services) {
+                self.readers.remove(&(key, id));
+            }
             group.missing_backends.clear();
 
-            let found = group.routes.backends.iter().zip(&group.owners).map(|(backend, owner)| {
-                let found = self.backends.endpoints(backend, &mut group.services);
-                found
-                    .map_err(|why| group.missing_backends.push((owner.clone(), "NoBackend", why)))
-                    .unwrap_or_default()
-            });
+            let mut endpoints = Vec::new();
+            for (backend, owner) in group.routes.backends.iter().zip(&group.owners) {
+                match self.backends.endpoints(backend, &mut group.services) {
+                    Ok(found) => endpoints.push(found),
+                    Err(message) => {
+                        group.missing_backends.push((owner.clone(), "NoBackend", message));
+                        endpoints.push(Endpoints::default());
+                    }
+                }
+            }
 
-            update.added.push((group.routes.clone(), found.collect()));
+            update.added.push((group.routes.clone(), endpoints));
             self.readers.extend(group.services.iter().map(|key| (key.clone(), id)));
         }
 
@@ -216,25 +221,27 @@ impl Groups {
 /// Partitions Ingresses so that those which share a host are together, the oldest first.
 fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
     let mut users: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
-    for (index, (one, _)) in all.iter().enumerate() {
-        for host in host_keys(one) {
+    for (index, (object, _)) in all.iter().enumerate() {
+        for host in host_keys(object) {
             users.entry(host).or_default().push(index);
         }
     }
 
-    let mut left = all.into_iter().map(Some).collect::<Vec<_>>();
+    let mut unvisited = all.into_iter().map(Some).collect::<Vec<_>>();
     let mut parts = Vec::new();
-    for first in 0..left.len() {
+    for first in 0..unvisited.len() {
         let mut part = Vec::new();
-        let mut waiting = vec![first];
-        while let Some(index) = waiting.pop() {
-            let Some(member) = left[index].take() else { continue };
-            waiting.extend(host_keys(member.0).filter_map(|host| users.remove(&host)).flatten());
+        let mut stack = vec![first];
+        while let Some(index) = stack.pop() {
+            let Some(member) = unvisited[index].take() else { continue };
+            stack.extend(host_keys(member.0).filter_map(|host| users.remove(&host)).flatten());
             part.push(member);
         }
 
-        part.sort_by_cached_key(|(one, key)| (one.meta().creation_timestamp().as_str(), key.clone()));
-        parts.extend((!part.is_empty()).then_some(part));
+        part.sort_by_cached_key(|(object, key)| (object.meta().creation_timestamp().as_str(), key.clone()));
+        if !part.is_empty() {
+            parts.push(part);
+        }
     }
 
     parts
@@ -279,16 +286,16 @@ impl Group {
 /// A fault for each Ingress that shares a host with another namespace.
 fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
     let mut users: BTreeMap<&str, Vec<&(&Object, Key)>> = BTreeMap::new();
-    for one in ingresses {
-        for host in ingress::hosts(one.0) {
-            users.entry(host).or_default().push(one);
+    for member in ingresses {
+        for host in ingress::hosts(member.0) {
+            users.entry(host).or_default().push(member);
         }
     }
 
-    users.retain(|_, users| users.iter().any(|(one, _)| one.namespace() != users[0].0.namespace()));
+    users.retain(|_, users| users.iter().any(|(member, _)| member.namespace() != users[0].0.namespace()));
     let faults = users.iter().flat_map(|(host, users)| {
-        users.iter().filter_map(move |(one, key)| {
-            let (other, _) = users.iter().find(|(other, _)| other.namespace() != one.namespace())?;
+        users.iter().filter_map(move |(member, key)| {
+            let (other, _) = users.iter().find(|(other, _)| other.namespace() != member.namespace())?;
             Some((key.clone(), "SharedHost", ingress::shared_host(host, other)))
         })
     });

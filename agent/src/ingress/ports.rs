@@ -65,7 +65,7 @@ impl Ports {
 
     /// Opens or closes the ports to match the desired state.
     pub fn open(&mut self, view: &View, me: &str) -> Listening {
-        let Some((proxy, threads)) = self.running.as_ref().filter(|_| self.is_wanted) else {
+        let (true, Some((proxy, threads))) = (self.is_wanted, &self.running) else {
             for served in self.served.iter_mut().filter_map(Option::take) {
                 served.abort();
             }
@@ -73,15 +73,14 @@ impl Ports {
         };
 
         proxy.sweep();
-        let _there = threads.enter();
+        let _runtime_guard = threads.enter();
 
         let mut state = Listening::Open;
-        for (served, port) in self
-            .served
-            .iter_mut()
-            .zip(PORTS)
-            .filter(|(served, _)| served.as_ref().is_none_or(JoinHandle::is_finished))
-        {
+        for (served, port) in self.served.iter_mut().zip(PORTS) {
+            if served.as_ref().is_some_and(|task| !task.is_finished()) {
+                continue;
+            }
+
             let bound = match publisher(view, me, port) {
                 Some(pod) => Err(format!("pod {pod} uses it as a host port")),
                 None => bind(port, self.restricted_to.as_deref()).map_err(|error| {
@@ -91,9 +90,9 @@ impl Ports {
 
             match bound {
                 Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
-                Err(why) => {
+                Err(cause) => {
                     state = Listening::PortTaken(format!(
-                        "Port {port} on {me} will be served once it is free: {why}"
+                        "Port {port} on {me} will be served once it is free: {cause}"
                     ))
                 }
             }
@@ -132,15 +131,16 @@ fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener>
 fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
     let prefix = keys::prefix(Pod::KIND, None);
     let text = format!("\"hostPort\":{port}");
-    let named = view
+    let candidates = view
         .prefix(prefix.as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
 
-    let found = named.filter_map(read_unversioned).find(|pod| {
+    let found = candidates.filter_map(read_unversioned).find(|pod| {
         let pod = Pod::of(pod);
         let mut ports = pod.spec().ports();
         (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)
-            && ports.any(|one| one.host_port() == i64::from(port) && one.protocol() != typed::Protocol::UDP)
+            && ports
+                .any(|entry| entry.host_port() == i64::from(port) && entry.protocol() != typed::Protocol::UDP)
     });
 
     found.map(|pod| pod.name().into())

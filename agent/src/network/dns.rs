@@ -23,10 +23,9 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::cluster::Cluster;
-use crate::network::FabricHandle;
 use crate::network::networks::{NetworkChoice, Networks};
-use crate::network::resolv_conf;
 use crate::network::services::{address, is_ready, port_number, service_key, unready};
+use crate::network::{FabricHandle, resolv_conf};
 use crate::store::object_cache::{Key, ObjectCache};
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
@@ -42,7 +41,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
         [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
     let mut changes =
         cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
-    let own @ [local, _] = cluster.network().dns_addresses();
+    let cluster_dns @ [local, _] = cluster.network().dns_addresses();
 
     let mut names = Names::new(*cluster.network());
     names.node = cluster.name().into();
@@ -52,14 +51,14 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     let (sender, records) = watch::channel(Records::default());
     names.follow(&changes.view(), &sender);
 
-    let mut forwarders = upstreams(&cluster.config.upstream_dns, own);
+    let mut forwarders = upstreams(&cluster.config.upstream_dns, cluster_dns);
     let mut server = DnsServer::new(records, forwarders.clone(), local);
     let mut domains = names.forwarders();
     server.forward_domains(domains.clone());
     fabric.named.send_replace(names.revision);
 
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    let mut logged = None;
+    let mut was_listening = None;
     loop {
         tokio::select! {
             changed = changes.changed() => {
@@ -76,7 +75,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                 }
             }
             _ = ticks.tick() => {
-                let now = upstreams(&cluster.config.upstream_dns, own);
+                let now = upstreams(&cluster.config.upstream_dns, cluster_dns);
                 if std::mem::replace(&mut forwarders, now.clone()) != now {
                     server.forward_to(now);
                 }
@@ -89,15 +88,18 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
         let addresses: Vec<SocketAddr> =
             blocks.map(network::overlay).chain([local]).map(|ip| (ip, 53).into()).collect();
 
-        let listens = server.listen(&addresses);
-        if listens.is_err() {
+        let result = server.listen(&addresses);
+        if result.is_err() {
             ticks.reset_after(RETRY);
         }
 
-        match listens {
-            _ if logged.replace(listens.is_ok()) == Some(listens.is_ok()) => {}
-            Ok(()) => tracing::info!(?addresses, "DNS server is listening"),
-            Err(error) => warn!(%error, "DNS server cannot listen yet"),
+        let is_listening = result.is_ok();
+        if was_listening != Some(is_listening) {
+            was_listening = Some(is_listening);
+            match result {
+                Ok(()) => tracing::info!(?addresses, "DNS server is listening"),
+                Err(error) => warn!(%error, "DNS server cannot listen yet"),
+            }
         }
     }
 }
@@ -107,15 +109,15 @@ fn search_domains() -> Vec<String> {
 }
 
 /// The configured servers, or else the host's, without the cluster's own.
-fn upstreams(configured: &[IpAddr], own: [Ipv4Addr; 2]) -> Vec<SocketAddr> {
-    let found: Vec<IpAddr> = if configured.is_empty() {
+fn upstreams(configured: &[IpAddr], cluster_dns: [Ipv4Addr; 2]) -> Vec<SocketAddr> {
+    let servers: Vec<IpAddr> = if configured.is_empty() {
         resolv_conf::parse(&resolv_conf::read()).servers
     } else {
         configured.to_vec()
     };
 
-    let ours = own.map(IpAddr::V4);
-    found.into_iter().filter(|ip| !ours.contains(ip)).map(|ip| SocketAddr::new(ip, 53)).collect()
+    let excluded = cluster_dns.map(IpAddr::V4);
+    servers.into_iter().filter(|ip| !excluded.contains(ip)).map(|ip| SocketAddr::new(ip, 53)).collect()
 }
 
 /// The objects that have DNS names, updated from view to view.
@@ -169,11 +171,11 @@ impl Names {
             policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(policy.namespace().into())),
             nodes: ObjectCache::of(typed::Node::KIND, |node| {
                 let address =
-                    typed::Node::of(node).status().addresses().find_map(|one| one.address().parse().ok());
+                    typed::Node::of(node).status().addresses().find_map(|entry| entry.address().parse().ok());
                 Some((node.name().into(), address?))
             }),
-            custom: ObjectCache::of(typed::Namespace::KIND, |one| {
-                (one.name() == network::SETTINGS_NAMESPACE).then(|| api::dns::Settings::of(one).0)
+            custom: ObjectCache::of(typed::Namespace::KIND, |namespace| {
+                (namespace.name() == network::SETTINGS_NAMESPACE).then(|| api::dns::Settings::of(namespace).0)
             }),
             node: String::new(),
             run: PathBuf::new(),
@@ -186,7 +188,10 @@ impl Names {
     /// Advances to this view and updates the records. Returns whether they were rebuilt, because networks changed.
     fn follow(&mut self, view: &View, records: &watch::Sender<Records>) -> bool {
         let mut changes = self.changes(view);
-        let rebuilds = self.networks.follow(view) | !std::mem::replace(&mut self.is_built, true);
+        let have_networks_changed = self.networks.follow(view);
+        let rebuilds = have_networks_changed || !self.is_built;
+        self.is_built = true;
+
         if rebuilds {
             self.published.clear();
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
@@ -206,23 +211,24 @@ impl Names {
 
     fn changes(&mut self, view: &View) -> Changes {
         let mut changes = Changes::default();
-        let mut has_policies = false;
+        let mut have_policies_changed = false;
         self.revision = view.revision();
         self.services.follow(view, |key, _, _| changes.services.extend([key.clone()]));
         self.slices.follow(view, |key, old, new| {
-            old.iter().for_each(|old| _ = self.slices_of.remove(&(old.service.clone(), key.clone())));
+            if let Some(old) = old {
+                self.slices_of.remove(&(old.service.clone(), key.clone()));
+            }
             self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
             changes.services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
 
         self.pods.follow(view, |_, old, new| {
-            changes.pods.extend(
-                old.map(|old| (old.clone(), false)).into_iter().chain(new.map(|new| (new.clone(), true))),
-            );
+            changes.pods.extend(old.map(|old| (old.clone(), false)));
+            changes.pods.extend(new.map(|new| (new.clone(), true)));
         });
 
-        self.policies.follow(view, |_, _, _| has_policies = true);
-        if has_policies {
+        self.policies.follow(view, |_, _, _| have_policies_changed = true);
+        if have_policies_changed {
             let now: BTreeSet<&String> = self.policies.all().collect();
             changes.has_restrictions = !self.restricted.iter().eq(now.iter().copied());
             self.restricted = now.into_iter().cloned().collect();
@@ -237,10 +243,12 @@ impl Names {
         for key in changes.services {
             let old = self.published.remove(&key);
             let new = self.service(&key);
-            for (version, is_present) in [(&old, false), (&new, true)] {
-                let Some((service, networks)) = version.as_ref().filter(|_| old != new) else { continue };
-                for network in networks.iter() {
-                    records.of_address(*network).set_service(service, is_present);
+            if old != new {
+                for (version, is_present) in [(&old, false), (&new, true)] {
+                    let Some((service, networks)) = version else { continue };
+                    for network in networks {
+                        records.of_address(*network).set_service(service, is_present);
+                    }
                 }
             }
 
@@ -280,7 +288,7 @@ impl Names {
 
         // This node's server comes first. Clients use the other one while its agent is down.
         let servers = self.settings.dns_addresses();
-        let mut all = self.networks.all().map(|network| {
+        let mut by_network = self.networks.all().map(|network| {
             let records = Records::build(&network.name, [], []).with_internal(network.is_internal);
             (
                 network.cidr,
@@ -288,7 +296,8 @@ impl Names {
             )
         });
 
-        let mut records = all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect());
+        let mut records =
+            by_network.next().map(|(_, records)| records).unwrap_or_default().beside(by_network.collect());
         records.set_search(&self.search);
         records
     }
@@ -302,8 +311,10 @@ impl Names {
         let ready = slices.clone().flat_map(|slice| &slice.endpoints);
 
         let unready = slices.flat_map(|slice| &slice.unready).copied();
-        let home = self.networks.of_service(choice, ready.clone().map(|one| one.address), unready)?;
-        let endpoints = ready.filter(|one| !self.networks.is_apart(one.address, home)).cloned().collect();
+        let home =
+            self.networks.of_service(choice, ready.clone().map(|endpoint| endpoint.address), unready)?;
+        let endpoints =
+            ready.filter(|endpoint| !self.networks.is_apart(endpoint.address, home)).cloned().collect();
         let networks =
             self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home);
 

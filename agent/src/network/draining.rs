@@ -21,8 +21,8 @@ use control::health::{Health, nodes_with_health};
 /// Waits until the pod gets no new Service connections, for at most half of its grace period.
 pub async fn left(cluster: &Cluster, fabric: &FabricHandle, pod: &Object, grace: Duration) {
     if !grace.is_zero() && is_served(&cluster.store.view(), pod) {
-        let longest = timing::LEAVE_SERVICES.get().min(grace / 2);
-        let _ = tokio::time::timeout(longest, removed_everywhere(cluster, fabric, pod)).await;
+        let limit = timing::LEAVE_SERVICES.get().min(grace / 2);
+        let _ = tokio::time::timeout(limit, removed_everywhere(cluster, fabric, pod)).await;
     }
 }
 
@@ -96,18 +96,25 @@ fn is_served(view: &View, pod: &Object) -> bool {
 fn is_listed(view: &View, pod: &Object) -> bool {
     let uid = pod.uid();
     any(view, EndpointSlice::KIND, pod.namespace(), &[uid.to_string()], |slice| {
-        let mut own = EndpointSlice::of(slice).endpoints().filter(|one| one.target_ref().uid() == uid);
-        own.any(|one| is_ready(&one) && one.conditions().terminating() != Some(true))
+        let mut endpoints =
+            EndpointSlice::of(slice).endpoints().filter(|endpoint| endpoint.target_ref().uid() == uid);
+        endpoints.any(|endpoint| is_ready(&endpoint) && endpoint.conditions().terminating() != Some(true))
     })
 }
 
-/// Whether `is` holds for an object in the namespace. Only objects that contain one of `texts` are decoded.
-fn any(view: &View, kind: &Kind, namespace: &str, texts: &[String], is: impl Fn(&Object) -> bool) -> bool {
-    let holds = |document: &str| texts.iter().any(|text| document.contains(text.as_str()));
+/// Whether `predicate` holds for an object in the namespace. Only objects that contain one of `texts` are decoded.
+fn any(
+    view: &View,
+    kind: &Kind,
+    namespace: &str,
+    texts: &[String],
+    predicate: impl Fn(&Object) -> bool,
+) -> bool {
+    let contains_text = |document: &str| texts.iter().any(|text| document.contains(text.as_str()));
     view.prefix(keys::prefix(kind, Some(namespace)).as_bytes(), None)
-        .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(holds))
+        .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(contains_text))
         .filter_map(read_unversioned)
-        .any(|object| is(&object))
+        .any(|object| predicate(&object))
 }
 
 #[cfg(test)]

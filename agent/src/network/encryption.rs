@@ -172,20 +172,22 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
         let stored = encryption::setting(&view);
         let saved = current.borrow().clone();
         let mut is_done = is_confirmed;
-        if let Some(setting) =
-            if is_confirmed { Some(stored) } else { Setting::unconfirmed(stored, saved.setting) }
-        {
+        let setting = if is_confirmed { Some(stored) } else { Setting::unconfirmed(stored, saved.setting) };
+        if let Some(setting) = setting {
             let new = saved.with(setting);
-            let unsaved = save(&new, &mut on_disk, data).await.err();
+            let save_error = save(&new, &mut on_disk, data).await.err();
             current.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
             cluster.mesh.set_wireguard_ports(setting.ports());
-            is_done &= unsaved.is_none();
+            is_done &= save_error.is_none();
 
             let result = applied.borrow_and_update().clone().filter(|(serial, _)| *serial == setting.serial);
-            if let Some((serial, problem)) = result.filter(|_| is_confirmed && setting.serial > 0) {
+            if is_confirmed
+                && setting.serial > 0
+                && let Some((serial, problem)) = result
+            {
                 let unheard = probe(&cluster, &view, &setting, &mut probes).await;
                 is_done &= probes.is_none() && unheard.is_ok();
-                let problem = problem.or(unsaved).or(unheard.clone().err());
+                let problem = problem.or(save_error).or(unheard.clone().err());
                 let report =
                     Report { keys: new.public_keys(), serial, problem, unheard: unheard.unwrap_or_default() };
                 is_done &= publish(&cluster, &view, report).await;
@@ -246,14 +248,14 @@ async fn probe(
     setting: &Setting,
     probes: &mut Option<Probes>,
 ) -> Result<Vec<String>, String> {
-    let failed = |error: std::io::Error| format!("cannot send test packets: {error}");
+    let describe_error = |error: std::io::Error| format!("cannot send test packets: {error}");
     probes.take_if(|probes| probes.serial != setting.serial);
 
     let Phase::Prepare { to, .. } = setting.phase else { return Ok(Vec::new()) };
     let probes = match probes {
         Some(probes) => probes,
         None => {
-            let prober = Arc::new(Prober::open(setting.serial).map_err(failed)?);
+            let prober = Arc::new(Prober::open(setting.serial).map_err(describe_error)?);
             probes.insert(Probes { serial: setting.serial, prober, heard: BTreeSet::new() })
         }
     };
@@ -268,10 +270,10 @@ async fn probe(
         })
     };
 
-    let Some(own) = target(&cluster.identity.member) else { return Ok(Vec::new()) };
+    let Some(local) = target(&cluster.identity.member) else { return Ok(Vec::new()) };
     let origin = Origin {
-        name: own.name,
-        overlay: own.overlay,
+        name: local.name,
+        overlay: local.overlay,
         underlay: cluster.identity.local_ip(),
         network: networks::id(&network),
         vni: network.vni,
@@ -289,7 +291,7 @@ async fn probe(
     blocking(move || prober.send(&origin, &peers))
         .await
         .map_err(|error| error.to_string())?
-        .map_err(failed)?;
+        .map_err(describe_error)?;
 
     Ok(unheard)
 }

@@ -59,14 +59,14 @@ pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), St
 
     let text = address.to_string();
     let entries = view.prefix(prefix.as_bytes(), None);
-    let mentioning =
-        entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(&text)));
+    let candidates =
+        entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|document| document.contains(&text)));
 
-    let having =
-        mentioning.filter_map(shared_object).filter(|other| sandbox::addresses(other).contains(&address));
+    let holders =
+        candidates.filter_map(shared_object).filter(|other| sandbox::addresses(other).contains(&address));
     let user = claimant
         .into_iter()
-        .chain(having)
+        .chain(holders)
         .find(|other| other.uid() != pod.uid() && !Pod::of(other).has_ended());
     let name = match &user {
         None => return Ok(()),
@@ -82,7 +82,7 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
     let value = format!("{node} {} {}", pod.uid(), keys::object(Pod::KIND, pod.namespace(), pod.name()));
     let key = key(address);
     let mut view = store.view();
-    let unavailable = |why: &dyn std::fmt::Display| format!("cannot reserve address {address}: {why}");
+    let unavailable = |cause: &dyn std::fmt::Display| format!("cannot reserve address {address}: {cause}");
 
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
@@ -116,8 +116,9 @@ pub async fn release_unused(store: Store, me: NodeId) {
     let mut leadership = store.leadership();
     loop {
         let view = changes.view();
-        let leads = leadership.borrow_and_update().leader == Some(me);
-        let entries: Vec<Entry> = view.prefix(PREFIX.as_bytes(), None).filter(|_| leads).cloned().collect();
+        let is_leader = leadership.borrow_and_update().leader == Some(me);
+        let entries: Vec<Entry> =
+            if is_leader { view.prefix(PREFIX.as_bytes(), None).cloned().collect() } else { Vec::new() };
         changes.set_keys(entries.iter().filter_map(Claim::of).map(|claim| claim.pod_key.into()));
 
         let mut has_failed = false;

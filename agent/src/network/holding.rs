@@ -20,7 +20,7 @@ use crate::timing::{HOLDER_CHECK, HOLDER_ROUND};
 
 pub type Addresses = BTreeSet<Ipv4Addr>;
 
-/// After a change, addresses are announced for this many rounds, and then once every `LONG_INTERVAL` rounds.
+/// After a change, addresses are announced for this many rounds, and then periodically.
 const SHORT_INTERVAL: u32 = 4;
 const LONG_INTERVAL: u32 = 20;
 /// Rounds between rewrites of the ARP table, in case a firewall reload has removed it.
@@ -44,17 +44,17 @@ struct Holder {
 
 impl Holder {
     /// Which of the assigned addresses to hold, and whether to announce them.
-    fn decide(&mut self, given: &Addresses, round: RoundResult, has_changed: bool) -> (Addresses, bool) {
+    fn decide(&mut self, assigned: &Addresses, round: RoundResult, has_changed: bool) -> (Addresses, bool) {
         match round {
             RoundResult::NoQuorum(claimed) => {
                 self.yielded.extend(claimed);
                 self.rounds = 0;
-                (given - &self.yielded, false)
+                (assigned - &self.yielded, false)
             }
             RoundResult::Confirmed => {
                 self.yielded.clear();
                 self.rounds = if has_changed { 1 } else { self.rounds.wrapping_add(1) };
-                (given.clone(), self.rounds <= SHORT_INTERVAL || self.rounds.is_multiple_of(LONG_INTERVAL))
+                (assigned.clone(), self.rounds <= SHORT_INTERVAL || self.rounds.is_multiple_of(LONG_INTERVAL))
             }
         }
     }
@@ -76,50 +76,48 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
         services.follow(&view, |_, _, _| differs = true);
         nodes.follow(&view, |_, _, _| differs = true);
 
-        (
-            services.all().filter(|(_, holder)| *holder == me).map(|(ip, _)| *ip).collect::<Addresses>(),
-            differs,
-        )
+        let mine = services.all().filter(|(_, holder)| *holder == me);
+        (mine.map(|(ip, _)| *ip).collect::<Addresses>(), differs)
     };
 
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
     let mut in_table = None;
-    let (mut given, mut has_changed) = read_assigned();
+    let (mut assigned, mut has_changed) = read_assigned();
     loop {
-        let round = probe(&store, &given).await;
+        let round = probe(&store, &assigned).await;
         let has_quorum = matches!(round, RoundResult::Confirmed);
 
         // Addresses that were assigned meanwhile have not been probed. The next round does that.
         let (newest, differs) = read_assigned();
-        let (kept, announces) = holder.decide(&(&given & &newest), round, has_changed);
-        held.send_if_modified(|now| now.replace(kept.clone()).as_ref() != Some(&kept));
+        let (to_hold, should_announce) = holder.decide(&(&assigned & &newest), round, has_changed);
+        held.send_if_modified(|now| now.replace(to_hold.clone()).as_ref() != Some(&to_hold));
 
-        let loose = responder.respond(&store.view(), &kept, has_quorum);
+        let agent_served = responder.respond(&store.view(), &to_hold, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
-        let is_due = !kept.is_empty() && holder.rounds % RESTORE_TABLE == SHORT_INTERVAL;
-        if in_table.replace(kept.clone()).as_ref() != Some(&kept) || is_due {
-            write_table(kept.clone()).await;
+        let is_due = !to_hold.is_empty() && holder.rounds % RESTORE_TABLE == SHORT_INTERVAL;
+        if in_table.replace(to_hold.clone()).as_ref() != Some(&to_hold) || is_due {
+            write_table(to_hold.clone()).await;
         }
 
-        if announces && !kept.is_empty() {
+        if should_announce && !to_hold.is_empty() {
             let _ = blocking(move || {
-                arp::announce(&kept);
-                loose.into_iter().try_for_each(arp::announce_loose)
+                arp::announce(&to_hold);
+                agent_served.into_iter().try_for_each(arp::announce_loose)
             })
             .await;
         }
 
-        given = newest;
+        assigned = newest;
         has_changed = differs;
 
-        let mut rest = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
+        let mut pause = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
         while !has_changed {
             tokio::select! {
-                () = &mut rest, if !given.is_empty() => break,
+                () = &mut pause, if !assigned.is_empty() => break,
                 changed = changes.changed() => if changed.is_err() { return },
             }
-            (given, has_changed) = read_assigned();
+            (assigned, has_changed) = read_assigned();
         }
     }
 }
@@ -143,7 +141,11 @@ struct ArpResponder {
 impl ArpResponder {
     fn new() -> ArpResponder {
         let addresses = ObjectCache::of(Service::KIND, |service| {
-            let (address, _) = balancer::given(service).filter(|_| balancer::is_served_by_agents(service))?;
+            if !balancer::is_served_by_agents(service) {
+                return None;
+            }
+
+            let (address, _) = balancer::given(service)?;
             Some((address, api::api_address::is_service(service)))
         });
         ArpResponder { addresses, responding: BTreeMap::new() }
@@ -154,7 +156,7 @@ impl ArpResponder {
         self.addresses.follow(view, |_, _, _| {});
         let served = self.addresses.all().filter(|(_, needs_quorum)| has_quorum || !needs_quorum);
         let wanted: Addresses =
-            served.map(|(address, _)| *address).filter(|one| held.contains(one)).collect();
+            served.map(|(address, _)| *address).filter(|address| held.contains(address)).collect();
         self.responding.retain(|address, task| {
             if !wanted.contains(address) {
                 task.abort();
@@ -170,16 +172,16 @@ impl ArpResponder {
     }
 }
 
-async fn probe(store: &Store, given: &Addresses) -> RoundResult {
-    if given.is_empty()
+async fn probe(store: &Store, assigned: &Addresses) -> RoundResult {
+    if assigned.is_empty()
         || matches!(tokio::time::timeout(HOLDER_CHECK.get(), store.linearizable()).await, Ok(Some(_)))
     {
         return RoundResult::Confirmed;
     }
 
-    let given = given.clone();
+    let assigned = assigned.clone();
     RoundResult::NoQuorum(
-        blocking(move || arp::claimed(&given).unwrap_or_default()).await.unwrap_or_default(),
+        blocking(move || arp::claimed(&assigned).unwrap_or_default()).await.unwrap_or_default(),
     )
 }
 
@@ -189,21 +191,27 @@ mod tests {
 
     #[test]
     fn a_holder_without_a_quorum_keeps_its_address_unannounced_until_another_node_claims_it() {
-        let given = Addresses::from([[192, 0, 2, 100].into()]);
+        let assigned = Addresses::from([[192, 0, 2, 100].into()]);
         let none = Addresses::new();
 
         let mut holder = Holder::default();
-        let announced = (0..40).filter(|_| holder.decide(&given, RoundResult::Confirmed, false).1).count();
+        let announced = (0..40).filter(|_| holder.decide(&assigned, RoundResult::Confirmed, false).1).count();
         assert_eq!(announced, 6);
-        assert_eq!(holder.decide(&given, RoundResult::NoQuorum(none.clone()), true), (given.clone(), false));
-
-        assert_eq!(holder.decide(&given, RoundResult::NoQuorum(given.clone()), false), (none.clone(), false));
         assert_eq!(
-            holder.decide(&given, RoundResult::NoQuorum(none.clone()), false),
+            holder.decide(&assigned, RoundResult::NoQuorum(none.clone()), true),
+            (assigned.clone(), false)
+        );
+
+        assert_eq!(
+            holder.decide(&assigned, RoundResult::NoQuorum(assigned.clone()), false),
+            (none.clone(), false)
+        );
+        assert_eq!(
+            holder.decide(&assigned, RoundResult::NoQuorum(none.clone()), false),
             (none, false),
             "it does not bounce back"
         );
 
-        assert_eq!(holder.decide(&given, RoundResult::Confirmed, false), (given, true));
+        assert_eq!(holder.decide(&assigned, RoundResult::Confirmed, false), (assigned, true));
     }
 }

@@ -82,11 +82,11 @@ impl Networks {
 
     /// Advances to this view. Returns whether anything has changed.
     pub fn follow(&mut self, view: &View) -> bool {
-        let mut differs = false;
-        self.made.follow(view, |_, _, _| differs = true);
-        self.namespaces.follow(view, |_, _, _| differs = true);
-        self.allowed_sources.follow(view, |_, _, _| differs = true);
-        differs
+        let mut has_changed = false;
+        self.made.follow(view, |_, _, _| has_changed = true);
+        self.namespaces.follow(view, |_, _, _| has_changed = true);
+        self.allowed_sources.follow(view, |_, _, _| has_changed = true);
+        has_changed
     }
 
     /// The sources outside the cluster that may reach pods and ClusterIPs directly.
@@ -117,7 +117,7 @@ impl Networks {
         others: impl Iterator<Item = Ipv4Addr>,
     ) -> Option<&Network> {
         let named = |name: &str| self.all().find(|network| network.name == name);
-        let usual = match choice {
+        let preferred = match choice {
             NetworkChoice::Named(name) => return named(name),
             NetworkChoice::Unspecified(Some(name), _) if named(name).is_some() => name,
             NetworkChoice::Unspecified(_, namespace) => {
@@ -128,9 +128,9 @@ impl Networks {
 
         let addresses = ready.map(|address| (0, address)).chain(others.map(|address| (1, address)));
         let found = addresses.filter_map(|(rank, address)| Some((rank, self.of_address(address)?)));
-        let best = found.min_by_key(|(rank, network)| (*rank, network.name != usual, network.vni));
+        let best = found.min_by_key(|(rank, network)| (*rank, network.name != preferred, network.vni));
 
-        best.map(|(_, network)| network).or_else(|| named(usual))
+        best.map(|(_, network)| network).or_else(|| named(preferred))
     }
 }
 
@@ -171,8 +171,8 @@ pub fn named(view: &View, name: &str) -> Result<Network, String> {
 pub fn block(view: &View, network: &Network, block_number: u16) -> Result<Block, String> {
     let range = network.block(block_number).ok_or_else(|| {
         let name = &network.name;
-let room = network.machines();
-        format!("network {name} has addresses for the first {room} nodes only: run the pod on one of them, or create a larger network")
+let max_nodes = network.machines();
+        format!("network {name} has addresses for the first {max_nodes} nodes only: run the pod on one of them, or create a larger network")
     })?;
 
     // The default network has no fixed addresses.
@@ -182,9 +182,9 @@ let room = network.machines();
 
 /// The block for the address of a new pod that has one network.
 pub fn block_for(view: &View, pod: &Object, block_number: u16) -> Result<Block, String> {
-    let usual = of_namespace(view, pod.namespace());
-    let is_hosts = typed::Pod::of(pod).spec().host_network();
-    let name = if is_hosts { DEFAULT } else { network::named_by(pod).unwrap_or(&usual) };
+    let preferred = of_namespace(view, pod.namespace());
+    let is_host_network = typed::Pod::of(pod).spec().host_network();
+    let name = if is_host_network { DEFAULT } else { network::named_by(pod).unwrap_or(&preferred) };
     block(view, &named(view, name)?, block_number)
 }
 

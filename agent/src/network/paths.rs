@@ -125,9 +125,9 @@ impl Prober {
 
 /// What is wrong with the path, if the API port does not answer through the overlay either.
 async fn confirm(overlay: Ipv4Addr, member: &Member) -> Option<Cause> {
-    let answers = |ip| kernel_responds(SocketAddr::new(ip, member.api_port));
-    if answers(overlay.into()).await {
+    let responds = |ip| kernel_responds(SocketAddr::new(ip, member.api_port));
+    if responds(overlay.into()).await {
         return None;
     }
-    Some(if answers(member.address.ip()).await { Cause::Overlay } else { Cause::Network })
+    Some(if responds(member.address.ip()).await { Cause::Overlay } else { Cause::Network })
 }

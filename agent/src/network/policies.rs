@@ -68,11 +68,11 @@ impl Default for Policies {
         Policies {
             policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(Policy::of(policy))),
             pods: ObjectCache::of(typed::Pod::KIND, pod),
-            namespaces: Namespaces(ObjectCache::of(typed::Namespace::KIND, |one| {
-                Some(one.meta().labels().json().clone())
+            namespaces: Namespaces(ObjectCache::of(typed::Namespace::KIND, |namespace| {
+                Some(namespace.meta().labels().json().clone())
             })),
-            traefik: ObjectCache::of(typed::IngressClass::KIND, |one| {
-                api::ingress::is_traefik(one).then_some(())
+            traefik: ObjectCache::of(typed::IngressClass::KIND, |class| {
+                api::ingress::is_traefik(class).then_some(())
             }),
             by_uid: BTreeMap::new(),
             rules: BTreeMap::new(),
@@ -84,7 +84,11 @@ impl Default for Policies {
 
 fn pod(pod: &Object) -> Option<Pod> {
     let fields = typed::Pod::of(pod);
-    let ports = fields.spec().containers().chain(fields.spec().init_containers()).flat_map(|one| one.ports());
+    let ports = fields
+        .spec()
+        .containers()
+        .chain(fields.spec().init_containers())
+        .flat_map(|container| container.ports());
     (!fields.spec().host_network()).then(|| Pod {
         uid: pod.uid().into(),
         namespace: pod.namespace().into(),
@@ -98,7 +102,7 @@ fn pod(pod: &Object) -> Option<Pod> {
 /// The DNS server and the Ingress proxy, with the labels that common policies select.
 fn built_in(dns: Ipv4Addr, replaces_traefik: bool) -> Vec<Pod> {
     let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
-        .map(|(name, of)| json!({"name": name, "protocol": of, "containerPort": 53}));
+        .map(|(name, protocol)| json!({"name": name, "protocol": protocol, "containerPort": 53}));
     let proxy = |(namespace, name): (&str, &str)| {
         let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/instance": name, "app.kubernetes.io/component": "controller"});
         Pod { namespace: namespace.into(), labels, is_proxy: true, ..Pod::default() }
@@ -133,53 +137,58 @@ impl Policies {
             .follow(view, |_, old, new| changed.extend(old.or(new).map(|policy| policy.namespace.clone())));
 
         if policies.all().next().is_none() {
-            (*rules, *members, *filters) = Default::default();
+            rules.clear();
+            members.clear();
+            *filters = None;
             return !was_empty;
         }
 
-        let mut differs = was_empty;
+        let mut has_changed = was_empty;
         if !changed.is_empty() {
             rules.retain(|uid, _| {
                 let pod = by_uid.get(uid).and_then(|key| pods.get(key));
                 let is_outdated = pod.is_some_and(|pod| changed.contains(&pod.namespace));
-                differs |= is_outdated;
+                has_changed |= is_outdated;
                 !is_outdated
             });
         }
 
-        traefik.follow(view, |_, _, _| differs = true);
+        traefik.follow(view, |_, _, _| has_changed = true);
 
         namespaces.0.follow(view, |_, old, new| {
             members.retain(|peers, _| {
                 // An absent namespace may have other labels than none, or hold pods that are about to go.
                 let is_outdated = peers.tells_apart(old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null))
                     || old.xor(new).is_some_and(|labels| peers.tells_apart(labels, &NGINX));
-                differs |= is_outdated;
+                has_changed |= is_outdated;
                 !is_outdated
             });
         });
 
         pods.follow(view, |key, old, new| {
-            old.iter().for_each(|old| _ = by_uid.remove(&old.uid));
+            if let Some(old) = old {
+                by_uid.remove(&old.uid);
+            }
             by_uid.extend(new.map(|new| (new.uid.clone(), key.clone())));
 
             for pod in old.iter().chain(&new) {
-                differs |= rules.remove(&pod.uid).is_some();
+                has_changed |= rules.remove(&pod.uid).is_some();
             }
 
             let new = new.map(|new| (new, namespaces.labels(&new.namespace)));
             for (peers, members) in members.iter_mut() {
-                differs |= members.remove(key);
-                differs |= new.is_some_and(|(pod, namespace)| peers.includes(pod, namespace))
-                    && members.insert(key.clone());
+                has_changed |= members.remove(key);
+                if new.is_some_and(|(pod, namespace)| peers.includes(pod, namespace)) {
+                    has_changed |= members.insert(key.clone());
+                }
             }
         });
 
-        if differs {
+        if has_changed {
             *filters = None;
         }
 
-        differs
+        has_changed
     }
 
     pub fn filters(&mut self, local: &[LocalPod], dns: Ipv4Addr) -> Vec<Filter> {
@@ -189,14 +198,14 @@ impl Policies {
 
         let local = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP));
         let local: Vec<_> = local.map(|pod| (pod.uid.0.clone(), pod.address)).collect();
-        if let Some((_, filters)) = self.filters.as_ref().filter(|(known, _)| *known == local) {
+        if let Some((_, filters)) = self.filters.as_ref().filter(|(previous, _)| *previous == local) {
             return filters.clone();
         }
 
-        let mut known = std::mem::take(&mut self.rules);
+        let mut previous = std::mem::take(&mut self.rules);
         for (uid, _) in &local {
             if !self.rules.contains_key(uid) {
-                let rules = known.remove(uid).unwrap_or_else(|| self.rules_of(uid).into());
+                let rules = previous.remove(uid).unwrap_or_else(|| self.rules_of(uid).into());
                 self.rules.insert(uid.clone(), rules);
             }
         }
@@ -204,8 +213,8 @@ impl Policies {
         let built_in = built_in(dns, self.traefik.all().next().is_none());
         let resolved = self.resolve(&built_in);
         let filters = local.iter().flat_map(|(uid, address)| {
-            let both = self.rules[uid].iter().zip([Direction::Ingress, Direction::Egress]);
-            both.filter_map(|(rules, direction)| {
+            let directions = self.rules[uid].iter().zip([Direction::Ingress, Direction::Egress]);
+            directions.filter_map(|(rules, direction)| {
                 Some(Filter { pod: *address, direction, allowed: allowed(rules.as_ref()?, &resolved) })
             })
         });
@@ -227,23 +236,23 @@ impl Policies {
     /// Tracks exactly the peers of the local pods' rules, and returns their addresses.
     fn resolve(&mut self, built_in: &[Pod]) -> Resolved {
         let Policies { pods, namespaces, rules, members, .. } = self;
-        let mut known = std::mem::take(members);
+        let mut previous = std::mem::take(members);
         let mut resolved = Resolved::new();
-        for peers in rules.values().flat_map(|both| both.iter().flatten()).flat_map(Rules::keys) {
+        for peers in rules.values().flat_map(|directions| directions.iter().flatten()).flat_map(Rules::keys) {
             if resolved.contains_key(peers) {
                 continue;
             }
 
             let includes = |pod: &Pod| peers.includes(pod, namespaces.labels(&pod.namespace));
-            let keys = known.remove(peers).unwrap_or_else(|| {
+            let keys = previous.remove(peers).unwrap_or_else(|| {
                 let candidates = pods.entries().filter(|(_, pod)| peers.may_include(&pod.namespace));
                 candidates.filter(|(_, pod)| includes(pod)).map(|(key, _)| key.clone()).collect()
             });
-            let all = keys
+            let included = keys
                 .iter()
                 .filter_map(|key| pods.get(key))
                 .chain(built_in.iter().filter(|pod| includes(pod)));
-            resolved.insert(peers.clone(), peers.resolve(all, namespaces));
+            resolved.insert(peers.clone(), peers.resolve(included, namespaces));
             members.insert(peers.clone(), keys);
         }
 
@@ -259,22 +268,22 @@ fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
     let mut by_ports = BTreeMap::<&Ports, Allowed>::new();
     let mut named = Vec::new();
     for (peers, ports) in rules {
-        for found in &resolved[peers] {
-            if found.ports.is_some() {
-                named.push(found.clone());
+        for entry in &resolved[peers] {
+            if entry.ports.is_some() {
+                named.push(entry.clone());
                 continue;
             }
 
             let merged = by_ports.entry(ports).or_insert_with(|| Allowed {
                 peers: Vec::new(),
                 proxies: false,
-                ports: ports.as_ref().map(|all| {
-                    all.iter().map(|(protocol, first, last)| (*protocol, *first..=*last)).collect()
+                ports: ports.as_ref().map(|ranges| {
+                    ranges.iter().map(|(protocol, first, last)| (*protocol, *first..=*last)).collect()
                 }),
             });
 
-            merged.peers.extend_from_slice(&found.peers);
-            merged.proxies |= found.proxies;
+            merged.peers.extend_from_slice(&entry.peers);
+            merged.proxies |= entry.proxies;
         }
     }
 

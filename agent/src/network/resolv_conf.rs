@@ -50,24 +50,24 @@ pub fn is_reachable_from_pods(server: &IpAddr) -> bool {
 }
 
 /// Adds a pod's own options, which replace those of the same name.
-pub fn set_options(config: &mut DnsConfig, own: PodDNSConfig<'_>) {
-    for option in own.options() {
+pub fn set_options(config: &mut DnsConfig, pod_config: PodDNSConfig<'_>) {
+    for option in pod_config.options() {
         let name = option.name();
-        config.options.retain(|known| known.split(':').next() != Some(name));
+        config.options.retain(|existing| existing.split(':').next() != Some(name));
         config.options.push(option.value().map_or(name.to_string(), |value| format!("{name}:{value}")));
     }
 }
 
 /// The domains of `--dns-search`, which replace the node's. `.` stands for none.
-pub fn own_search(own: PodDNSConfig<'_>) -> Option<Vec<String>> {
-    let domains = own.searches().map(|domain| domain.trim_end_matches('.').to_lowercase());
-    (!own.searches().is_empty()).then(|| domains.filter(|domain| !domain.is_empty()).collect())
+pub fn own_search(pod_config: PodDNSConfig<'_>) -> Option<Vec<String>> {
+    let domains = pod_config.searches().map(|domain| domain.trim_end_matches('.').to_lowercase());
+    (!pod_config.searches().is_empty()).then(|| domains.filter(|domain| !domain.is_empty()).collect())
 }
 
 /// The resolv.conf of a Docker-style container. The cluster's server completes its short names and forwards to its
 /// `--dns`, so neither appears here: some resolvers try every entry, and take the first "no such name".
 pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConfig {
-    let own = pod.dns_config();
+    let pod_config = pod.dns_config();
     let mut config = DnsConfig {
         servers: cluster.into(),
         search: Vec::new(),
@@ -75,18 +75,21 @@ pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConf
     };
 
     if pod.host_network() {
-        if own.nameservers().is_empty() && own.searches().is_empty() && own.options().is_empty() {
+        if pod_config.nameservers().is_empty()
+            && pod_config.searches().is_empty()
+            && pod_config.options().is_empty()
+        {
             // The runtime copies the node's file.
             return DnsConfig::default();
         }
 
         config = parse(node);
-        if !own.nameservers().is_empty() {
-            config.servers = own.nameservers().filter_map(|text| text.parse().ok()).collect();
+        if !pod_config.nameservers().is_empty() {
+            config.servers = pod_config.nameservers().filter_map(|text| text.parse().ok()).collect();
         }
     }
 
-    config.search = own_search(own).unwrap_or(config.search);
-    set_options(&mut config, own);
+    config.search = own_search(pod_config).unwrap_or(config.search);
+    set_options(&mut config, pod_config);
     config
 }

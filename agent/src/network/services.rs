@@ -150,22 +150,22 @@ impl Services {
             }
         });
 
-        let has_moved = self.networks.follow(view);
-        if has_moved {
+        let have_networks_changed = self.networks.follow(view);
+        if have_networks_changed {
             self.stale.extend(self.specs.entries().map(|(key, _)| key.clone()));
         }
 
-        has_moved || !self.stale.is_empty()
+        have_networks_changed || !self.stale.is_empty()
     }
 
     /// Sets the nodes whose endpoints are excluded.
-    pub fn exclude(&mut self, out: Excluded) {
-        let suspected = self.out.suspected.symmetric_difference(&out.suspected);
-        for node in suspected.chain(self.out.dead.symmetric_difference(&out.dead)) {
+    pub fn exclude(&mut self, excluded: Excluded) {
+        let suspected = self.out.suspected.symmetric_difference(&excluded.suspected);
+        for node in suspected.chain(self.out.dead.symmetric_difference(&excluded.dead)) {
             let slices = self.slices_on.range((node.clone(), Key::new())..).take_while(|(on, _)| on == node);
             self.stale.extend(slices.filter_map(|(_, key)| Some(self.slices.get(key)?.service.clone())));
         }
-        self.out = out;
+        self.out = excluded;
     }
 
     /// Sets the load balancer addresses that this node holds.
@@ -174,9 +174,9 @@ impl Services {
             return;
         }
 
-        let is_outdated = |one: &Balancer| one.held != held.contains(&one.address);
+        let is_outdated = |balancer: &Balancer| balancer.held != held.contains(&balancer.address);
         let outdated =
-            self.made.balanced().filter(|one| one.traffic.balancer.as_ref().is_some_and(is_outdated));
+            self.made.balanced().filter(|service| service.traffic.balancer.as_ref().is_some_and(is_outdated));
         let names = outdated.filter_map(|service| service.id.0.split_once('/'));
         self.stale.extend(
             names.map(|(namespace, name)| keys::object(typed::Service::KIND, namespace, name).into_bytes()),
@@ -213,7 +213,7 @@ impl Services {
 
         let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));
         let mut traffic = Traffic { network: home, ..spec.traffic.clone() };
-        for balancer in traffic.balancer.iter_mut() {
+        if let Some(balancer) = &mut traffic.balancer {
             balancer.held = self.held.contains(&balancer.address);
         }
 
@@ -233,14 +233,14 @@ impl Services {
         port: &str,
         slices: &[&Slice],
         network: &Network,
-        counts: impl Fn(&str) -> bool,
+        is_eligible: impl Fn(&str) -> bool,
     ) -> Vec<Endpoint> {
         let mut tiers: BTreeMap<Tier, BTreeSet<Endpoint>> = BTreeMap::new();
         for slice in slices {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port) else { continue };
 
             for candidate in &slice.endpoints {
-                if !counts(&candidate.node) || self.networks.is_apart(candidate.address, network) {
+                if !is_eligible(&candidate.node) || self.networks.is_apart(candidate.address, network) {
                     continue;
                 }
 
@@ -308,7 +308,11 @@ fn traffic(service: &Object) -> Traffic {
 
 /// The addresses of a slice's endpoints that are not ready.
 pub fn unready(slice: &Object) -> Vec<Ipv4Addr> {
-    typed::EndpointSlice::of(slice).endpoints().filter(|one| !is_ready(one)).filter_map(address).collect()
+    typed::EndpointSlice::of(slice)
+        .endpoints()
+        .filter(|endpoint| !is_ready(endpoint))
+        .filter_map(address)
+        .collect()
 }
 
 fn routed_slice(object: &Object) -> Option<Slice> {
@@ -324,10 +328,11 @@ pub fn slice(object: &Object) -> Option<Slice> {
     let ports = slice
         .ports()
         .filter_map(|port| Some((port.name().unwrap_or("").to_string(), port_number(port.port()?)?)));
-    let usable = slice.endpoints().filter(|one| is_ready(one) || one.serves_while_terminating());
-    let endpoints = usable.filter_map(|one| {
-        let node = one.node_name().unwrap_or("").to_string();
-        Some(Candidate { address: address(one)?, node, is_ready: is_ready(&one) })
+    let usable =
+        slice.endpoints().filter(|endpoint| is_ready(endpoint) || endpoint.serves_while_terminating());
+    let endpoints = usable.filter_map(|endpoint| {
+        let node = endpoint.node_name().unwrap_or("").to_string();
+        Some(Candidate { address: address(endpoint)?, node, is_ready: is_ready(&endpoint) })
     });
 
     Some(Slice {

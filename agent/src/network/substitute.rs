@@ -33,23 +33,27 @@ pub async fn run(cluster: Arc<Cluster>, ingress: IngressState) {
 
 async fn substitute(cluster: &Cluster, ingress: &IngressState) {
     let mut assigned = ObjectCache::of(Service::KIND, |service| {
-        let (address, holder) =
-            api::balancer::given(service).filter(|_| api::ingress::is_service(service))?;
+        if !api::ingress::is_service(service) {
+            return None;
+        }
+
+        let (address, holder) = api::balancer::given(service)?;
         Some((address, holder.to_owned()))
     });
 
-    let mut silent = 0;
+    let mut silent_rounds = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
         assigned.follow(&cluster.store.view(), |_, _, _| {});
 
         let Some((address, holder)) = assigned.all().next().cloned() else { continue };
-        silent = if is_abandoned(cluster, ingress, address, &holder).await { silent + 1 } else { 0 };
+        silent_rounds =
+            if is_abandoned(cluster, ingress, address, &holder).await { silent_rounds + 1 } else { 0 };
 
         let suspects = cluster.suspects();
-        let before_me = cluster.roster.all().into_iter().map(|member| member.node_id());
-        let rank = before_me.filter(|id| *id < cluster.me() && !suspects.contains(id)).count();
-        if silent < ROUNDS_PER_RANK * (rank + 1) {
+        let members = cluster.roster.all().into_iter().map(|member| member.node_id());
+        let rank = members.filter(|id| *id < cluster.me() && !suspects.contains(id)).count();
+        if silent_rounds < ROUNDS_PER_RANK * (rank + 1) {
             continue;
         }
 
@@ -66,7 +70,7 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
             () = until_claimed => {}
         }
 
-        silent = 0;
+        silent_rounds = 0;
     }
 }
 

@@ -63,10 +63,15 @@ impl Cluster {
         let desired = fresh(&self.bed.view()).desired(&member(1), &self.roster, &suspects, Vec::new());
 
         let service = desired.services.get(&"default/web".into()).unwrap();
-        let hosts: Vec<u8> = service.ports[0].endpoints.iter().map(|one| one.address.octets()[2]).collect();
+        let hosts: Vec<u8> =
+            service.ports[0].endpoints.iter().map(|endpoint| endpoint.address.octets()[2]).collect();
         for (host, endpoint) in hosts.iter().zip(&service.ports[0].endpoints) {
             let address = Ipv4Addr::new(10, 42, *host, 2);
-            assert_eq!(*endpoint, Endpoint { address, port: 8080 }, "what is not ready serves nobody");
+            assert_eq!(
+                *endpoint,
+                Endpoint { address, port: 8080 },
+                "an unready endpoint gets no connections"
+            );
         }
 
         let names = desired.peers.iter().filter(|peer| peer.serves_dns).map(|peer| peer.name.0.clone());
@@ -94,13 +99,13 @@ fn suspected_endpoints_are_a_last_resort_and_dead_ones_are_never_used() {
         slice.0["endpoints"][0]["conditions"]["ready"] = json!(false);
     });
     assert_eq!(cluster.used(&[]).0, [2, 3]);
-    assert_eq!(cluster.used(&[2, 3]).0, [2, 3], "suspicion alone leaves no service without anyone");
+    assert_eq!(cluster.used(&[2, 3]).0, [2, 3], "suspicion alone never empties a Service");
     assert_eq!(cluster.used(&[3]).0, [2]);
 
     cluster.bed.change("Node", "host2", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
     });
-    assert_eq!(cluster.used(&[3]).0, [3], "a suspect is better than a dead one");
+    assert_eq!(cluster.used(&[3]).0, [3], "a suspected node is preferred to a dead one");
 
     cluster.bed.change("Node", "host3", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
@@ -135,8 +140,8 @@ fn terminating_endpoints_serve_only_where_no_ready_one_does() {
 #[test]
 fn labels_exclude_a_slice_or_a_service_from_routing() {
     let mut cluster = Cluster::new();
-    let mut known = fresh(&cluster.bed.view());
-    assert_eq!(known.services.desired("host1").count(), 1);
+    let mut state = fresh(&cluster.bed.view());
+    assert_eq!(state.services.desired("host1").count(), 1);
 
     cluster.bed.change("EndpointSlice", "web", |slice| slice.set_label("service.kubernetes.io/headless", ""));
     assert!(cluster.used(&[]).0.is_empty());
@@ -144,8 +149,8 @@ fn labels_exclude_a_slice_or_a_service_from_routing() {
     cluster
         .bed
         .change("Service", "web", |web| web.set_label("service.kubernetes.io/service-proxy-name", "other"));
-    known.follow(&cluster.bed.view());
-    assert_eq!(known.services.desired("host1").count(), 0);
+    state.follow(&cluster.bed.view());
+    assert_eq!(state.services.desired("host1").count(), 0);
 }
 
 #[test]
@@ -165,15 +170,15 @@ fn a_recurring_failure_is_logged_once_per_cause() {
 }
 
 fn fresh(view: &View) -> NetworkState {
-    let mut known = NetworkState::new(Settings {
+    let mut state = NetworkState::new(Settings {
         network: Default::default(),
         local_address: member(1).address.ip(),
         publish_addresses: PublishAddresses::Primary,
         checksum_offload: Default::default(),
     });
 
-    known.follow(view);
-    known
+    state.follow(view);
+    state
 }
 
 /// A pseudorandom number generator.
@@ -223,10 +228,12 @@ pub(crate) fn random_change(bed: &mut Bed, rng: &mut Rng) {
                 node.set(&["status", "conditions"], conditions)
             });
         }
-        _ => drop(bed.create(
-            "ConfigMap",
-            json!({"metadata": {"name": name}, "data": {"n": rng.below(9).to_string()}}),
-        )),
+        _ => {
+            bed.create(
+                "ConfigMap",
+                json!({"metadata": {"name": name}, "data": {"n": rng.below(9).to_string()}}),
+            );
+        }
     }
 }
 
@@ -238,7 +245,7 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
     for seed in 0..8 {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);
-        let mut known = fresh(&bed.view());
+        let mut state = fresh(&bed.view());
         for round in 0..60 {
             for _ in 0..=rng.below(3) {
                 random_change(&mut bed, &mut rng);
@@ -248,11 +255,11 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
                 bed.forget_history();
             }
 
-            known.follow(&bed.view());
+            state.follow(&bed.view());
             let suspects = (1..=3).filter(|_| rng.below(4) == 0).map(NodeId).collect();
             let desired =
-                |known: &mut NetworkState| known.desired(&member(1), &roster, &suspects, Vec::new());
-            assert_eq!(desired(&mut known), desired(&mut fresh(&bed.view())), "seed {seed}, round {round}");
+                |state: &mut NetworkState| state.desired(&member(1), &roster, &suspects, Vec::new());
+            assert_eq!(desired(&mut state), desired(&mut fresh(&bed.view())), "seed {seed}, round {round}");
         }
     }
 }
@@ -264,16 +271,16 @@ fn a_change_rebuilds_only_the_affected_services() {
     let put = Op::Put { key: Key::from("m/host1"), value: member_record.into() };
     cluster.bed.write(vec![put]);
 
-    let mut known = fresh(&cluster.bed.view());
-    known.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
+    let mut state = fresh(&cluster.bed.view());
+    state.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
     cluster.bed.create("ConfigMap", json!({"metadata": {"name": "other"}}));
-    assert!(!known.follow(&cluster.bed.view()), "nothing of the network's");
+    assert!(!state.follow(&cluster.bed.view()), "a ConfigMap does not affect the network");
 
     cluster.bed.create("Service", json!({"metadata": {"name": "new"}, "spec": {"clusterIP": "10.43.0.21"}}));
-    assert!(known.follow(&cluster.bed.view()));
-    assert_eq!(known.services.stale(), ["o/core/services/default/new"]);
+    assert!(state.follow(&cluster.bed.view()));
+    assert_eq!(state.services.stale(), ["o/core/services/default/new"]);
 
-    known.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
-    known.services.exclude(Excluded { suspected: ["host2".into()].into(), ..Excluded::default() });
-    assert_eq!(known.services.stale(), ["o/core/services/default/web"]);
+    state.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
+    state.services.exclude(Excluded { suspected: ["host2".into()].into(), ..Excluded::default() });
+    assert_eq!(state.services.stale(), ["o/core/services/default/web"]);
 }

@@ -27,8 +27,7 @@ use crate::members::lifecycle::Stage;
 use crate::node::is_true;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Objects, Target};
-use crate::pods::PodHost;
-use crate::pods::fencing;
+use crate::pods::{PodHost, fencing};
 use crate::store::{self, Store};
 
 /// How long to wait for the cluster to record the shutdown, and the end of the last pod.
@@ -58,22 +57,22 @@ async fn end_pods(host: &PodHost) {
     let cluster = &host.cluster;
     let view = cluster.store.view();
     let all = store::list(&view, Pod::KIND, None);
-    let mut own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
+    let mut local_pods: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
 
     // The pod that is deleted first is replaced first.
-    own.sort_by_key(|pod| Reverse(Pod::of(pod).spec().priority().unwrap_or(0)));
+    local_pods.sort_by_key(|pod| Reverse(Pod::of(pod).spec().priority().unwrap_or(0)));
 
     let (critical, ordinary): (Vec<&Object>, Vec<&Object>) =
-        own.iter().partition(|pod| priority::is_critical(pod));
+        local_pods.iter().partition(|pod| priority::is_critical(pod));
     let grace = longest_grace(&ordinary).saturating_add(longest_grace(&critical));
     extend_stop_timeout(grace.saturating_add(6 * NOTIFY_TIMEOUT));
-    info!(pods = own.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
+    info!(pods = local_pods.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
 
     let has_others = store::list(&view, Node::KIND, None)
         .iter()
         .any(|node| node.name() != cluster.name() && takes_pods(node));
-    let leaving = if has_others { replaceable(host, &view, &own).await } else { BTreeSet::new() };
+    let leaving = if has_others { replaceable(host, &view, &local_pods).await } else { BTreeSet::new() };
     hand_over(host, &ordinary, &leaving).await;
 
     if !critical.is_empty() {
@@ -86,15 +85,12 @@ async fn end_pods(host: &PodHost) {
     host.lifecycle.shutdown.send_replace(Stage::Ending);
     until_stopped(&host.runtime, &[]).await;
 
-    let _ = tokio::time::timeout(
-        NOTIFY_TIMEOUT,
-        until(&cluster.store, Pod::KIND, |view| {
-            !store::list(view, Pod::KIND, None)
-                .iter()
-                .any(|pod| pod.is_deleting() && runs_on(pod, cluster.name()))
-        }),
-    )
-    .await;
+    let are_deletions_finished = |view: &View| {
+        let pods = store::list(view, Pod::KIND, None);
+        !pods.iter().any(|pod| pod.is_deleting() && runs_on(pod, cluster.name()))
+    };
+    let _ =
+        tokio::time::timeout(NOTIFY_TIMEOUT, until(&cluster.store, Pod::KIND, are_deletions_finished)).await;
 
     info!("all pods on this node have stopped");
 }
@@ -191,7 +187,7 @@ fn takes_pods(node: &Object) -> bool {
 fn extend_stop_timeout(needed: Duration) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let message = format!("EXTEND_TIMEOUT_USEC={}", needed.as_micros());
-    let sent = UnixDatagram::unbound().and_then(|own| own.send_to(message.as_bytes(), socket));
+    let sent = UnixDatagram::unbound().and_then(|sender| sender.send_to(message.as_bytes(), socket));
     if let Err(error) = sent {
         warn!(%error, "cannot extend the systemd stop timeout");
     }

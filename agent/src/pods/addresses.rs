@@ -29,7 +29,7 @@ struct State {
     allocated: BTreeMap<String, Vec<Lease>>,
     /// The last address allocated in each block.
     last: BTreeMap<Ipv4Net, Ipv4Addr>,
-    /// What the pods' statuses are to say about their leases.
+    /// What each pod's status reports about its leases.
     reports: BTreeMap<String, Report>,
 }
 
@@ -123,19 +123,19 @@ impl Addresses {
         let mut new = Vec::<(bool, Lease)>::new();
         let mut result = Ok(());
         for request in requests {
-            let known = old.iter().find(|lease| request.cidr.contains(lease.address));
-            let Some(address) = request.fixed.or_else(|| state.choose(request, known)) else {
+            let existing = old.iter().find(|lease| request.cidr.contains(lease.address));
+            let Some(address) = request.fixed.or_else(|| state.choose(request, existing)) else {
                 result = Err(AddressError::Exhausted(request.block.range));
                 continue;
             };
 
             // A higher number than all others, so that a new network does not take over the default route.
-            let all = old.iter().chain(new.iter().map(|(_, lease)| lease));
-            let used: BTreeSet<u16> = all.map(|lease| lease.interface.number).collect();
+            let leases = old.iter().chain(new.iter().map(|(_, lease)| lease));
+            let used: BTreeSet<u16> = leases.map(|lease| lease.interface.number).collect();
             let next = used.last().and_then(|last| last.checked_add(1));
             let next = next.or_else(|| (0..u16::MAX).find(|number| !used.contains(number))).unwrap_or(0);
 
-            let number = known.map_or(next, |lease| lease.interface.number);
+            let number = existing.map_or(next, |lease| lease.interface.number);
             new.push((
                 request.is_internal,
                 Lease { address, interface: Interface { number, mac: request.mac } },
@@ -143,8 +143,9 @@ impl Addresses {
         }
 
         for address in requests.iter().filter_map(|request| request.fixed) {
-            let has_it = |leases: &[Lease]| leases.iter().any(|lease| lease.address == address);
-            let previous = state.allocated.iter().find(|(other, leases)| *other != uid && has_it(leases));
+            let has_address = |leases: &[Lease]| leases.iter().any(|lease| lease.address == address);
+            let previous =
+                state.allocated.iter().find(|(other, leases)| *other != uid && has_address(leases));
             if let Some((other, mut leases)) = previous.map(|(other, leases)| (other.clone(), leases.clone()))
             {
                 leases.retain(|lease| lease.address != address);
@@ -188,22 +189,26 @@ impl State {
         all.filter(|address| block.contains(*address)).collect()
     }
 
-    fn choose(&mut self, request: &Request, known: Option<&Lease>) -> Option<Ipv4Addr> {
+    fn choose(&mut self, request: &Request, existing: Option<&Lease>) -> Option<Ipv4Addr> {
         let Block { range, reserved } = &request.block;
         let is_allowed = |address: &Ipv4Addr| range.contains(*address) && !reserved.contains(address);
-        if let Some(address) = known.map(|lease| lease.address).filter(is_allowed) {
+        if let Some(address) = existing.map(|lease| lease.address).filter(is_allowed) {
             return Some(address);
         }
 
         let taken = self.taken(*range);
         let is_free = |address: &Ipv4Addr| is_allowed(address) && !taken.contains(address);
-        if let Some(address) = request.previous.filter(|one| for_pods(*range).contains(one)).filter(is_free) {
+        if let Some(address) =
+            request.previous.filter(|address| for_pods(*range).contains(address)).filter(is_free)
+        {
             return Some(address);
         }
 
         let last = self.last.get(range).or(taken.last()).copied();
-        let address =
-            for_pods(*range).skip_while(|one| Some(*one) <= last).chain(for_pods(*range)).find(is_free)?;
+        let address = for_pods(*range)
+            .skip_while(|address| Some(*address) <= last)
+            .chain(for_pods(*range))
+            .find(is_free)?;
         self.last.insert(*range, address);
 
         Some(address)
@@ -303,7 +308,7 @@ mod tests {
         assert_eq!(
             addresses.allocate("c", block(BLOCK)).unwrap(),
             Ipv4Addr::new(10, 42, 3, 4),
-            "the returned address rests"
+            "a released address is not reused at once"
         );
 
         let again = Addresses::open(&run).unwrap();

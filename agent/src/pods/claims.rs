@@ -37,12 +37,13 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         let _ = tokio::time::timeout(BINDING, changes.wait_for(are_bound)).await;
     }
 
-    let here = runtime.pods().await;
+    let local_pods = runtime.pods().await;
     // Once a container has been started, the files are the pod's to manage.
-    let is_first = !here.iter().any(|own| own.spec.uid.as_str() == pod.uid() && !own.containers.is_empty());
+    let is_first_start =
+        !local_pods.iter().any(|state| state.spec.uid.as_str() == pod.uid() && !state.containers.is_empty());
     let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
     let view = objects.store.view();
-    let mut located = pod.clone();
+    let mut resolved = pod.clone();
 
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
@@ -53,14 +54,14 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             return Err(format!("the device {} is not a hostPath volume", volume.name()));
         }
 
-        let found = found(&view, pod.namespace(), &claim)?;
-        check_present(&found, &claim, Pod::of(pod).spec().node_name())?;
+        let persistent = found(&view, pod.namespace(), &claim)?;
+        check_present(&persistent, &claim, Pod::of(pod).spec().node_name())?;
 
-        if is_first {
+        if is_first_start {
             check_not_deleting(&view, pod, &claim)?;
         }
 
-        let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
+        let mut orphans = local_pods.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
             let namespace = &other.spec.namespace;
             let name = &other.spec.name;
@@ -69,24 +70,25 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             ));
         }
 
-        let group = volume_group(pod).filter(|_| is_first && !volume.persistent_volume_claim().read_only());
-        let source = match super::volumes::of_nfs_volume(volume.name(), &found) {
+        let assigns_group = is_first_start && !volume.persistent_volume_claim().read_only();
+        let group = if assigns_group { volume_group(pod) } else { None };
+        let source = match super::volumes::of_nfs_volume(volume.name(), &persistent) {
             Some(source) => source,
-            None => prepare(objects, &found, group.map(|group| (group, scope)))
+            None => prepare(objects, &persistent, group.map(|group| (group, scope)))
                 .await
                 .map(|path| json!({"name": volume.name(), "hostPath": path}))
                 .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
         };
 
-        if let Some(mut item) = Pod::edit(&mut located).spec().volumes().items().nth(index) {
+        if let Some(mut item) = Pod::edit(&mut resolved).spec().volumes().items().nth(index) {
             item.set_json(source);
         }
         if volume.persistent_volume_claim().read_only() {
-            mount_read_only(&mut located, volume.name());
+            mount_read_only(&mut resolved, volume.name());
         }
     }
 
-    Ok(located)
+    Ok(resolved)
 }
 
 /// Deletes a container's anonymous volumes, except those that something else uses. Their data is removed after the container.
@@ -138,8 +140,11 @@ fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String>
         return Err(format!("persistentvolumeclaim \"{claim}\" is being moved to node {target}"));
     }
 
-    match directory::volume_node(volume).filter(|_| directory::provisioned_path(volume).is_some()) {
-        Some(own) if own != node => Err(format!("persistentvolumeclaim \"{claim}\" is on node {own}")),
+    let is_provisioned = directory::provisioned_path(volume).is_some();
+    match directory::volume_node(volume) {
+        Some(holder) if is_provisioned && holder != node => {
+            Err(format!("persistentvolumeclaim \"{claim}\" is on node {holder}"))
+        }
         _ => Ok(()),
     }
 }
@@ -154,14 +159,14 @@ pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str
 fn is_orphan(view: &View, pod: &PodState) -> bool {
     let entry = view.get(keys::object(Pod::KIND, &pod.spec.namespace, &pod.spec.name).as_bytes());
     let stored = entry.and_then(read_object);
-    pod.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+    pod.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)))
         && stored.is_none_or(|stored| stored.uid() != pod.spec.uid.as_str())
 }
 
 fn mount_read_only(pod: &mut Object, volume: &str) {
     let protect = |mut mounts: Edit<'_, List<'_, VolumeMount<'_>>>| {
-        let own = mounts.items().filter(|mount| mount.view().name() == volume);
-        for mut mount in own {
+        let matching = mounts.items().filter(|mount| mount.view().name() == volume);
+        for mut mount in matching {
             mount.read_only().set(true);
         }
     };

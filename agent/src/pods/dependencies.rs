@@ -9,7 +9,7 @@ use api::typed::{ConfigMap, Image, Job, Pod, Secret, ServiceAccount, StatefulSet
 use api::{Object, containers, keys};
 use raft_store::View;
 
-use super::fields::{all_containers, has_ended, non_empty};
+use super::fields::{all_containers, non_empty};
 use super::references::{self, DataKind};
 use crate::images::object_names;
 use crate::store::shared_object;
@@ -32,31 +32,31 @@ pub struct Dependencies {
 }
 
 pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
-    if has_ended(pod) {
+    if Pod::of(pod).has_ended() {
         return Dependencies::default();
     }
 
-    let mut found: BTreeSet<String> = account_key(pod).into_iter().collect();
+    let mut store_keys: BTreeSet<String> = account_key(pod).into_iter().collect();
     for reference in references::all(pod) {
         let kind = if reference.kind == DataKind::Secret { Secret::KIND } else { ConfigMap::KIND };
-        found.insert(keys::object(kind, pod.namespace(), reference.name));
+        store_keys.insert(keys::object(kind, pod.namespace(), reference.name));
     }
 
-    found
+    store_keys
         .extend(pull_secrets(pod, view).iter().map(|name| keys::object(Secret::KIND, pod.namespace(), name)));
 
     let images = all_containers(pod).flat_map(|container| object_names(container.image()));
-    found.extend(images.map(|name| keys::object(Image::KIND, "", &name)));
+    store_keys.extend(images.map(|name| keys::object(Image::KIND, "", &name)));
 
     // The controller decides whether the pod needs a lease. Its status changes too often to follow it all the time.
     for owner in pod.meta().owner_references().filter(|owner| obstacles.is_held && owner.is_controller()) {
         let kind = [StatefulSet::KIND, Job::KIND].into_iter().find(|kind| owner.is(kind));
-        found.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
+        store_keys.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
     }
 
     let by_digest = containers::is(pod, containers::CONTAINER)
         || all_containers(pod).any(|container| container.image().contains('@'));
-    Dependencies { keys: found, all_images: obstacles.has_failed && by_digest }
+    Dependencies { keys: store_keys, all_images: obstacles.has_failed && by_digest }
 }
 
 /// The names of the pod's pull secrets, or of its ServiceAccount's if it has none.

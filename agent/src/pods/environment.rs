@@ -71,13 +71,14 @@ pub fn environment(
 fn service_variables(service: &Object) -> Vec<(String, String)> {
     let spec = Service::of(service).spec();
     let address = spec.cluster_ip();
-    let Some(first) = spec.ports().next().filter(|_| !matches!(address, "" | "None")) else {
+    if matches!(address, "" | "None") {
         return Vec::new();
-    };
+    }
+    let Some(first) = spec.ports().next() else { return Vec::new() };
 
     let upper = |text: &str| text.to_uppercase().replace('-', "_");
     let name = upper(service.name());
-    let mut all = vec![
+    let mut variables = vec![
         (format!("{name}_SERVICE_HOST"), address.to_string()),
         (format!("{name}_SERVICE_PORT"), first.port().to_string()),
     ];
@@ -86,17 +87,17 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
         let number = port.port().to_string();
         let protocol = port.protocol().or(Protocol::TCP).as_str();
 
-        if let Some(own) = non_empty(port.name()) {
-            all.push((format!("{name}_SERVICE_PORT_{}", upper(own)), number.clone()));
+        if let Some(port_name) = non_empty(port.name()) {
+            variables.push((format!("{name}_SERVICE_PORT_{}", upper(port_name)), number.clone()));
         }
 
         let url = format!("{}://{address}:{number}", protocol.to_lowercase());
         if index == 0 {
-            all.push((format!("{name}_PORT"), url.clone()));
+            variables.push((format!("{name}_PORT"), url.clone()));
         }
 
         let link = format!("{name}_PORT_{number}_{protocol}");
-        all.extend([
+        variables.extend([
             (format!("{link}_PROTO"), protocol.to_lowercase()),
             (format!("{link}_PORT"), number),
             (format!("{link}_ADDR"), address.to_string()),
@@ -104,7 +105,7 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
         ]);
     }
 
-    all
+    variables
 }
 
 /// The entries of a ConfigMap or Secret that can be variables. A missing optional object has none.
@@ -169,7 +170,8 @@ pub fn own_value(
 
     let spec = Pod::of(pod).spec();
     let named = non_empty(resource_ref.container_name());
-    let found = spec.containers().chain(spec.init_containers()).find(|one| Some(one.name()) == named);
+    let found =
+        spec.containers().chain(spec.init_containers()).find(|candidate| Some(candidate.name()) == named);
     let resource = resource_ref.resource();
     let amount = found.or(container).and_then(|container| resource_amount(container, resource, context));
     let amount =

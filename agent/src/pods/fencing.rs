@@ -113,45 +113,45 @@ impl Driver {
     /// The node's own read can also change its record, but needs the leader and the local disk. While that
     /// read is pending, other nodes keep the existing leases alive.
     async fn renew(&mut self, can_guard: bool) {
-        let began = clock::millis();
+        let started_ms = clock::millis();
         let store = self.cluster.store.clone();
         let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable()));
-        let mut relay_due = began + timing::LEASE_RELAY_DELAY.as_millis() as u64;
+        let mut relay_due = started_ms + timing::LEASE_RELAY_DELAY.as_millis() as u64;
 
         let view = loop {
             let relayed_read = async {
                 sleep_until(relay_due).await;
-                let relay_began = clock::millis();
-                (relay_began, self.relay().await)
+                let relay_started_ms = clock::millis();
+                (relay_started_ms, self.relay().await)
             };
-            let (relay_began, record) = tokio::select! {
+            let (relay_started_ms, record) = tokio::select! {
                 biased;
                 view = &mut own_read => break view,
                 relayed = relayed_read => relayed,
             };
 
             if let Some(record) = record {
-                self.leases.renew_relayed(relay_began, &record);
+                self.leases.renew_relayed(relay_started_ms, &record);
             }
             // Also without a renewal: a guard that was killed is started again.
             let _ = self.guard().await;
-            relay_due = relay_began + timing::LEASE_RENEWAL.as_millis() as u64;
+            relay_due = relay_started_ms + timing::LEASE_RENEWAL.as_millis() as u64;
         };
 
         if let Ok(Some(view)) = view {
-            self.renew_from(began, &view, can_guard).await;
+            self.renew_from(started_ms, &view, can_guard).await;
         }
     }
 
-    async fn renew_from(&mut self, began: u64, view: &View, can_guard: bool) {
-        let mut update = self.leases.renew(began, view, can_guard);
+    async fn renew_from(&mut self, started_ms: u64, view: &View, can_guard: bool) {
+        let mut update = self.leases.renew(started_ms, view, can_guard);
         let error = self.guard().await.err().map(|error| error.to_string());
         if let Some(error) = &error {
             if self.guard_error.as_ref() != Some(error) {
                 warn!(%error, "cannot start the fencing guard: this node's fenced pods will not be replaced automatically");
             }
 
-            update = self.leases.renew(began, view, false);
+            update = self.leases.renew(started_ms, view, false);
             let _ = self.guard().await;
         }
 

@@ -1,7 +1,7 @@
 //! Reads the parts of a pod that several modules of the worker need.
 
 use api::Object;
-use api::typed::{Container, ContainerStatus, Pod, PodPhase, RestartPolicy};
+use api::typed::{Container, ContainerStatus, Pod, RestartPolicy};
 use control::directory::claim_name;
 use serde_json::Value;
 
@@ -33,10 +33,6 @@ pub fn reported<'a>(pod: &'a Object, name: &str) -> ContainerStatus<'a> {
 /// Whether an init container keeps running alongside the main containers.
 pub fn is_sidecar(container: Container<'_>) -> bool {
     container.restart_policy() == RestartPolicy::Always
-}
-
-pub fn has_ended(pod: &Object) -> bool {
-    matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed)
 }
 
 pub fn termination_grace(pod: &Object) -> i64 {

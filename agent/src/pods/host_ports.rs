@@ -22,7 +22,7 @@ pub struct OwnPorts {
 }
 
 /// The host ports of a pod's containers and sidecars. A pod on the host's network listens there itself.
-pub fn mappings(pod: &Object, own: OwnPorts) -> Result<Vec<PortMapping>, SpecError> {
+pub fn mappings(pod: &Object, agent_ports: OwnPorts) -> Result<Vec<PortMapping>, SpecError> {
     let spec = Pod::of(pod).spec();
     if spec.host_network() {
         return Ok(Vec::new());
@@ -38,13 +38,13 @@ pub fn mappings(pod: &Object, own: OwnPorts) -> Result<Vec<PortMapping>, SpecErr
     let mut found = Vec::new();
     for port in spec.ports() {
         if let Some(host_port) = number("hostPort", port.host_port())? {
-            found.push(mapping(port, host_port, own)?);
+            found.push(mapping(port, host_port, agent_ports)?);
         }
     }
     Ok(found)
 }
 
-fn mapping(port: ContainerPort<'_>, host_port: u16, own: OwnPorts) -> Result<PortMapping, SpecError> {
+fn mapping(port: ContainerPort<'_>, host_port: u16, agent_ports: OwnPorts) -> Result<PortMapping, SpecError> {
     let unsupported = |what: String| Err(SpecError::Unsupported { what });
     let protocol = match port.protocol() {
         Protocol::Unset | Protocol::TCP => PortProtocol::Tcp,
@@ -60,13 +60,14 @@ fn mapping(port: ContainerPort<'_>, host_port: u16, own: OwnPorts) -> Result<Por
         },
     };
 
-    let needed = match protocol {
-        PortProtocol::Tcp => vec![own.api],
-        PortProtocol::Udp => vec![own.mesh, own.vxlan],
+    let reserved = match protocol {
+        PortProtocol::Tcp => vec![agent_ports.api],
+        PortProtocol::Udp => vec![agent_ports.mesh, agent_ports.vxlan],
     };
-    if needed.contains(&host_port) {
-        let why = format!("hostPort {host_port} is reserved for skein on every node: choose another port");
-        return Err(SpecError::Invalid(why));
+    if reserved.contains(&host_port) {
+        let message =
+            format!("hostPort {host_port} is reserved for skein on every node: choose another port");
+        return Err(SpecError::Invalid(message));
     }
 
     let container_port = number("containerPort", port.container_port())?

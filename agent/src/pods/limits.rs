@@ -22,16 +22,16 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
         ))
     };
 
-    let own =
+    let annotated =
         containers::said(pod, containers::PIDS_LIMIT).map(|text| text.parse().map_err(|_| invalid(text)));
-    Ok(match own.transpose()?.or(configured) {
+    Ok(match annotated.transpose()?.or(configured) {
         // The kernel rejects values above its highest PID.
         Some(limit) => u64::try_from(limit.min(1 << 22)).ok().filter(|limit| *limit > 0),
         None => {
             let read =
                 |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok();
             let kernel = ["pid_max", "threads-max"].into_iter().filter_map(read);
-            Some(kernel.map(|most: u64| most / 4).fold(MAX_DEFAULT_PIDS, u64::min))
+            Some(kernel.map(|limit: u64| limit / 4).fold(MAX_DEFAULT_PIDS, u64::min))
         }
     })
 }
@@ -76,12 +76,13 @@ pub fn excess(pod: &Object, usage: &StorageUsage) -> Option<String> {
     let spec = Pod::of(pod).spec();
     let mut total = usage.volumes;
     for container in spec.containers().chain(spec.init_containers()) {
-        let Some(own) = usage.containers.iter().find(|own| container.name() == own.name.as_str()) else {
+        let Some(entry) = usage.containers.iter().find(|entry| container.name() == entry.name.as_str())
+        else {
             continue;
         };
 
-        let name = &own.name;
-        let used = own.layer + own.logs;
+        let name = &entry.name;
+        let used = entry.layer + entry.logs;
 
         let limit = storage(container.resources().limits());
         if limit > 0 && used > limit {

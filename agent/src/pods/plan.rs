@@ -9,7 +9,7 @@ use api::{Object, containers};
 use control::wrong_clock;
 use jiff::Timestamp;
 
-use super::fields::{deletion_grace, first_container, has_ended, is_sidecar, reported, termination_grace};
+use super::fields::{deletion_grace, first_container, is_sidecar, reported, termination_grace};
 
 /// First wait of the back-off; it doubles with each restart.
 pub const BACK_OFF_FIRST_MS: i64 = 10_000;
@@ -25,7 +25,7 @@ pub const BACK_OFF_RESET_MS: i64 = 600_000;
 pub struct ContainerFact {
     pub name: String,
     pub attempt: u32,
-    /// Its consecutive restarts after exiting by itself: see [`streak`].
+    /// Its consecutive restarts after exiting by itself: see [`next_restart_streak`].
     pub streak: u32,
     pub state: ContainerState,
     /// It runs, and its startup probe has succeeded.
@@ -157,15 +157,20 @@ fn short_back_off(streak: u32, ran_for: i64) -> i64 {
 }
 
 /// The streak after restarting a container that exited by itself.
-pub fn streak(before: u32, ran_for: i64) -> u32 {
+pub fn next_restart_streak(before: u32, ran_for: i64) -> u32 {
     if ran_for >= BACK_OFF_RESET_MS { 1 } else { before.saturating_add(1) }
 }
 
 /// The attempt number for a container that the runtime does not know. It continues after the one in the status.
 fn first_attempt(pod: &Object, name: &str) -> u32 {
     let status = reported(pod, name);
-    let last = u32::try_from(status.restart_count()).ok().filter(|_| !status.container_id().is_empty());
-    last.map_or(0, |last| last.saturating_add(1)).max(containers::run(pod))
+    let has_run = !status.container_id().is_empty();
+    let next = match u32::try_from(status.restart_count()) {
+        Ok(last) if has_run => last.saturating_add(1),
+        _ => 0,
+    };
+
+    next.max(containers::run(pod))
 }
 
 /// Decides for a pod that should run here; `None` when its object is gone.
@@ -225,7 +230,11 @@ fn wants_pause(pod: &Object, facts: &Facts) -> bool {
             && id == container_id(pod, name, fact.attempt)
     };
 
-    let id = containers::said(pod, lifecycle::PAUSE).filter(|_| containers::is(pod, containers::CONTAINER));
+    if !containers::is(pod, containers::CONTAINER) {
+        return false;
+    }
+
+    let id = containers::said(pod, lifecycle::PAUSE);
     id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
 }
 
@@ -250,34 +259,38 @@ fn reconcile(pod: Option<&Object>, facts: &Facts) -> Step {
 
 /// When `activeDeadlineSeconds` expires (Unix milliseconds).
 pub fn deadline(pod: &Object, now: Timestamp) -> Option<i64> {
-    let seconds = Pod::of(pod).spec().active_deadline_seconds().filter(|_| !is_terminal(pod))?;
-    let began = Pod::of(pod).status().start_time().timestamp()?;
-    if wrong_clock::is_implausible(began, now) {
+    if is_terminal(pod) {
         return None;
     }
-    Some(began.as_millisecond().saturating_add(seconds.saturating_mul(1_000)))
+
+    let seconds = Pod::of(pod).spec().active_deadline_seconds()?;
+    let start_time = Pod::of(pod).status().start_time().timestamp()?;
+    if wrong_clock::is_implausible(start_time, now) {
+        return None;
+    }
+    Some(start_time.as_millisecond().saturating_add(seconds.saturating_mul(1_000)))
 }
 
 /// Whether no container of the pod will run again.
 pub fn is_terminal(pod: &Object) -> bool {
-    pod.is_deleting() || has_ended(pod)
+    pod.is_deleting() || Pod::of(pod).has_ended()
 }
 
 /// The next containers to stop: all but sidecars, then the sidecars one by one in reverse order.
 fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step> {
-    let is_up = |name: &str| {
+    let is_running = |name: &str| {
         let found = facts.containers.iter().find(|container| container.name == name);
         found.is_some_and(|container| matches!(container.state, ContainerState::Running { .. }))
     };
 
     let init = pod.into_iter().flat_map(|pod| Pod::of(pod).spec().init_containers());
     let sidecars: Vec<&str> = init.filter(|init| is_sidecar(*init)).map(|init| init.name()).collect();
-    let all = facts.containers.iter().map(|container| &container.name);
+    let names = facts.containers.iter().map(|container| &container.name);
     let mut containers: Vec<String> =
-        all.filter(|name| is_up(name) && !sidecars.contains(&name.as_str())).cloned().collect();
+        names.filter(|name| is_running(name) && !sidecars.contains(&name.as_str())).cloned().collect();
 
     if containers.is_empty() {
-        containers.extend(sidecars.into_iter().rfind(|name| is_up(name)).map(String::from));
+        containers.extend(sidecars.into_iter().rfind(|name| is_running(name)).map(String::from));
     }
 
     (!containers.is_empty()).then_some(Step::Stop { containers, grace_seconds })
@@ -294,8 +307,8 @@ pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
 fn grace_left(pod: &Object, facts: &Facts) -> i64 {
     let grace = deletion_grace(pod);
     let end = pod.meta().deletion_timestamp().timestamp();
-    let left = end.map_or(grace, |end| end.as_second() - facts.now.div_euclid(1_000));
-    left.clamp(grace.min(LAST_GRACE_SECONDS), grace)
+    let remaining = end.map_or(grace, |end| end.as_second() - facts.now.div_euclid(1_000));
+    remaining.clamp(grace.min(LAST_GRACE_SECONDS), grace)
 }
 
 fn leave(pod: Option<&Object>, facts: &Facts, grace_seconds: i64, forget: bool) -> Step {
@@ -435,7 +448,7 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
     }
 
     let start = |attempt| Considered::Do(Step::Start { container: name.into(), attempt });
-    let Some(found) = facts.containers.iter().find(|container| container.name == name) else {
+    let Some(observed) = facts.containers.iter().find(|container| container.name == name) else {
         // A first start may change the ownership of the pod's volumes, which must not overlap with another start.
         if facts.has_activity(Activity::Starting) {
             return Considered::Later(None);
@@ -443,24 +456,24 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
         return start(first_attempt(pod, name));
     };
 
-    match found.state {
+    match observed.state {
         // A start replaces the partial attempt too, and keeps the container's files.
-        ContainerState::Stale if containers::is(pod, containers::CONTAINER) => start(found.attempt),
+        ContainerState::Stale if containers::is(pod, containers::CONTAINER) => start(observed.attempt),
         ContainerState::Stale => Considered::Do(Step::Discard { container: name.into() }),
-        ContainerState::Running { .. } if found.replaced => Considered::Do(Step::Stop {
+        ContainerState::Running { .. } if observed.replaced => Considered::Do(Step::Stop {
             containers: vec![name.into()],
             grace_seconds: containers::grace(pod),
         }),
         ContainerState::Running { .. } => Considered::Later(None),
-        ContainerState::Exited { .. } if found.replaced => start(found.attempt + 1),
-        ContainerState::Exited { .. } if containers::is_last_try(pod, found.attempt) => Considered::Done,
+        ContainerState::Exited { .. } if observed.replaced => start(observed.attempt + 1),
+        ContainerState::Exited { .. } if containers::is_last_try(pod, observed.attempt) => Considered::Done,
         ContainerState::Exited { code, started, finished } if restarts(policy, code) => {
             let wait = if containers::is(pod, containers::CONTAINER) { short_back_off } else { back_off };
-            let due = finished + wait(found.streak, finished - started);
+            let due = finished + wait(observed.streak, finished - started);
 
             // The container cannot have exited in the future, so the clock was set back.
             if facts.now >= due || finished > facts.now + CLOCK_STEP_MS {
-                start(found.attempt + 1)
+                start(observed.attempt + 1)
             } else {
                 Considered::Later(Some(due))
             }

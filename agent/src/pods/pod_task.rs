@@ -31,7 +31,7 @@ use runtime::state::{ContainerStatus, Exit, PodState};
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tracing::{Span, debug, info};
 
-use super::fields::{self, has_ended, termination_grace};
+use super::fields::{self, termination_grace};
 use super::lost;
 use super::plan::{self, Facts, Step, StopReason};
 use super::probes::{Effect, Input, ProbeId, Probes};
@@ -233,7 +233,8 @@ impl PodTask {
 
         let visible = state.map(|state| self.starts.visible(state));
         self.check_health(pod, visible.as_ref());
-        self.probe(pod.filter(|_| !facts.paused), visible.as_ref());
+        let probed_pod = if facts.paused { None } else { pod };
+        self.probe(probed_pod, visible.as_ref());
 
         let step = self.next_step(pod, &mut facts);
         // Before the status is written, which takes long without a quorum.
@@ -290,8 +291,8 @@ impl PodTask {
     fn next_step(&mut self, pod: Option<&Object>, facts: &mut Facts) -> Step {
         facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
         for container in &mut facts.containers {
-            let runs = matches!(container.state, plan::ContainerState::Running { .. });
-            container.started = runs && self.probes.started(&container.name);
+            let is_running = matches!(container.state, plan::ContainerState::Running { .. });
+            container.started = is_running && self.probes.started(&container.name);
         }
 
         match plan::next(pod, facts) {
@@ -330,12 +331,12 @@ impl PodTask {
     }
 
     async fn take_step(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>) {
-        let began = clock::millis();
-        let acted = self.act(step, pod).await;
-        let took_ms = clock::millis().saturating_sub(began);
-        debug!(?step, took_ms, done = acted.is_ok(), "step");
+        let started_ms = clock::millis();
+        let result = self.act(step, pod).await;
+        let took_ms = clock::millis().saturating_sub(started_ms);
+        debug!(?step, took_ms, done = result.is_ok(), "step");
 
-        match acted {
+        match result {
             Ok(()) => {
                 self.failures = 0;
                 self.logged.remove(&None);
@@ -374,7 +375,7 @@ impl PodTask {
 
     /// Runs the probes that are due, and stops the containers that have failed one.
     fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
-        let Some(pod) = pod.filter(|pod| !has_ended(pod)) else {
+        let Some(pod) = pod.filter(|pod| !Pod::of(pod).has_ended()) else {
             // The probes of a pod that has ended must not wake this task.
             self.probes = Probes::default();
             self.probed = None;
@@ -423,7 +424,9 @@ impl PodTask {
 
         let probe = which.kind.of(fields::container(pod, &which.container));
         let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
-        if let Some(container) = running_states(state).find(|one| one.name.as_str() == which.container) {
+        if let Some(container) =
+            running_states(state).find(|container| container.name.as_str() == which.container)
+        {
             self.stop(Some(pod), container, grace_seconds, Turn::Now, StopReason::ProbeFailed);
         }
     }
@@ -447,16 +450,13 @@ impl PodTask {
         });
 
         let check = self.checking.as_ref().and_then(health::Checking::due);
-        let probe = self
-            .probes
-            .next()
-            .into_iter()
-            .chain(check)
-            .chain(self.starts.next_retry_ms())
-            .min()
-            .map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
+        let next_timer_ms =
+            [self.probes.next(), check, self.starts.next_retry_ms()].into_iter().flatten().min();
+        let wait = match next_timer_ms {
+            Some(due) => wait.min(Duration::from_millis(due.saturating_sub(clock::millis()))),
+            None => wait,
+        };
 
-        let wait = probe.map_or(wait, |probe| probe.min(wait));
         self.wait_for_change(if self.needs_retry { wait.min(RETRY_MAX) } else { wait }).await;
     }
 
@@ -584,7 +584,7 @@ fn log_restart(step: &Step, state: Option<&PodState>, facts: &Facts) {
     );
 }
 
-/// The pod's deadline by this machine's clock, on which its plan is based.
+/// The pod's deadline by this node's clock, on which its plan is based.
 fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
     let agreed = clock::agreed();
     let remaining_ms = plan::deadline(pod, agreed)?.saturating_sub(agreed.as_millisecond());

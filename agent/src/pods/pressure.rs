@@ -14,10 +14,9 @@ use runtime::ids::PodUid;
 
 use super::shared::Shared;
 use super::{limits, plan};
-use crate::clock;
 use crate::cluster::Cluster;
-use crate::disks;
 use crate::store::{Store, read_object};
+use crate::{clock, disks};
 
 /// Longer than the disk monitor needs to delete unused images, which comes first.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -111,8 +110,9 @@ fn victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate
     }
 
     // An idle pod is not evicted because of a larger one whose files cannot be freed.
-    let kept = pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used).max();
-    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used) > kept));
+    let largest_unfreeable =
+        pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used).max();
+    pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used) > largest_unfreeable));
 
     if pods.iter().map(|pod| pod.used).sum::<u64>() + free < reserve {
         return None;

@@ -187,7 +187,7 @@ impl Probes {
 
     fn follow(&mut self, now: u64, running: Vec<Running>) {
         self.containers.retain(|name, tracked| {
-            running.iter().any(|now| now.container == *name && now.attempt == tracked.attempt)
+            running.iter().any(|current| current.container == *name && current.attempt == tracked.attempt)
         });
 
         for Running { container, attempt, was_started, was_ready } in running {
@@ -254,7 +254,7 @@ impl Probes {
                 track.succeeded = 0;
 
                 let failed = track.failed;
-                let enough = track.failed >= timing.failures;
+                let has_reached_threshold = track.failed >= timing.failures;
 
                 let mut effects = Vec::new();
                 if failed == 1 || track.reason != message {
@@ -262,9 +262,9 @@ impl Probes {
                     effects.push(Effect::Unhealthy { which: which.clone(), message });
                 }
 
-                if enough && which.kind == Kind::Readiness {
+                if has_reached_threshold && which.kind == Kind::Readiness {
                     tracked.ready = false;
-                } else if enough {
+                } else if has_reached_threshold {
                     track.failed = 0;
                     effects.push(Effect::Restart { which });
                 }
@@ -378,8 +378,12 @@ mod tests {
 
         let reported = probes.handle(26_200, ended(Kind::Readiness, false));
         assert!(matches!(reported[..], [Effect::Unhealthy { .. }]), "{reported:?}");
-        assert!(probes.ready("a"), "one failure is none");
-        assert_eq!(probes.handle(26_300, ended(Kind::Readiness, false)), [], "never restarts, told once");
+        assert!(probes.ready("a"), "one failure is below the threshold");
+        assert_eq!(
+            probes.handle(26_300, ended(Kind::Readiness, false)),
+            [],
+            "no restart, and only one event"
+        );
         assert!(!probes.ready("a"));
     }
 
@@ -396,7 +400,7 @@ mod tests {
             probes.handle(4, ended(Kind::Liveness, false)),
             [Effect::Restart { which: which(Kind::Liveness) }]
         );
-        assert_eq!(probes.handle(5, ended(Kind::Liveness, false)).len(), 1, "counted anew");
+        assert_eq!(probes.handle(5, ended(Kind::Liveness, false)).len(), 1, "the count starts over");
     }
 
     #[test]

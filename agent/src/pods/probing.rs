@@ -98,9 +98,9 @@ pub async fn command(
     let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
     let mut session = session.map_err(|error| error.to_string())?;
     let out = Reader::of(session.stdout);
-
     let err = Reader::of(session.stderr);
     let code = session.end.wait().await.map_err(|error| error.to_string())?;
+
     Ok((code, async {
         // Later output of a background process is not awaited.
         let output = async { [out.kept().await, err.kept().await] };
@@ -130,18 +130,18 @@ impl Drop for Reader {
 
 /// Reads everything, so that the command never blocks, and keeps the beginning.
 async fn beginning(mut pipe: impl AsyncRead + Unpin) -> Vec<u8> {
-    let mut kept = Vec::new();
+    let mut head = Vec::new();
     let mut buffer = vec![0; OUTPUT_MAX];
     while let Ok(count) = pipe.read(&mut buffer).await {
         if count == 0 {
             break;
         }
 
-        let remaining = OUTPUT_MAX - kept.len();
-        kept.extend_from_slice(&buffer[..count.min(remaining)]);
+        let remaining = OUTPUT_MAX - head.len();
+        head.extend_from_slice(&buffer[..count.min(remaining)]);
     }
 
-    kept
+    head
 }
 
 #[cfg(test)]

@@ -21,8 +21,8 @@ pub struct Directories {
 pub fn other_directories(data: &Path, run: &Path) -> Option<Directories> {
     // A network namespace has one agent. The shims in other namespaces belong to other nodes.
     let namespace = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-    let own = namespace(Path::new("/proc/thread-self"));
-    processes().filter(|process| namespace(&process.path) == own).find_map(|process| {
+    let own_namespace = namespace(Path::new("/proc/thread-self"));
+    processes().filter(|process| namespace(&process.path) == own_namespace).find_map(|process| {
         let pod = shim_directory(&process.command)?;
         let found = Directories {
             data: data_directory(&pod).unwrap_or_else(|| data.into()),
@@ -106,9 +106,9 @@ fn data_directory(pod: &Path) -> Option<PathBuf> {
     })
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same(first: &Path, second: &Path) -> bool {
     let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.into());
-    resolved(one) == resolved(other)
+    resolved(first) == resolved(second)
 }
 
 struct Process {

@@ -85,11 +85,11 @@ pub fn container(
     spec.beside = target.and_then(|target| ContainerName::new(target).ok());
     spec.stdin = container.stdin();
     spec.stdin_once = container.stdin_once();
-
     spec.tty = container.tty();
     spec.message_path = container.termination_message_path().map(String::from);
     spec.message_from_log =
         container.termination_message_policy() == TerminationMessagePolicy::FallbackToLogsOnError;
+
     spec.resources = resources(container.resources());
 
     let class = Pod::of(pod).status().qos_class();
@@ -141,11 +141,11 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
 
 /// The options of the container's tmpfs mounts, by their paths.
 fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, TmpfsOptions>, SpecError> {
-    let mut all = BTreeMap::<String, TmpfsOptions>::new();
+    let mut by_path = BTreeMap::<String, TmpfsOptions>::new();
     let items = containers::said(pod, containers::TMPFS).unwrap_or("").split(',');
     for (volume, option) in items.filter_map(|item| item.split_once(':')) {
         let Some(mount) = container.volume_mounts().find(|mount| mount.name() == volume) else { continue };
-        let options = all.entry(mount.mount_path().into()).or_default();
+        let options = by_path.entry(mount.mount_path().into()).or_default();
         match option.split_once('=').unwrap_or((option, "")) {
             ("mode", mode) if let Ok(mode) = u32::from_str_radix(mode, 8) => options.mode = Some(mode),
             ("uid", id) if let Ok(id) = id.parse() => options.uid = Some(id),
@@ -155,7 +155,7 @@ fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, Tmpf
         }
     }
 
-    Ok(all)
+    Ok(by_path)
 }
 
 /// The paths of the volumes that are initialized with the image's files.
@@ -196,8 +196,8 @@ fn oom_score_adj(class: QosClass<'_>, resources: ResourceRequirements<'_>, memor
 /// The CPU shares of each main container.
 pub fn weights(pod: &Object) -> Vec<(ContainerName, u64)> {
     let weights = Pod::of(pod).spec().containers().filter_map(|container| {
-        let own = process::of(pod, container).ok().and_then(|process| process.cpu_shares);
-        let shares = own.or(resources(container.resources()).cpu_shares)?;
+        let annotated = process::of(pod, container).ok().and_then(|process| process.cpu_shares);
+        let shares = annotated.or(resources(container.resources()).cpu_shares)?;
         Some((ContainerName::new(container.name()).ok()?, shares.min(1 << 32)))
     });
     weights.collect()
@@ -212,7 +212,7 @@ pub fn volume_group(pod: &Object) -> Option<u32> {
 fn security(pod: PodSecurityContext<'_>, container: SecurityContext<'_>) -> Security {
     let id = |number: i64| u32::try_from(number).ok();
     let seccomp =
-        Some(container.seccomp_profile()).filter(|own| own.exists()).unwrap_or(pod.seccomp_profile());
+        Some(container.seccomp_profile()).filter(|profile| profile.exists()).unwrap_or(pod.seccomp_profile());
     Security {
         user: container.run_as_user().or(pod.run_as_user()).and_then(id).map(|id| id.to_string()),
         group: container.run_as_group().or(pod.run_as_group()).and_then(id),
@@ -235,14 +235,14 @@ mod tests {
 
     #[test]
     fn oom_scores_follow_the_qos_class() {
-        let asks = |memory: &str| json!({"requests": {"memory": memory}});
+        let requests = |memory: &str| json!({"requests": {"memory": memory}});
         for (class, resources, score) in [
             (QosClass::BestEffort, json!({}), 1000),
             (QosClass::Burstable, json!({"requests": {"cpu": "1"}}), 999),
-            (QosClass::Burstable, asks("256Mi"), 750),
-            (QosClass::Burstable, asks("1Gi"), 2),
-            (QosClass::Burstable, asks("8Ei"), 2),
-            (QosClass::Guaranteed, asks("64Mi"), -997),
+            (QosClass::Burstable, requests("256Mi"), 750),
+            (QosClass::Burstable, requests("1Gi"), 2),
+            (QosClass::Burstable, requests("8Ei"), 2),
+            (QosClass::Guaranteed, requests("64Mi"), -997),
         ] {
             let found = oom_score_adj(class, ResourceRequirements::new(&resources), 1 << 30);
             assert_eq!(found, score, "{class:?} {resources}");

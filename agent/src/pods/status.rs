@@ -18,7 +18,7 @@ use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::fields::{first_container, has_ended, is_sidecar, non_empty, reported};
+use super::fields::{first_container, is_sidecar, non_empty, reported};
 use super::plan::{self, init_policy, is_terminal, restarts};
 use super::probes::Probes;
 use super::{lost, readiness_gates};
@@ -63,13 +63,13 @@ pub struct Observed<'a> {
 }
 
 /// The new status of `pod`; equal to the old one when nothing that it shows has changed.
-pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
+pub fn of(pod: &Object, observed: &Observed<'_>) -> Value {
     let spec = Pod::of(pod).spec();
     let old = Pod::of(pod).status();
 
     let policy = spec.restart_policy();
     let init = spec.init_containers().map(|spec| {
-        let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, seen);
+        let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, observed);
         if !is_sidecar(spec) {
             // An init container is ready only once it has succeeded.
             let ready = has_succeeded(&status);
@@ -80,13 +80,17 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
     });
 
     let init: Vec<Value> = init.collect();
-    let main = spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, seen));
+    let main =
+        spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, observed));
     let mut main: Vec<Value> = main.collect();
     let has_started = main.iter().any(|status| !Reported::new(status).container_id().is_empty());
-    let incomplete = spec.init_containers().zip(&init).filter(|(spec, status)| match is_sidecar(*spec) {
-        _ if has_started => false,
-        true => Reported::new(status).started() != Some(true),
-        false => !has_succeeded(status),
+    let incomplete = spec.init_containers().zip(&init).filter(|(spec, status)| {
+        let is_complete = if is_sidecar(*spec) {
+            Reported::new(status).started() == Some(true)
+        } else {
+            has_succeeded(status)
+        };
+        !has_started && !is_complete
     });
 
     let incomplete: Vec<&str> = incomplete.map(|(spec, _)| spec.name()).collect();
@@ -101,25 +105,25 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
 
     let ephemeral = spec.ephemeral_containers().map(|spec| {
         let spec = Container::new(spec.json());
-        let mut status = container(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, seen);
+        let mut status = container(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, observed);
         Reported::edit_json(&mut status).ready().set(false);
         status
     });
 
     let ephemeral: Vec<Value> = ephemeral.collect();
-    let phase = if has_ended(pod) { old.phase() } else { phase(Pod::of(pod), &init, &main) };
+    let phase = if Pod::of(pod).has_ended() { old.phase() } else { phase(Pod::of(pod), &init, &main) };
 
     let sidecars = spec.init_containers().zip(&init).filter(|(spec, _)| is_sidecar(*spec));
     let mut serving = main.iter().chain(sidecars.map(|(_, status)| status));
     let ready = phase != PodPhase::Failed && serving.all(|status| Reported::new(status).ready());
     let mut status = json!({
-        "phase": phase.as_str(), "hostIP": seen.host_ip, "hostIPs": [{"ip": seen.host_ip}],
-        "startTime": duration::rfc3339(seen.now), "containerStatuses": main, "observedGeneration": pod.generation(),
-        "conditions": conditions(pod, phase, &incomplete, ready, seen),
+        "phase": phase.as_str(), "hostIP": observed.host_ip, "hostIPs": [{"ip": observed.host_ip}],
+        "startTime": duration::rfc3339(observed.now), "containerStatuses": main, "observedGeneration": pod.generation(),
+        "conditions": conditions(pod, phase, &incomplete, ready, observed),
     });
 
     let mut edit = PodStatus::edit_json(&mut status);
-    let is_wrong = |started| seen.is_clock_trusted && wrong_clock::is_implausible(started, seen.now);
+    let is_wrong = |started| observed.is_clock_trusted && wrong_clock::is_implausible(started, observed.now);
     if !old.start_time().timestamp().is_some_and(is_wrong) {
         edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
     }
@@ -136,7 +140,7 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
         edit.ephemeral_container_statuses().set_json(ephemeral);
     }
 
-    if let Some(ip) = &seen.pod_ip {
+    if let Some(ip) = &observed.pod_ip {
         edit.pod_ip().set(ip);
         edit.pod_ips().set_json(json!([{"ip": ip}]));
     }
@@ -147,7 +151,7 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
 /// Why the pod was terminated externally. Its waiting containers show this reason instead of their own.
 fn failure_reason(pod: &Object) -> Option<&str> {
     let status = Pod::of(pod).status();
-    non_empty(status.reason()).filter(|_| status.phase() == PodPhase::Failed)
+    if status.phase() == PodPhase::Failed { non_empty(status.reason()) } else { None }
 }
 
 /// Whether the pod's status shows all of these containers as terminated.
@@ -178,29 +182,30 @@ pub fn is_replaced(pod: &Object, state: &ContainerState) -> bool {
         return true;
     }
 
-    let is_own = |spec: &Container<'_>| spec.name() == state.name.as_str();
-    let init = Pod::of(pod).spec().init_containers().find(is_own);
-    let Some(spec) = init.or_else(|| Pod::of(pod).spec().containers().find(is_own)) else { return false };
+    let has_name = |spec: &Container<'_>| spec.name() == state.name.as_str();
+    let init = Pod::of(pod).spec().init_containers().find(has_name);
+    let Some(spec) = init.or_else(|| Pod::of(pod).spec().containers().find(has_name)) else { return false };
 
     let has_failed = matches!(&state.status, ContainerStatus::Exited(exit) if exit.code != 0);
-    let is_over = of_attempt(pod, state).is_some_and(|status| status.state().terminated().exists());
+    let has_terminated = of_attempt(pod, state).is_some_and(|status| status.state().terminated().exists());
     image(pod, state).is_some_and(|image| spec.image() != image)
-        && !is_over
+        && !has_terminated
         && (has_failed || init.is_none_or(is_sidecar))
 }
 
-/// A container's status. `idle` is the reason for waiting if no failure is known.
+/// A container's status. `default_reason` is the reason for waiting if no failure is known.
 fn container(
     pod: &Object,
     spec: Container<'_>,
     policy: RestartPolicy<'_>,
-    idle: Reason,
-    seen: &Observed<'_>,
+    default_reason: Reason,
+    observed: &Observed<'_>,
 ) -> Value {
     let name = spec.name();
     let old = reported(pod, spec.name());
-    let found = seen.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
-    let waiting = |reason: Reason| match (failure_reason(pod), seen.waiting.get(name)) {
+    let found =
+        observed.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
+    let waiting = |reason: Reason| match (failure_reason(pod), observed.waiting.get(name)) {
         (Some(reason), _) => json!({"waiting": {"reason": reason}}),
         (None, Some(waiting)) => json!({"waiting": waiting}),
         (None, None) => json!({"waiting": {"reason": reason}}),
@@ -210,11 +215,11 @@ fn container(
     let restart_count = found.map_or(old.restart_count(), |state| state.attempt.into());
     let mut status = json!({
         "name": name, "image": spec.image(), "imageID": "", "ready": false, "started": false,
-        "restartCount": restart_count, "state": waiting(idle), "lastState": {},
+        "restartCount": restart_count, "state": waiting(default_reason), "lastState": {},
     });
 
     let mut edit = Reported::edit_json(&mut status);
-    if let Some(earlier) = seen.earlier.get(name) {
+    if let Some(earlier) = observed.earlier.get(name) {
         edit.last_state().set_json(terminated(earlier));
     } else if old.restart_count() == restart_count {
         // A previous agent may have reported how the previous attempt ended.
@@ -227,7 +232,7 @@ fn container(
         edit.container_id().set_or_omit(old.container_id());
 
         if failure_reason(pod) == Some(lost::REASON)
-            && let Some(state) = without_record(old, seen.now)
+            && let Some(state) = without_record(old, observed.now)
         {
             edit.state().set_json(state);
         }
@@ -244,8 +249,8 @@ fn container(
         ContainerStatus::Creating => {}
         ContainerStatus::Running(started) => {
             edit.state().set_json(json!({"running": {"startedAt": seconds(started.started_at)}}));
-            edit.ready().set(seen.probes.ready(name));
-            edit.started().set(seen.probes.started(name));
+            edit.ready().set(observed.probes.ready(name));
+            edit.started().set(observed.probes.started(name));
         }
         ContainerStatus::Exited(exit)
             if (replaced || restarts(policy, exit.code) && !containers::is_last_try(pod, state.attempt))
@@ -343,30 +348,32 @@ fn conditions(
     phase: PodPhase<'_>,
     incomplete: &[&str],
     ready: bool,
-    seen: &Observed<'_>,
+    observed: &Observed<'_>,
 ) -> Vec<Value> {
     let old = Pod::of(pod).status();
     let initialized = incomplete.is_empty();
-    let why = match phase {
+    let not_ready_reason = match phase {
         PodPhase::Succeeded => "PodCompleted",
         PodPhase::Failed => "PodFailed",
         _ => "ContainersNotReady",
     };
 
     let wanted = [
-        ("PodReadyToStartContainers", seen.pod_ip.is_some(), ""),
+        ("PodReadyToStartContainers", observed.pod_ip.is_some(), ""),
         ("Initialized", initialized || phase == PodPhase::Succeeded, "ContainersNotInitialized"),
-        ("Ready", ready && initialized, why),
-        ("ContainersReady", ready, why),
+        ("Ready", ready && initialized, not_ready_reason),
+        ("ContainersReady", ready, not_ready_reason),
     ];
 
-    let mut list: Vec<Value> =
-        wanted.iter().map(|(name, holds, reason)| condition(old, name, *holds, reason, seen.now)).collect();
-    if let Some(own) =
-        list.iter_mut().find(|own| PodCondition::new(own).reason() == "ContainersNotInitialized")
+    let mut list: Vec<Value> = wanted
+        .iter()
+        .map(|(name, holds, reason)| condition(old, name, *holds, reason, observed.now))
+        .collect();
+    if let Some(entry) =
+        list.iter_mut().find(|entry| PodCondition::new(entry).reason() == "ContainersNotInitialized")
     {
         let message = format!("containers with incomplete status: [{}]", incomplete.join(" "));
-        PodCondition::edit_json(own).message().set(&message);
+        PodCondition::edit_json(entry).message().set(&message);
     }
 
     // Conditions of other writers, such as the scheduler, are kept.
@@ -374,20 +381,20 @@ fn conditions(
     list.extend(others.map(Value::from));
 
     if !old.conditions().any(|condition| condition.type_() == "PodScheduled") {
-        list.push(condition(old, "PodScheduled", true, "", seen.now));
+        list.push(condition(old, "PodScheduled", true, "", observed.now));
     }
 
     list.extend(readiness_gates::inherited(pod));
-    let unmet = readiness_gates::unmet(pod, &list).filter(|_| ready && initialized);
-    if let Some(own) = list.iter_mut().find(|found| PodCondition::new(found).type_() == "Ready") {
+    let unmet = if ready && initialized { readiness_gates::unmet(pod, &list) } else { None };
+    if let Some(entry) = list.iter_mut().find(|found| PodCondition::new(found).type_() == "Ready") {
         if let Some(message) = unmet {
-            *own = condition(old, "Ready", false, "ReadinessGatesNotReady", seen.now);
-            PodCondition::edit_json(own).message().set(&message);
+            *entry = condition(old, "Ready", false, "ReadinessGatesNotReady", observed.now);
+            PodCondition::edit_json(entry).message().set(&message);
         }
-        readiness_gates::mark_applied(pod, own);
+        readiness_gates::mark_applied(pod, entry);
     }
 
-    docker_style::update(&mut list, pod, seen);
+    docker_style::update(&mut list, pod, observed);
     list
 }
 
@@ -471,7 +478,7 @@ mod tests {
         let pod =
             Object(json!({"spec": {"containers": []}, "status": {"startTime": "2030-01-01T00:00:00Z"}}));
         let start_time = |is_clock_trusted| {
-            let seen = Observed {
+            let observed = Observed {
                 containers: &[],
                 waiting: &BTreeMap::new(),
                 pod_ip: None,
@@ -484,7 +491,7 @@ mod tests {
                 is_clock_trusted,
             };
 
-            of(&pod, &seen)["startTime"].clone()
+            of(&pod, &observed)["startTime"].clone()
         };
 
         assert_eq!(start_time(true), "2027-01-01T00:00:00Z");
@@ -577,7 +584,7 @@ mod tests {
         );
 
         pod.0["spec"]["containers"][0]["image"] = json!("y");
-        assert!(!is_replaced(&pod, &state(None, running())), "nobody knows what it has");
+        assert!(!is_replaced(&pod, &state(None, running())), "its image is unknown");
 
         pod.0["status"] = by_older_agent;
         for name in [None, Some("x")] {

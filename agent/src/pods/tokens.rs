@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use super::fields::{has_ended, non_empty};
+use super::fields::non_empty;
 use crate::access::tokens::claims::{Claims, ISSUER, Reference};
 use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
 use crate::clock;
@@ -157,7 +157,7 @@ impl TokenReader {
 
 /// The tokens that a pod's volumes need.
 fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
-    // Admission could not know the wish of an account that did not exist yet.
+    // Admission could not know the setting of an account that did not exist yet.
     let created = |object: &Object| object.meta().creation_timestamp().timestamp();
     let is_declined = account.is_some_and(|account| created(account) >= created(pod))
         && !service_accounts::automounts(pod, account);
@@ -165,7 +165,11 @@ fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
     let volumes = volumes.filter(|volume| !(is_declined && service_accounts::is_automounted(*volume)));
     let sources = volumes.flat_map(|volume| volume.projected().sources());
 
-    sources.map(|source| source.service_account_token()).filter(|one| one.exists()).map(Wanted::of).collect()
+    sources
+        .map(|source| source.service_account_token())
+        .filter(|token| token.exists())
+        .map(Wanted::of)
+        .collect()
 }
 
 /// Returns at once for a pod without tokens.
@@ -176,12 +180,12 @@ async fn keep_fresh(
     wake: Arc<Notify>,
 ) {
     let mut changes = keyring.cluster.store.subscribe();
-    let began = clock::millis();
+    let started_ms = clock::millis();
     let mut delay = MIN_DELAY;
     let mut reported = None;
     loop {
         let current = pods.borrow_and_update().clone();
-        let Some(pod) = current.filter(|pod| !has_ended(pod)) else {
+        let Some(pod) = current.filter(|pod| !Pod::of(pod).has_ended()) else {
             // A recovery from quorum loss can bring the pod back.
             sender.send_modify(|state| state.is_settled = true);
 
@@ -202,13 +206,13 @@ async fn keep_fresh(
         let mut state = sender.borrow().clone();
         let account = view.get(key.as_bytes()).and_then(shared_object);
         let has_all = refresh(&keyring, &view, &pod, account.as_deref(), &mut state).await;
-        let is_overdue = clock::millis() - began >= START_WAIT_MS;
+        let is_overdue = clock::millis() - started_ms >= START_WAIT_MS;
         state.is_settled |= has_all || is_overdue;
 
         if is_overdue && state.failure != reported && !pod.is_deleting() {
             reported.clone_from(&state.failure);
-            if let Some(why) = &reported {
-                let message = format!("Cannot get a service account token: {why}");
+            if let Some(failure) = &reported {
+                let message = format!("Cannot get a service account token: {failure}");
                 Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message).send_later(&keyring.cluster);
             }
         }
@@ -243,12 +247,12 @@ async fn refresh(
     state: &mut State,
 ) -> bool {
     let account_uid = account.map_or("", Object::uid);
-    let all = wanted(pod, account);
+    let required = wanted(pod, account);
     state.failure = None;
 
     // A token that the pod already has is kept fresh in any case.
     let needed: BTreeSet<Wanted> =
-        state.held.iter().map(|held| held.wanted.clone()).chain(all.clone()).collect();
+        state.held.iter().map(|held| held.wanted.clone()).chain(required.clone()).collect();
     for wanted in needed {
         let now_s = clock::agreed().as_second();
         if state.held.iter().any(|held| held.wanted == wanted && held.is_fresh(account_uid, now_s)) {
@@ -275,7 +279,7 @@ async fn refresh(
         }
     }
 
-    all.iter().all(|wanted| state.held.iter().any(|held| held.wanted == *wanted))
+    required.iter().all(|wanted| state.held.iter().any(|held| held.wanted == *wanted))
 }
 
 #[cfg(test)]

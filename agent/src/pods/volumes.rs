@@ -42,9 +42,9 @@ pub fn mounts(
         if let Some(path) =
             sub_path.as_ref().filter(|path| path.starts_with('/') || path.split('/').any(|part| part == ".."))
         {
-            let why = "which must be a relative path without '..'";
+            let rule = "which must be a relative path without '..'";
             return Err(SpecError::Invalid(format!(
-                "the subPathExpr of volume {name} expands to {path:?}, {why}"
+                "the subPathExpr of volume {name} expands to {path:?}, {rule}"
             )));
         }
 
@@ -137,10 +137,10 @@ fn export(volume: &Value) -> Result<NfsExport, String> {
     let volume = PersistentVolumeSpec::new(volume);
     let server = volume.nfs().server();
     let path = volume.nfs().path();
-    nfs::check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
+    nfs::check_path(path).map_err(|cause| format!("the NFS path {path:?} {cause}"))?;
 
     Ok(NfsExport {
-        server: nfs::server(server).map_err(|why| format!("the NFS server {server:?} {why}"))?.into(),
+        server: nfs::server(server).map_err(|cause| format!("the NFS server {server:?} {cause}"))?.into(),
         path: path.into(),
         options: nfs::mount_options(volume.mount_options().chain(volume.nfs().read_only().then_some("ro")))?,
     })
@@ -171,8 +171,8 @@ pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Resu
         return Ok(Some(all));
     }
 
-    let own = volume.config_map().default_mode().or(volume.secret().default_mode());
-    let mode = mode(own.or(volume.downward_api().default_mode()), DEFAULT_MODE);
+    let source_mode = volume.config_map().default_mode().or(volume.secret().default_mode());
+    let mode = mode(source_mode.or(volume.downward_api().default_mode()), DEFAULT_MODE);
     project(VolumeProjection::new(volume.json()), mode, pod, context)
 }
 

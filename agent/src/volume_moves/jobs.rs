@@ -12,9 +12,8 @@ use runtime::helper::child::{self, Stream};
 use serde::{Deserialize, Serialize};
 
 use super::tree::{self, Channel, CopyError, Progress, Receiver};
-use crate::clock;
-use crate::disks;
 use crate::volumes::jobs::create_private;
+use crate::{clock, disks};
 
 /// With less free space, the journal of the copy is kept in memory.
 const MIN_SCRATCH_BYTES: u64 = 256 << 20;
@@ -147,8 +146,8 @@ fn pass(receiver: &mut Receiver, is_final: bool) -> Result<(), CopyError> {
     receiver.pass(is_final)?;
 
     if is_final && receiver.survey().map(|(source, copy)| source.digest != copy.digest)? {
-        let why = "the copy differs from the volume after the final pass: check that no process on either node writes to their directories";
-        return Err(CopyError::Failed(why.into()));
+        let reason = "the copy differs from the volume after the final pass: check that no process on either node writes to their directories";
+        return Err(CopyError::Failed(reason.into()));
     }
     Ok(())
 }
@@ -156,7 +155,7 @@ fn pass(receiver: &mut Receiver, is_final: bool) -> Result<(), CopyError> {
 fn respond(result: Result<impl Serialize, CopyError>) -> io::Result<()> {
     child::send(&match result {
         Ok(value) => Event::Done(value),
-        Err(CopyError::Lost(why)) => Event::Lost(why),
+        Err(CopyError::Lost(reason)) => Event::Lost(reason),
         Err(error) => Event::Failed(error.to_string()),
     })
 }

@@ -41,7 +41,8 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let is_new_phase = moves::get(view, &record.id).is_none_or(|before| before.phase != record.phase);
 
     let mut reports = Vec::new();
-    for moved in record.volumes.iter().filter(|_| is_new_phase) {
+    let changed_volumes = if is_new_phase { record.volumes.as_slice() } else { &[] };
+    for moved in changed_volumes {
         let key = keys::object(PersistentVolume::KIND, "", &moved.volume);
         plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
 
@@ -88,10 +89,8 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
                 stored => return stored == Some(after),
             }
 
-            let obstacle = (after.phase == MovePhase::Moved && before.phase != after.phase)
-                .then(|| moves::obstacle(&view, before))
-                .flatten();
-            if let Some(reason) = obstacle {
+            let is_committing = after.phase == MovePhase::Moved && before.phase != after.phase;
+            if is_committing && let Some(reason) = moves::obstacle(&view, before) {
                 after = moves::failed(before, &reason);
             }
             if write(cluster, &view, &after).await == Ok(true) {

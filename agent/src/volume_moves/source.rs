@@ -49,9 +49,9 @@ pub async fn serve(
         Err(refusal) => Err(refusal),
     };
 
-    if let Err(why) = served {
+    if let Err(reason) = served {
         let mut frame = Vec::new();
-        wire::put_frame(&tree::Message::Failed(why), &mut frame);
+        wire::put_frame(&tree::Message::Failed(reason), &mut frame);
         let _ = send.write_all(&frame).await;
     }
 }
@@ -100,11 +100,11 @@ pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String
     // The copy may have taken hours, so the check at the start of the move is outdated.
     replacements::until_recreatable(mover, record).await?;
 
-    let began = clock::millis();
+    let started_ms = clock::millis();
     let mut longest_grace_ms = 0;
     loop {
         let view = mover.cluster.store.view();
-        let waited = clock::millis() - began;
+        let waited_ms = clock::millis() - started_ms;
 
         if let Some(reason) = moves::obstacle(&view, record) {
             return Err(reason);
@@ -116,9 +116,9 @@ pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String
         }
 
         match delete_users(mover, &view, record, false).await {
-            Err(reason) if waited > STOPPED_PATIENCE_MS => return Err(reason),
+            Err(reason) if waited_ms > STOPPED_PATIENCE_MS => return Err(reason),
             Ok(0) if record.abandons_source || !is_in_use(mover, record).await => return Ok(()),
-            _ if waited > longest_grace_ms.saturating_add(STOP_MARGIN_MS) => {
+            _ if waited_ms > longest_grace_ms.saturating_add(STOP_MARGIN_MS) => {
                 return Err(format!("the pods on {} did not stop in time", record.from));
             }
             _ => tokio::time::sleep(POLL).await,
@@ -138,11 +138,8 @@ pub async fn delete_users(
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let uid = Some(pod.uid().into());
         let evicts = record.respects_budgets;
-        match mover
-            .objects
-            .delete(target, &DeleteOptions { uid, evicts, dry_run, ..Default::default() })
-            .await
-        {
+        let options = DeleteOptions { uid, evicts, dry_run, ..Default::default() };
+        match mover.objects.delete(target, &options).await {
             Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
             Err(ApiError::Disruption(detail)) => {
                 return Err(format!("a disruption budget protects pod {}: {detail}", pod.name()));
@@ -156,14 +153,15 @@ pub async fn delete_users(
 
 /// Whether a pod on this node has a container on the volumes, or may be about to start one.
 async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
-    let here = mover.runtime.pods().await;
+    let local_pods = mover.runtime.pods().await;
     let view = mover.cluster.store.view();
-    here.iter().any(|state| {
+    local_pods.iter().any(|state| {
         let stored = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
         let stored = stored.filter(|pod| pod.uid() == state.spec.uid.as_str());
         let has_ended = stored.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
-        let is_active = state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
-            || (state.sandboxed && !state.released && !has_ended);
+        let is_active =
+            state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)))
+                || (state.sandboxed && !state.released && !has_ended);
         let may_use =
             |moved: &MovedVolume| claims::may_use(&mover.runtime, state, &record.namespace, &moved.claim);
 

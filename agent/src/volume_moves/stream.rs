@@ -78,8 +78,8 @@ impl Download {
                     progress.files.fetch_add(files, Relaxed);
                 }
                 Event::Done(value) => return Ok(value),
-                Event::Lost(why) => return Err(CopyError::Lost(why)),
-                Event::Failed(why) => return Err(CopyError::Failed(why)),
+                Event::Lost(reason) => return Err(CopyError::Lost(reason)),
+                Event::Failed(reason) => return Err(CopyError::Failed(reason)),
             }
         }
     }

@@ -75,22 +75,22 @@ impl Target {
     /// Does the work of `Copying` or `Finishing`, and enters the next phase.
     pub async fn work(&self, mover: &Mover, seen: &VolumeMove) {
         // A switch that an earlier attempt or agent has proposed must not be applied while this one writes.
-        let own = VolumeMove { attempt: seen.attempt + 1, ..seen.clone() };
-        if !record::advance(&mover.cluster, seen, own.clone()).await {
+        let current = VolumeMove { attempt: seen.attempt + 1, ..seen.clone() };
+        if !record::advance(&mover.cluster, seen, current.clone()).await {
             return;
         }
 
-        if own.phase == MovePhase::Copying {
+        if current.phase == MovePhase::Copying {
             self.wait_for("fetching the pods' images");
-            fetch_images(mover, &own).await;
+            fetch_images(mover, &current).await;
             self.wait_for("");
         }
 
-        let (result, phase) = match (own.phase, &own.origin) {
-            (MovePhase::Copying, None) => (self.copy_live(mover, &own).await, MovePhase::Stopping),
-            (MovePhase::Copying, Some(_)) => (self.fill(mover, &own).await, MovePhase::Stopping),
-            (_, None) => (self.pass(mover, &own, true).await, MovePhase::Moved),
-            (_, Some(_)) => (each_directory(&own, SyncFileSystem).await, MovePhase::Moved),
+        let (result, phase) = match (current.phase, &current.origin) {
+            (MovePhase::Copying, None) => (self.copy_live(mover, &current).await, MovePhase::Stopping),
+            (MovePhase::Copying, Some(_)) => (self.fill(mover, &current).await, MovePhase::Stopping),
+            (_, None) => (self.pass(mover, &current, true).await, MovePhase::Moved),
+            (_, Some(_)) => (each_directory(&current, SyncFileSystem).await, MovePhase::Moved),
         };
 
         if result.is_err() || phase == MovePhase::Moved {
@@ -98,21 +98,21 @@ impl Target {
         }
 
         let next = match result {
-            Ok(()) => VolumeMove { phase, ..own.clone() },
+            Ok(()) => VolumeMove { phase, ..current.clone() },
             Err(error) => {
-                warn!(id = own.id, %error, "a volume move has failed");
+                warn!(id = current.id, %error, "a volume move has failed");
 
                 // If the disk is full, the store may need this space to record the failure.
-                if (own.origin.is_none() || own.phase == MovePhase::Copying)
-                    && let Err(error) = each_directory(&own, Remove).await
+                if (current.origin.is_none() || current.phase == MovePhase::Copying)
+                    && let Err(error) = each_directory(&current, Remove).await
                 {
-                    debug!(id = own.id, %error, "cannot remove the partial copy of a failed move");
+                    debug!(id = current.id, %error, "cannot remove the partial copy of a failed move");
                 }
-                moves::failed(&own, &error.to_string())
+                moves::failed(&current, &error.to_string())
             }
         };
 
-        record::advance(&mover.cluster, &own, next).await;
+        record::advance(&mover.cluster, &current, next).await;
     }
 
     async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
@@ -136,11 +136,11 @@ impl Target {
     async fn copy_live(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
         let mut previous_ms = u64::MAX;
         loop {
-            let began = clock::millis();
+            let started_ms = clock::millis();
             self.pass(mover, record, false).await?;
 
             let passes = self.passes.fetch_add(1, Relaxed) + 1;
-            let took_ms = clock::millis() - began;
+            let took_ms = clock::millis() - started_ms;
             let view = mover.cluster.store.view();
 
             // Without pods, nothing changes and nobody waits.
@@ -161,7 +161,7 @@ impl Target {
     async fn pass(&self, mover: &Mover, record: &VolumeMove, is_final: bool) -> Result<(), CopyError> {
         let mut lost_since = None;
         loop {
-            let began = clock::millis();
+            let started_ms = clock::millis();
             for counter in [&self.progress.bytes, &self.progress.files] {
                 counter.store(0, Relaxed);
             }
@@ -170,27 +170,28 @@ impl Target {
             let bytes = self.progress.bytes.load(Relaxed);
             let now = clock::millis();
 
-            let Err(CopyError::Lost(why)) = passed else {
+            let Err(CopyError::Lost(reason)) = passed else {
                 info!(
                     id = record.id,
                     is_final,
                     bytes,
-                    took_ms = now - began,
+                    took_ms = now - started_ms,
                     "a pass of a volume move has ended"
                 );
 
                 return passed;
             };
 
-            let since = lost_since.filter(|_| is_final || bytes == 0).unwrap_or(now);
-            let why = format!("the connection from {} to {} is lost: {why}", record.to, record.from);
+            let was_progress_made = !is_final && bytes > 0;
+            let since = if was_progress_made { now } else { lost_since.unwrap_or(now) };
+            let reason = format!("the connection from {} to {} is lost: {reason}", record.to, record.from);
 
             if now - since > moves::patience_ms(record.phase) {
-                return Err(CopyError::Failed(why));
+                return Err(CopyError::Failed(reason));
             }
 
             lost_since = Some(since);
-            self.wait_for(&why);
+            self.wait_for(&reason);
             tokio::time::sleep(RECONNECT).await;
         }
     }
@@ -258,13 +259,11 @@ async fn fetch_images(mover: &Mover, record: &VolumeMove) {
     let view = mover.cluster.store.view();
     for pod in moves::to_stop(&view, record) {
         let spec = Pod::of(&pod).spec();
-        for image in
-            spec.containers().chain(spec.init_containers()).filter_map(|one| images::find(&view, one.image()))
-        {
+        let containers = spec.containers().chain(spec.init_containers());
+        for image in containers.filter_map(|container| images::find(&view, container.image())) {
             let images = mover.images.clone();
-            let _ =
-                tokio::time::timeout(IMAGE_TIMEOUT, clock::spawn(async move { images.ensure(&image).await }))
-                    .await;
+            let unpacking = clock::spawn(async move { images.ensure(&image).await });
+            let _ = tokio::time::timeout(IMAGE_TIMEOUT, unpacking).await;
         }
     }
 }

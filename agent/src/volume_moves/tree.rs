@@ -195,7 +195,7 @@ impl Channel {
         self.input.read_exact(&mut bytes).map_err(lost)?;
 
         match wire::decode(&bytes).map_err(|_| unexpected())? {
-            Message::Failed(why) => Err(CopyError::Failed(why)),
+            Message::Failed(reason) => Err(CopyError::Failed(reason)),
             message => Ok(message),
         }
     }

@@ -71,16 +71,16 @@ impl Job for Remove {
 
     fn run(self) -> io::Result<()> {
         // In this order, a concurrent relocation leaves nothing behind.
-        let places = [self.0.clone(), privacy::jobs::relocated(&self.0)];
+        let paths = [self.0.clone(), privacy::jobs::relocated(&self.0)];
 
-        for path in &places {
+        for path in &paths {
             if let Some(point) = runtime::mount_points_below(path)?.first() {
                 let point = point.display();
                 return Err(io::Error::other(format!("a file system is mounted at {point}: unmount it")));
             }
         }
 
-        for path in &places {
+        for path in &paths {
             files::remove_tree(path)?;
             match durable::sync_parent(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -184,8 +184,8 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
         assert_eq!(fs::metadata(&base).unwrap().mode() & 0o7777, 0o700);
 
-        let own = fs::metadata(&path).unwrap().gid();
-        prepare(false, Some((own, Scope::Nothing))).unwrap();
+        let group_id = fs::metadata(&path).unwrap().gid();
+        prepare(false, Some((group_id, Scope::Nothing))).unwrap();
         assert_eq!(
             fs::metadata(&path).unwrap().mode() & 0o7777,
             0o2777,

@@ -42,8 +42,8 @@ impl From<GroupChangePolicy<'_>> for Scope {
 /// Makes the files readable and writable for the group. The root comes last, so an interrupted run is repeated.
 pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
     let root = File::open(path)?;
-    let found = root.metadata()?;
-    let scope = if is_assigned(&found, group) { scope } else { Scope::All };
+    let metadata = root.metadata()?;
+    let scope = if is_assigned(&metadata, group) { scope } else { Scope::All };
     let mut directories = Vec::from_iter((scope != Scope::Nothing).then(|| PathBuf::from(".")));
     let mut has_changed = false;
 
@@ -57,19 +57,21 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
             let name = entry?.file_name();
             let Some(file) = open_below(&opened, Path::new(&name))? else { continue };
 
-            let found = file.metadata()?;
-            if !found.is_symlink() && (scope == Scope::All || found.gid() != group) {
-                has_changed |= change(&file, &found, group)?;
+            let metadata = file.metadata()?;
+            if !metadata.is_symlink() && (scope == Scope::All || metadata.gid() != group) {
+                has_changed |= change(&file, &metadata, group)?;
             }
 
-            directories.extend(found.is_dir().then(|| directory.join(name)));
+            if metadata.is_dir() {
+                directories.push(directory.join(name));
+            }
         }
     }
 
     if has_changed {
         child::with_long_timeout(|| rustix::fs::syncfs(&root))?;
     }
-    if change(&root, &found, group)? {
+    if change(&root, &metadata, group)? {
         durable::sync(path)?;
     }
     Ok(())
@@ -84,13 +86,13 @@ fn is_assigned(file: &Metadata, group: u32) -> bool {
 }
 
 /// Returns whether the file needed a change.
-fn change(file: &File, found: &Metadata, group: u32) -> io::Result<bool> {
-    if is_assigned(found, group) {
+fn change(file: &File, metadata: &Metadata, group: u32) -> io::Result<bool> {
+    if is_assigned(metadata, group) {
         return Ok(false);
     }
 
     chown(descriptor_path(file), None, Some(group))?;
-    fs::set_permissions(descriptor_path(file), Permissions::from_mode(found.mode() | bits(found)))?;
+    fs::set_permissions(descriptor_path(file), Permissions::from_mode(metadata.mode() | bits(metadata)))?;
     Ok(true)
 }
 

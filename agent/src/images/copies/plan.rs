@@ -109,8 +109,8 @@ impl Nodes {
 
     /// How many further copies the nodes that stay should take. At least one copy is wanted even if none of them is up.
     pub fn missing(&self, holders: &[String]) -> usize {
-        let takers = self.0.keys().filter(|name| self.takes_copies(name)).count();
-        takers.clamp(1, COPIES).saturating_sub(self.safe_copies(holders))
+        let eligible = self.0.keys().filter(|name| self.takes_copies(name)).count();
+        eligible.clamp(1, COPIES).saturating_sub(self.safe_copies(holders))
     }
 
     /// The nodes that could take a further copy, best first: by a rendezvous hash of the first blob.
@@ -154,15 +154,15 @@ impl Nodes {
     }
 }
 
-/// What each node answered about the blobs that it was asked for.
+/// Each node's response about the blobs that it was queried for.
 #[derive(Debug, Default)]
 pub struct Inventory(pub BTreeMap<String, BTreeMap<Digest, bool>>);
 
 impl Inventory {
     /// Whether the node has all these blobs, or `None` if that is unknown.
     pub fn has(&self, node: &str, blobs: &[Blob]) -> Option<bool> {
-        let answers = self.0.get(node)?;
-        let each = || blobs.iter().map(|(digest, _)| answers.get(digest).copied());
+        let presence = self.0.get(node)?;
+        let each = || blobs.iter().map(|(digest, _)| presence.get(digest).copied());
         if each().any(|has| has == Some(false)) {
             Some(false)
         } else {
@@ -172,7 +172,7 @@ impl Inventory {
 
     /// The nodes that have this blob.
     pub fn sources<'a>(&'a self, digest: &'a Digest) -> impl Iterator<Item = &'a String> {
-        self.0.iter().filter(|(_, answers)| answers.get(digest) == Some(&true)).map(|(name, _)| name)
+        self.0.iter().filter(|(_, presence)| presence.get(digest) == Some(&true)).map(|(name, _)| name)
     }
 
     /// Those of `names` that are known to have all these blobs.

@@ -74,12 +74,12 @@ pub async fn place(
     }
 
     let nodes = nodes_now(cluster);
-    match nodes.may_acknowledge(&holders) {
-        true => Ok(nodes.to_record(holders)),
-        false if nodes.is_up(cluster.name()) && nodes.safe_copies(&holders) == 0 => {
-            Err(PlaceError::OnlyCordoned)
-        }
-        false => Err(PlaceError::OneCopy),
+    if nodes.may_acknowledge(&holders) {
+        Ok(nodes.to_record(holders))
+    } else if nodes.is_up(cluster.name()) && nodes.safe_copies(&holders) == 0 {
+        Err(PlaceError::OnlyCordoned)
+    } else {
+        Err(PlaceError::OneCopy)
     }
 }
 
@@ -92,7 +92,7 @@ pub async fn is_placed(cluster: &Cluster, holders: &[String], recorded: Revision
 
 /// Has `target` fetch each blob from the first of its sources that works.
 async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
-    let one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
+    let copy_one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
         let mut copied = Err("no reachable node has it".to_string());
         for source in sources {
             copied = copy_blob(images, target, *source, *blob).await;
@@ -105,7 +105,7 @@ async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) ->
     };
 
     // One blob is transferred while another is synced.
-    stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, one).await
+    stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, copy_one).await
 }
 
 async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) -> Result<(), String> {
@@ -118,7 +118,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
     let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / SLOWEST);
     match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
         Ok(Ok(Response::Done)) => Ok(()),
-        Ok(Ok(Response::Refused(why))) => Err(why),
+        Ok(Ok(Response::Refused(reason))) => Err(reason),
         Ok(Ok(other)) => Err(format!("unexpected response {other:?}")),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("timed out".into()),
@@ -192,7 +192,8 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
 
     cluster.store.at_least(revision).await;
     let reference = [Image::of(&old).spec().reference().to_string()];
-    if let Some(state) = state.filter(|_| new.annotation(REPORTED) != old.annotation(REPORTED))
+    if let Some(state) = state
+        && new.annotation(REPORTED) != old.annotation(REPORTED)
         && let Some(message) = problem(&reference, state)
     {
         Report::warning(images(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
@@ -297,13 +298,13 @@ pub async fn keep(images: &Images) {
 /// Whether an image was written with too few copies, or may have brought the blobs of a lost one.
 fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Nodes) -> bool {
     let mut is_written = false;
-    let mut is_short = false;
-    records.follow(view, |_, _, now| {
-        is_written |= now.is_some();
-        is_short |= now.is_some_and(|record| nodes.missing(&record.holders) > 0);
+    let mut lacks_copies = false;
+    records.follow(view, |_, _, record| {
+        is_written |= record.is_some();
+        lacks_copies |= record.is_some_and(|record| nodes.missing(&record.holders) > 0);
     });
 
-    is_short || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
+    lacks_copies || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
 }
 
 /// The longest wait for the next pass after so many consecutive failures.

@@ -14,7 +14,7 @@ use super::plan::{State, plan};
 use super::survey::{Survey, nodes, records};
 use crate::store::read_unversioned;
 
-/// Most names in a one-line summary.
+/// The maximum number of names in a one-line summary.
 const NAMES_SHOWN: usize = 5;
 
 /// The references of the images that have too few copies.

@@ -1,4 +1,4 @@
-//! Finding out which nodes have the blobs of the cluster's images.
+//! Finds out which nodes have the blobs of the cluster's images.
 //!
 //! Asks the listed holders first, and every node only about images that are short of copies. Changes nothing, and needs no quorum.
 
@@ -92,7 +92,7 @@ impl Survey {
             }
         }
 
-        let silent = survey.query(stores, queries).await;
+        let unresponsive = survey.query(stores, queries).await;
         let mut wanted = BTreeSet::new();
         for (_, record) in &survey.records {
             if !survey.nodes.is_settled(&survey.inventory.confirmed(&record.holders, &record.blobs)) {
@@ -101,8 +101,8 @@ impl Survey {
         }
 
         if !wanted.is_empty() {
-            let everyone = survey.nodes.0.keys().filter(|name| !silent.contains(name));
-            let queries = everyone.map(|name| (name.clone(), wanted.clone())).collect();
+            let responsive = survey.nodes.0.keys().filter(|name| !unresponsive.contains(name));
+            let queries = responsive.map(|name| (name.clone(), wanted.clone())).collect();
             survey.query(stores, queries).await;
         }
 
@@ -122,15 +122,15 @@ impl Survey {
             }
         }
 
-        let mut silent = Vec::new();
-        for (name, answers) in join_all(requests).await {
-            match answers {
-                Some(answers) => self.inventory.0.entry(name).or_default().extend(answers),
-                None => silent.push(name),
+        let mut unresponsive = Vec::new();
+        for (name, presence) in join_all(requests).await {
+            match presence {
+                Some(presence) => self.inventory.0.entry(name).or_default().extend(presence),
+                None => unresponsive.push(name),
             }
         }
 
-        silent
+        unresponsive
     }
 }
 
@@ -140,15 +140,15 @@ impl Stores<'_> {
             return Some(digests.into_iter().map(|digest| (digest, self.local.has(&digest))).collect());
         }
 
-        let mut answers = Vec::new();
+        let mut presence = Vec::new();
         for batch in digests.chunks(BATCH) {
             let request = Request::HaveBlobs(batch.iter().map(Digest::to_string).collect());
             let Ok(Response::Blobs(has)) = self.mesh?.request_for(node, request, TIMEOUT).await else {
                 return None;
             };
-            answers.extend(batch.iter().copied().zip(has));
+            presence.extend(batch.iter().copied().zip(has));
         }
 
-        Some(answers)
+        Some(presence)
     }
 }

@@ -23,7 +23,6 @@ use super::secrets::{read, secret, write_acme};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::identity::pki::hex;
 use crate::objects::{Objects, Target};
 use crate::pods::probing::tls;
 use crate::store::{TransactionBuilder, read_json};
@@ -138,10 +137,10 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
     let mut changes = leader.cluster.store.subscribe().key(task.secret_key());
     loop {
         drop(changes.view());
-        let next = task.step().await.unwrap_or_else(|why| {
+        let next = task.step().await.unwrap_or_else(|error| {
             task.warn(
                 "OrderFailed",
-                format!("Failed to obtain a certificate for Secret {:?}: {why}", desired.secret),
+                format!("Failed to obtain a certificate for Secret {:?}: {error}", desired.secret),
             );
             now() + RETRY_S
         });
@@ -175,9 +174,9 @@ impl Task<'_> {
         }
 
         if let Some(name) = desired.names.iter().find(|name| name.starts_with('*')) {
-            let why =
+            let advice =
                 "requires the DNS-01 challenge, which skein does not support: list each host name instead";
-            return Err(format!("{name} {why}").into());
+            return Err(format!("{name} {advice}").into());
         }
 
         let mut history = self.history(issuer);
@@ -255,15 +254,15 @@ impl Task<'_> {
                 let outcome = timeout(LONGEST_ORDER, self.order(issuer, &account, current)).await;
                 outcome.unwrap_or_else(|_| Err("the certificate authority timed out".into()))
             }
-            Err(why) => {
+            Err(error) => {
                 history.setup_failed(now());
-                Err(why)
+                Err(error)
             }
         };
 
         match outcome {
             Ok(new) => history.issued(&new, now()),
-            Err(why) => history.explain(why.to_string(), session.retry_after(), now()),
+            Err(error) => history.explain(error.to_string(), session.retry_after(), now()),
         }
 
         self.save(history, current).await
@@ -272,10 +271,10 @@ impl Task<'_> {
     async fn account(&self, issuer: &IssuerSettings, session: Session) -> Result<Account, Failure> {
         let objects = &self.leader.objects;
         let acme = Acme::new(&issuer.acme);
-        let place = secret(&issuer.namespace, acme.private_key_secret_ref().name());
-        let (account, new) = Account::open(session, acme, read(objects, place).await?.as_ref()).await?;
+        let target = secret(&issuer.namespace, acme.private_key_secret_ref().name());
+        let (account, new) = Account::open(session, acme, read(objects, target).await?.as_ref()).await?;
         if let Some(data) = new {
-            write_acme(objects, place, acme.server(), &data, false).await?;
+            write_acme(objects, target, acme.server(), &data, false).await?;
         }
 
         Ok(account)
@@ -329,7 +328,7 @@ impl Task<'_> {
         let view = self.leader.cluster.store.view();
         let entry = view.get(self.history_key().as_bytes());
         let stored: Option<History> = entry.and_then(read_json);
-        let digest = |inputs: Value| hex(&Sha256::digest(inputs.to_string())[..8]);
+        let digest = |inputs: Value| hex::encode(&Sha256::digest(inputs.to_string())[..8]);
         let subject = digest(json!([Acme::new(&issuer.acme).server(), self.desired.names]));
         let settings = digest(json!([issuer.acme, issuer.has_self_check, self.desired.retry]));
 

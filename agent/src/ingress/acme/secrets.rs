@@ -14,8 +14,8 @@ pub fn secret<'a>(namespace: &'a str, name: &'a str) -> Target<'a> {
     Target { kind: Secret::KIND, namespace, name }
 }
 
-pub async fn read(objects: &Objects, place: Target<'_>) -> Result<Option<Object>, ApiError> {
-    match objects.get(place, Freshness::Linearizable).await {
+pub async fn read(objects: &Objects, target: Target<'_>) -> Result<Option<Object>, ApiError> {
+    match objects.get(target, Freshness::Linearizable).await {
         Err(ApiError::NotFound { .. }) => Ok(None),
         found => found.map(Some),
     }
@@ -24,7 +24,7 @@ pub async fn read(objects: &Objects, place: Target<'_>) -> Result<Option<Object>
 /// Writes an ACME account or certificate.
 pub async fn write_acme(
     objects: &Objects,
-    place: Target<'_>,
+    target: Target<'_>,
     server: &str,
     data: &Value,
     dry_run: bool,
@@ -36,13 +36,13 @@ pub async fn write_acme(
         }
     };
 
-    write(objects, place, data, dry_run, describe).await.map(drop)
+    write(objects, target, data, dry_run, describe).await.map(drop)
 }
 
 /// Other keys of the Secret are kept. `describe` sets its metadata.
 pub async fn write(
     objects: &Objects,
-    place: Target<'_>,
+    target: Target<'_>,
     data: &Value,
     dry_run: bool,
     describe: impl Fn(&mut Object),
@@ -57,11 +57,11 @@ pub async fn write(
         secret
     };
 
-    match objects.change(place, options, |old| Ok(filled(old.clone()))).await {
+    match objects.change(target, options, |old| Ok(filled(old.clone()))).await {
         Err(ApiError::NotFound { .. }) if !data.is_empty() => {
-            let of = if data.get("tls.crt").is_none() { "Opaque" } else { "kubernetes.io/tls" };
-            let value = filled(Object(json!({"metadata": {"name": place.name}, "type": of}))).0;
-            Ok(objects.create(place.kind, place.namespace, Document::from(value), options).await?.object)
+            let secret_type = if data.get("tls.crt").is_none() { "Opaque" } else { "kubernetes.io/tls" };
+            let value = filled(Object(json!({"metadata": {"name": target.name}, "type": secret_type}))).0;
+            Ok(objects.create(target.kind, target.namespace, Document::from(value), options).await?.object)
         }
         changed => changed,
     }

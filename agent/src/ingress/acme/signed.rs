@@ -58,7 +58,7 @@ impl Desired {
 
     /// The Secret that the task writes.
     pub fn claim(&self) -> Option<Place> {
-        self.place().filter(|_| self.authority.is_ok())
+        if self.authority.is_ok() { self.place() } else { None }
     }
 
     fn place(&self) -> Option<Place> {
@@ -72,7 +72,8 @@ impl Desired {
 /// `None` for an ACME issuer.
 fn authority_of(issuer: &Object) -> Option<Option<Place>> {
     let spec = Issuer::of(issuer).spec();
-    let namespace = Some(issuer.namespace()).filter(|own| !own.is_empty()).unwrap_or(SETTINGS_NAMESPACE);
+    let namespace =
+        Some(issuer.namespace()).filter(|namespace| !namespace.is_empty()).unwrap_or(SETTINGS_NAMESPACE);
     (!spec.acme().exists())
         .then(|| spec.ca().exists().then(|| (namespace.into(), spec.ca().secret_name().into())))
 }
@@ -89,18 +90,20 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
 
     for kind in super::ISSUERS {
         let issuers = built_in(kind).into_iter();
-        tasks.extend(issuers.filter_map(|one| Some(Desired::new(kind, &one, None, Ok(authority_of(&one)?)))));
+        tasks.extend(
+            issuers.filter_map(|issuer| Some(Desired::new(kind, &issuer, None, Ok(authority_of(&issuer)?)))),
+        );
     }
 
     let mut certificates = built_in(Certificate::KIND);
-    certificates.sort_by_key(|one| one.meta().creation_timestamp().timestamp());
+    certificates.sort_by_key(|certificate| certificate.meta().creation_timestamp().timestamp());
 
-    for one in certificates {
-        let spec = Certificate::of(&one).spec();
+    for certificate in certificates {
+        let spec = Certificate::of(&certificate).spec();
         let kind = issuer_kind(spec.issuer_ref().kind());
         let name = spec.issuer_ref().name();
-        let place: Place = (one.namespace().into(), spec.secret_name().into());
-        let authority = match (issuer_in(view, kind, one.namespace(), name), owners.get(&place)) {
+        let secret_id: Place = (certificate.namespace().into(), spec.secret_name().into());
+        let authority = match (issuer_in(view, kind, certificate.namespace(), name), owners.get(&secret_id)) {
             _ if is_taken_over(kind, view) => Err(format!("cert-manager has taken over {}: complete its installation", kind.plural)),
             (_, Some(first)) => Err(format!("it belongs to Certificate {}", tasks[*first].subject.name())),
             (None, _) => Err(format!("{} {name} not found", kind.kind)),
@@ -110,33 +113,33 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         };
 
         if authority.is_ok() {
-            owners.insert(place, tasks.len());
+            owners.insert(secret_id, tasks.len());
         }
 
-        tasks.push(Desired::new(Certificate::KIND, &one, Some(spec.json().clone()), authority));
+        tasks.push(Desired::new(Certificate::KIND, &certificate, Some(spec.json().clone()), authority));
     }
 
-    for one in ingresses {
-        let Some((kind, name)) = api::ingress::issuer(one).map(|(kind, name)| (issuer_kind(kind), name))
+    for ingress in ingresses {
+        let Some((kind, name)) = api::ingress::issuer(ingress).map(|(kind, name)| (issuer_kind(kind), name))
         else {
             continue;
         };
 
-        let issuer = issuer_in(view, kind, one.namespace(), name).filter(|_| !is_taken_over(kind, view));
+        let issuer = issuer_in(view, kind, ingress.namespace(), name).filter(|_| !is_taken_over(kind, view));
         let Some(authority) = issuer.and_then(|issuer| authority_of(&issuer)) else { continue };
 
-        let listed = Ingress::of(one).spec().tls();
+        let listed = Ingress::of(ingress).spec().tls();
         if listed.is_empty()
             || listed.clone().any(|tls| tls.hosts().is_empty() || tls.secret_name().is_empty())
         {
-            let why = "spec.tls must specify hosts and a secretName".into();
-            tasks.push(Desired::new(Ingress::KIND, one, Some(json!({})), Err(why)));
+            let message = "spec.tls must specify hosts and a secretName".into();
+            tasks.push(Desired::new(Ingress::KIND, ingress, Some(json!({})), Err(message)));
         }
 
         for tls in listed.filter(|tls| !tls.hosts().is_empty() && !tls.secret_name().is_empty()) {
-            let index = *owners.entry((one.namespace().into(), tls.secret_name().into())).or_insert_with(|| {
+            let index = *owners.entry((ingress.namespace().into(), tls.secret_name().into())).or_insert_with(|| {
                 let spec = json!({"secretName": tls.secret_name(), "issuerRef": {"kind": kind.kind, "name": name}, "usages": ["signing", "server auth"]});
-                tasks.push(Desired::new(Ingress::KIND, one, Some(spec), Ok(authority.clone())));
+                tasks.push(Desired::new(Ingress::KIND, ingress, Some(spec), Ok(authority.clone())));
                 tasks.len() - 1
             });
 
@@ -166,24 +169,24 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
 /// Runs until it is aborted.
 pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
     let mut changes = leader.cluster.store.subscribe();
-    let places = desired.place().into_iter().chain(desired.authority.clone().unwrap_or_default());
-    changes.set_keys(places.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
+    let secrets = desired.place().into_iter().chain(desired.authority.clone().unwrap_or_default());
+    changes.set_keys(secrets.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
 
     let mut reported = (String::new(), 0);
     let mut issued_at = 0;
     loop {
         drop(changes.view());
-        let outcome = step(&leader, &desired, &mut issued_at).await.map_err(|why| match desired.place() {
-            Some((_, name)) => format!("Cannot issue a certificate for Secret {name:?}: {why}"),
-            None => why.to_string(),
+        let outcome = step(&leader, &desired, &mut issued_at).await.map_err(|error| match desired.place() {
+            Some((_, name)) => format!("Cannot issue a certificate for Secret {name:?}: {error}"),
+            None => error.to_string(),
         });
         let is_published = publish(&leader, &desired, &outcome).await.is_ok();
 
-        if let Err(why) = &outcome
-            && (reported.0 != *why || now() >= reported.1 + REPORT_INTERVAL_S)
+        if let Err(error) = &outcome
+            && (reported.0 != *error || now() >= reported.1 + REPORT_INTERVAL_S)
         {
-            Report::warning(desired.kind, &desired.subject, "IssueFailed", why).send_later(&leader.cluster);
-            reported = (why.clone(), now());
+            Report::warning(desired.kind, &desired.subject, "IssueFailed", error).send_later(&leader.cluster);
+            reported = (error.clone(), now());
         }
 
         let next = match outcome {
@@ -209,16 +212,16 @@ async fn step(
             let found =
                 found.ok_or_else(|| format!("the CA's Secret {name} is not in namespace {namespace}: create it, or its Certificate, there"))?;
             let (authority, expiry) = Credential::authority(&found, now())
-                .map_err(|why| format!("the CA's Secret {name}: {why}"))?;
+                .map_err(|error| format!("the CA's Secret {name}: {error}"))?;
             (Some(authority), expiry)
         }
         None => (None, i64::MAX),
     };
 
     let Some(spec) = desired.spec.as_ref().map(CertificateSpec::new) else { return Ok((None, expiry)) };
-    let place = secret(desired.subject.namespace(), spec.secret_name());
+    let target = secret(desired.subject.namespace(), spec.secret_name());
 
-    let old = read(&leader.objects, place).await?;
+    let old = read(&leader.objects, target).await?;
     let current = old.as_ref().and_then(|old| signing::current(spec, authority.as_ref(), old));
     let is_due = current.is_none_or(|current| current.renews_at <= now());
     let data = if is_due {
@@ -230,14 +233,14 @@ async fn step(
     };
 
     let written =
-        write(&leader.objects, place, &data, false, |secret| describe(secret, spec, desired)).await?;
+        write(&leader.objects, target, &data, false, |secret| describe(secret, spec, desired)).await?;
     let validity =
         signing::current(spec, authority.as_ref(), &written).ok_or("the Secret was changed meanwhile")?;
 
     if is_due {
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}",
-            place.name,
+            target.name,
             time(validity.renews_at)
         );
         Report::normal(desired.kind, &desired.subject, "Issued", &message).send(&leader.cluster).await;
@@ -280,12 +283,14 @@ async fn publish(
     let (state, reason, message) = match outcome {
         Ok((Some(_), _)) => ("True", "Ready", "The certificate is up to date"),
         Ok((None, _)) => ("True", "IsReady", "The issuer can sign certificates"),
-        Err(why) => ("False", "Failed", why.as_str()),
+        Err(error) => ("False", "Failed", error.as_str()),
     };
 
     let with_status = |old: &Object| {
-        let same = AnyObject::of(old).status().conditions().find(|one| one.status().as_str() == state);
-        let since = same.map_or_else(|| time(now()), |one| one.last_transition_time().as_str().into());
+        let same =
+            AnyObject::of(old).status().conditions().find(|condition| condition.status().as_str() == state);
+        let since =
+            same.map_or_else(|| time(now()), |condition| condition.last_transition_time().as_str().into());
         let mut status = json!({"conditions": [{
             "type": "Ready", "status": state, "reason": reason, "message": message,
             "lastTransitionTime": since, "observedGeneration": desired.subject.generation(),

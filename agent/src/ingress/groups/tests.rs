@@ -76,12 +76,12 @@ fn advance(groups: &mut Groups, view: &View, suspected: &BTreeSet<String>) -> Up
 }
 
 fn whole(groups: &Groups, view: &View) -> Proxy {
-    let members = groups.ingresses.ours().into_iter().map(|one| (one, Key::new())).collect();
+    let members = groups.ingresses.ours().into_iter().map(|object| (object, Key::new())).collect();
     let (Group { routes, .. }, _) = Group::of(members, view, &Opener::default());
     let endpoints = routes
         .backends
         .iter()
-        .map(|one| groups.backends.endpoints(one, &mut BTreeSet::new()).unwrap_or_default());
+        .map(|backend| groups.backends.endpoints(backend, &mut BTreeSet::new()).unwrap_or_default());
     let proxy = proxy();
     proxy.update(&[], vec![(routes.clone(), endpoints.collect())]);
 

@@ -17,15 +17,16 @@ pub struct Pod {
     named: Vec<NamedPod>,
     /// `None` if its address says everything about its queries.
     resolver: Option<Box<Resolver>>,
-    /// Of the pods that share an alias, only the fittest have it.
+    /// Of the pods that share an alias, only those with the best rank have it.
     rank: Rank,
 }
 
 /// As in Docker, the health of a container does not affect its names.
 fn rank(pod: &Object) -> Rank {
     let has_aliases = [network::ALIASES, sandbox::SANDBOX].iter().any(|name| pod.annotation(name).is_some());
-    let is_ready =
-        |one: typed::PodCondition<'_>| one.type_() == "Ready" && one.status() == typed::ConditionStatus::True;
+    let is_ready = |condition: typed::PodCondition<'_>| {
+        condition.type_() == "Ready" && condition.status() == typed::ConditionStatus::True
+    };
     if !has_aliases || containers::is(pod, containers::CONTAINER) {
         Rank::ReadyPod
     } else if pod.is_deleting() {
@@ -65,7 +66,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let report = Report::of(pod).unwrap_or_default();
     let is_container = containers::is(pod, containers::CONTAINER);
-    let is_hosts = fields.spec().host_network();
+    let is_host_network = fields.spec().host_network();
 
     let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named = addresses.iter().map(|address| {
@@ -73,9 +74,10 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         let is_named = is_container || !settings.pod_cidr.contains(*address);
         let interface = report.interfaces.iter().find(|interface| interface.address == *address);
         let aliases = sandbox.aliases_in(pod, interface.map_or("", |interface| &interface.network));
-        let own = [containers::names::shown(&pod.0), hostname].into_iter().filter(|_| is_named);
-        let names =
-            own.chain(aliases.iter().map(String::as_str)).filter(|name| network::is_name(name) && !is_hosts);
+        let own_names = [containers::names::shown(&pod.0), hostname].into_iter().filter(|_| is_named);
+        let names = own_names
+            .chain(aliases.iter().map(String::as_str))
+            .filter(|name| network::is_name(name) && !is_host_network);
 
         NamedPod {
             namespace: pod.namespace().into(),
@@ -84,16 +86,16 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         }
     });
 
-    let resolver =
-        (!is_hosts && (is_container || addresses.len() > 1 || !sandbox.links.is_empty())).then(|| {
-            let own = fields.spec().dns_config();
+    let resolver = (!is_host_network && (is_container || addresses.len() > 1 || !sandbox.links.is_empty()))
+        .then(|| {
+            let dns_config = fields.spec().dns_config();
             let cluster = settings.dns_addresses().map(IpAddr::V4);
 
-            let servers = own.nameservers().filter_map(|text| text.parse().ok());
+            let servers = dns_config.nameservers().filter_map(|text| text.parse().ok());
             let links =
                 sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
             let namespace = is_container.then(|| pod.namespace().into());
-            let search = resolv_conf::own_search(own);
+            let search = resolv_conf::own_search(dns_config);
 
             Box::new(Resolver {
                 client: Client { namespace, search, links: links.collect(), ..Client::default() },
@@ -109,8 +111,8 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
 impl Pod {
     /// Adds or removes its names. Pods on the host's network belong to the default network.
     pub fn set_names(&self, records: &mut Records, is_present: bool) {
-        for one in self.named.iter() {
-            records.of_address(one.address).set_pod(one, self.rank, is_present);
+        for named in self.named.iter() {
+            records.of_address(named.address).set_pod(named, self.rank, is_present);
         }
     }
 
@@ -118,13 +120,13 @@ impl Pod {
     pub fn set_client(&self, records: &mut Records, server: &Server<'_>, is_present: bool) {
         let (Some(resolver), Some(first)) = (&self.resolver, self.named.first()) else { return };
         let networks =
-            self.named.iter().filter_map(|one| Some(server.networks.of_address(one.address)?.cidr));
+            self.named.iter().filter_map(|named| Some(server.networks.of_address(named.address)?.cidr));
         let upstream = resolver.upstream(server, &first.namespace);
         let client =
             is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
 
-        for one in self.named.iter() {
-            records.set_client(one.address, &resolver.uid, client.clone());
+        for named in self.named.iter() {
+            records.set_client(named.address, &resolver.uid, client.clone());
         }
     }
 }
@@ -147,10 +149,10 @@ impl Resolver {
             IpAddr::V6(_) => false,
         };
 
-        let may_ask =
+        let may_query =
             |address: &&IpAddr| netns.is_some() || is_outside(address) && !(server.has_policies)(namespace);
         let servers =
-            self.servers.iter().filter(may_ask).map(|address| SocketAddr::new(*address, 53)).collect();
+            self.servers.iter().filter(may_query).map(|address| SocketAddr::new(*address, 53)).collect();
 
         Upstream::Own { servers, netns }
     }

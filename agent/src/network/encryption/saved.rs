@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{self, IdentityError, pki};
+use crate::identity::{self, IdentityError};
 use crate::keyring::seal::SealKey;
 use crate::keyring::{fresh, public_key_from_hex};
 use crate::members::encryption::phases::Setting;
@@ -41,7 +41,7 @@ impl Saved {
     /// The state for this setting: with keys for its generations, and no others.
     pub fn with(&self, setting: Setting) -> Saved {
         let key = |id| self.key(id).map_or_else(fresh, |key| *key.to_bytes());
-        let keys = setting.generations().map(|generation| (generation.id, pki::hex(&key(generation.id))));
+        let keys = setting.generations().map(|generation| (generation.id, hex::encode(key(generation.id))));
         Saved { setting: Some(setting), keys: keys.collect() }
     }
 
@@ -51,6 +51,6 @@ impl Saved {
 
     /// The public keys in hex, by generation.
     pub fn public_keys(&self) -> BTreeMap<u64, String> {
-        self.keys.keys().filter_map(|id| Some((*id, pki::hex(&self.key(*id)?.public())))).collect()
+        self.keys.keys().filter_map(|id| Some((*id, hex::encode(self.key(*id)?.public())))).collect()
     }
 }

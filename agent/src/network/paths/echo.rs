@@ -9,7 +9,7 @@ use crate::clock;
 
 const REQUEST: u8 = 8;
 const REPLY: u8 = 0;
-/// A raw socket receives all of the machine's ICMP. At most this many packets are read.
+/// A raw socket receives all of the host's ICMP. At most this many packets are read.
 const MAX_PACKETS: usize = 4096;
 
 pub struct Echo {

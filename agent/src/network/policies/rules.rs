@@ -80,7 +80,8 @@ impl Peers {
         let mut blocks = Vec::from_iter(list.is_empty().then_some(ANY_ADDRESS));
         let mut selectors = Vec::new();
         for peer in list {
-            let namespaces = Some(peer.namespace_selector()).filter(|one| one.exists()).map(Selector::of);
+            let namespaces =
+                Some(peer.namespace_selector()).filter(|selector| selector.exists()).map(Selector::of);
             if namespaces.is_some() || peer.pod_selector().exists() {
                 selectors.push((namespaces, Selector::of(peer.pod_selector())));
             } else {
@@ -93,7 +94,9 @@ impl Peers {
 
     fn selects(&self, pod: &Pod, namespace: &Value) -> bool {
         self.selectors.iter().any(|(namespaces, pods)| {
-            namespaces.as_ref().map_or(pod.namespace == self.namespace, |one| one.matches(namespace))
+            namespaces
+                .as_ref()
+                .map_or(pod.namespace == self.namespace, |selector| selector.matches(namespace))
                 && pods.matches(&pod.labels)
         })
     }
@@ -123,9 +126,9 @@ impl Peers {
     }
 
     /// Whether it matters which of these labels a namespace has.
-    pub fn tells_apart(&self, one: &Value, other: &Value) -> bool {
+    pub fn tells_apart(&self, first: &Value, second: &Value) -> bool {
         let mut selectors = self.selectors.iter().filter_map(|(namespaces, _)| namespaces.as_ref());
-        selectors.any(|selector| selector.matches(one) != selector.matches(other))
+        selectors.any(|selector| selector.matches(first) != selector.matches(second))
     }
 
     /// The addresses, given the included pods. With a port name, there is an entry for each of its numbers.
@@ -135,12 +138,12 @@ impl Peers {
         namespaces: &Namespaces,
     ) -> Vec<Allowed> {
         let Some(name @ (protocol, _)) = &self.port_name else {
-            let mut all = Allowed { peers: self.blocks.clone(), proxies: false, ports: None };
+            let mut merged = Allowed { peers: self.blocks.clone(), proxies: false, ports: None };
             for pod in pods {
-                all.peers.extend(pod.addresses.iter().map(|address| *address..=*address));
-                all.proxies |= pod.is_proxy;
+                merged.peers.extend(pod.addresses.iter().map(|address| *address..=*address));
+                merged.proxies |= pod.is_proxy;
             }
-            return vec![all];
+            return vec![merged];
         };
 
         let mut by_number: BTreeMap<u16, Vec<Range>> = BTreeMap::new();
@@ -171,7 +174,8 @@ fn protocol_number(protocol: typed::Protocol<'_>) -> Option<u8> {
 
 fn number(pod: &Pod, (protocol, name): &PortName) -> Option<u16> {
     let mut ports = pod.ports.iter().map(typed::ContainerPort::new);
-    let found = ports.find(|one| one.name() == name && protocol_number(one.protocol()) == Some(*protocol))?;
+    let found =
+        ports.find(|port| port.name() == name && protocol_number(port.protocol()) == Some(*protocol))?;
     found.container_port().try_into().ok()
 }
 
@@ -202,10 +206,10 @@ impl Policy {
 
         let spec = NetworkPolicySpec::new(&spec);
         let namespace = policy.namespace();
-        let has = |wanted| spec.policy_types().any(|one| one == wanted);
+        let has = |wanted| spec.policy_types().any(|policy_type| policy_type == wanted);
 
-        let ingress = spec.ingress().flat_map(|one| rule(one.from(), one.ports(), namespace, false));
-        let egress = spec.egress().flat_map(|one| rule(one.to(), one.ports(), namespace, true));
+        let ingress = spec.ingress().flat_map(|entry| rule(entry.from(), entry.ports(), namespace, false));
+        let egress = spec.egress().flat_map(|entry| rule(entry.to(), entry.ports(), namespace, true));
         Policy {
             namespace: namespace.into(),
             pods: Selector::of(spec.pod_selector()),
@@ -251,40 +255,40 @@ fn rule<'a>(
 
 /// For ingress and egress, `None` if no policy selects the pod.
 pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) -> [Option<Rules>; 2] {
-    let mut both = [None, None];
+    let mut directions = [None, None];
     for policy in
         policies.filter(|policy| policy.namespace == pod.namespace && policy.pods.matches(&pod.labels))
     {
-        for (all, own) in both.iter_mut().zip(&policy.rules) {
-            let Some(own) = own else { continue };
-            let all: &mut Rules = all.get_or_insert_default();
-            for (peers, port) in own {
+        for (merged, policy_rules) in directions.iter_mut().zip(&policy.rules) {
+            let Some(policy_rules) = policy_rules else { continue };
+            let merged: &mut Rules = merged.get_or_insert_default();
+            for (peers, port) in policy_rules {
                 let range = match port {
                     Port::All => {
-                        all.insert(peers.clone(), None);
+                        merged.insert(peers.clone(), None);
                         continue;
                     }
                     Port::Range(protocol, first, last) => Some((*protocol, *first, *last)),
                     Port::Own(name) => number(pod, name).map(|number| (name.0, number, number)),
                 };
 
-                if let Some(ports) = all.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new())) {
+                if let Some(ports) = merged.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new())) {
                     ports.extend(range);
                 }
             }
         }
     }
 
-    both
+    directions
 }
 
 /// The ranges of an `ipBlock` without its exceptions.
 fn block(block: typed::IPBlock<'_>) -> Option<Vec<Range>> {
-    block.except().try_fold(vec![balancer::range(block.cidr())?], |left, hole| {
+    block.except().try_fold(vec![balancer::range(block.cidr())?], |remaining, hole| {
         let hole = balancer::range(hole)?;
         let [below, above] = [hole.start().to_bits().checked_sub(1), hole.end().to_bits().checked_add(1)]
             .map(|edge| edge.map(Ipv4Addr::from));
-        let parts = left.into_iter().map(Range::into_inner).flat_map(|(first, last)| {
+        let parts = remaining.into_iter().map(Range::into_inner).flat_map(|(first, last)| {
             [below.map(|edge| first..=last.min(edge)), above.map(|edge| first.max(edge)..=last)]
         });
 

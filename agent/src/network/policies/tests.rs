@@ -97,20 +97,20 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
 
     let namespace = crate::objects::guards::all(view, typed::Namespace::KIND, None)
         .into_iter()
-        .find(|one| one.name() == peer.namespace());
-    let is_peer = |one: &Value| match (one.get("ipBlock"), one.get("namespaceSelector")) {
+        .find(|item| item.name() == peer.namespace());
+    let is_peer = |item: &Value| match (item.get("ipBlock"), item.get("namespaceSelector")) {
         (Some(_), _) => ["10.42.1.0", "10.42.1.1"].contains(&Pod::of(peer).status().pod_ip()),
-        (_, None) => peer.namespace() == pod.namespace() && matches(&one["podSelector"], peer.labels()),
+        (_, None) => peer.namespace() == pod.namespace() && matches(&item["podSelector"], peer.labels()),
         (_, Some(namespaces)) => {
-            matches(namespaces, namespace.as_ref().and_then(|one| one.labels()))
-                && matches(&one["podSelector"], peer.labels())
+            matches(namespaces, namespace.as_ref().and_then(|item| item.labels()))
+                && matches(&item["podSelector"], peer.labels())
         }
     };
 
-    let is_port = |one: &Value| match one["port"].as_i64() {
-        Some(first) => (first..=one["endPort"].as_i64().unwrap_or(first)).contains(&port),
+    let is_port = |item: &Value| match item["port"].as_i64() {
+        Some(first) => (first..=item["endPort"].as_i64().unwrap_or(first)).contains(&port),
         None => {
-            one["port"] == "web" && server.0["spec"]["containers"][0]["ports"][0]["containerPort"] == port
+            item["port"] == "web" && server.0["spec"]["containers"][0]["ports"][0]["containerPort"] == port
         }
     };
 
@@ -119,7 +119,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
     };
     let mut specs: Vec<Value> = all(view, NetworkPolicy::KIND, Some(pod.namespace()))
         .iter()
-        .map(|one| one.0["spec"].clone())
+        .map(|item| item.0["spec"].clone())
         .collect();
     specs.retain(|spec| {
         spec["policyTypes"].to_string().contains(kind) && matches(&spec["podSelector"], pod.labels())
@@ -185,13 +185,14 @@ fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
     let mut pods = all(view, Pod::KIND, None);
     pods.retain(|pod| !Pod::of(pod).has_ended());
 
-    for pod in pods.iter().filter(|pod| local.iter().any(|one| one.uid.0 == pod.uid())) {
+    for pod in pods.iter().filter(|pod| local.iter().any(|entry| entry.uid.0 == pod.uid())) {
         for direction in [Direction::Ingress, Direction::Egress] {
-            let filter = filters.iter().find(|one| (one.pod, one.direction) == (address(pod), direction));
+            let filter =
+                filters.iter().find(|entry| (entry.pod, entry.direction) == (address(pod), direction));
             for (peer, port) in pods.iter().flat_map(|peer| [80, 82, 83].map(|port| (peer, port))) {
-                let admits = |one: &Allowed| {
-                    one.peers.iter().any(|range| range.contains(&address(peer)))
-                        && one.ports.as_ref().is_none_or(|all| {
+                let admits = |entry: &Allowed| {
+                    entry.peers.iter().any(|range| range.contains(&address(peer)))
+                        && entry.ports.as_ref().is_none_or(|all| {
                             all.iter().any(|(protocol, range)| *protocol == 6 && range.contains(&port))
                         })
                 };
@@ -211,7 +212,7 @@ fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
 fn many_policies_make_one_rule_and_unrelated_pods_change_nothing() {
     let mut bed = Bed::new(&[]);
     let pod = |name: &str, app: &str| json!({"metadata": {"name": name, "labels": {"app": app}}, "spec": {}, "status": {"podIP": "10.42.0.2"}});
-    let own = [local(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];
+    let local_pods = [local(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];
 
     for port in 1..50 {
         let rule =
@@ -224,7 +225,7 @@ fn many_policies_make_one_rule_and_unrelated_pods_change_nothing() {
 
     let mut policies = Policies::default();
     policies.follow(&bed.view());
-    assert_eq!(policies.filters(&own, DNS)[0].allowed.len(), 1);
+    assert_eq!(policies.filters(&local_pods, DNS)[0].allowed.len(), 1);
 
     bed.create("Pod", pod("other", "b"));
     assert!(!policies.follow(&bed.view()));

@@ -75,8 +75,8 @@ fn times_from_a_wrong_clock_neither_delay_a_restart_nor_end_a_pod() {
 #[test]
 fn the_back_off_resets_after_a_long_run() {
     assert_eq!(back_off(5, BACK_OFF_RESET_MS), 0);
-    assert_eq!(back_off(streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);
-    assert_eq!(back_off(streak(1, 0), 0), 2 * BACK_OFF_FIRST_MS);
+    assert_eq!(back_off(next_restart_streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);
+    assert_eq!(back_off(next_restart_streak(1, 0), 0), 2 * BACK_OFF_FIRST_MS);
 }
 
 #[test]

@@ -15,8 +15,7 @@ use super::{ActError, PodTask};
 use crate::clock;
 use crate::events::Report;
 use crate::network::FabricError;
-use crate::pods::rejection;
-use crate::pods::rejection::Rejection;
+use crate::pods::rejection::{self, Rejection};
 use crate::pods::{fields, plan};
 use crate::store::read_object;
 
@@ -27,8 +26,10 @@ impl PodTask {
             self.shared.wake_all();
         }
 
-        if let Some(pod) =
-            stored.as_ref().filter(|_| !self.is_saved && state.is_some_and(|state| state.sandboxed))
+        let is_sandboxed = state.is_some_and(|state| state.sandboxed);
+        if is_sandboxed
+            && !self.is_saved
+            && let Some(pod) = &stored
         {
             // The next agent needs it for a graceful stop, should the object be deleted in the meantime.
             let path = self.host.runtime.document_path(&self.uid);
@@ -37,7 +38,7 @@ impl PodTask {
             }
         }
 
-        self.is_saved = state.is_some_and(|state| state.sandboxed);
+        self.is_saved = is_sandboxed;
         self.shared.replaced.get(&self.uid).or(stored).map(|pod| self.with_full_grace(pod))
     }
 
@@ -46,7 +47,7 @@ impl PodTask {
         let Some(end) = pod.meta().deletion_timestamp().timestamp() else { return pod };
         let seen = *self.deletion_seen.get_or_insert_with(clock::wall);
         let grace = SignedDuration::from_secs(fields::deletion_grace(&pod));
-        let end = seen.checked_add(grace).map_or(end, |own| own.max(end));
+        let end = seen.checked_add(grace).map_or(end, |local_end| local_end.max(end));
         pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
         pod
     }

@@ -15,9 +15,8 @@ use crate::events::Report;
 use crate::objects::Target;
 use crate::objects::container_requests::{self, Action};
 use crate::objects::delete::DeleteOptions;
-use crate::pods::fields::{first_container, has_ended};
-use crate::pods::status;
-use crate::pods::status::Reason;
+use crate::pods::fields::first_container;
+use crate::pods::status::{self, Reason};
 use crate::pods::{claims, plan};
 
 impl PodTask {
@@ -33,7 +32,7 @@ impl PodTask {
     /// Prepares a container's files. It gets no sandbox, and so no address or host ports, until it starts.
     pub(super) async fn create(&mut self, pod: &Object) -> Result<(), ActError> {
         let name = first_container(pod).name();
-        let problem = |message| ActError::Container {
+        let create_error = |message| ActError::Container {
             name: name.into(),
             reason: Reason::CreateContainerError,
             message,
@@ -41,12 +40,12 @@ impl PodTask {
 
         let spec = self.unstarted_spec(pod, name).await?;
         let mut sandbox = PodSpec::new(self.uid.clone(), pod.namespace(), pod.name());
-        self.set_limits(pod, &mut sandbox).await.map_err(|error| problem(error.to_string()))?;
+        self.set_limits(pod, &mut sandbox).await.map_err(|error| create_error(error.to_string()))?;
         self.host
             .runtime
             .create_container(sandbox, spec)
             .await
-            .map_err(|error| problem(error.to_string()))?;
+            .map_err(|error| create_error(error.to_string()))?;
 
         self.waiting.remove(name);
         Ok(())
@@ -66,16 +65,23 @@ impl PodTask {
     pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
         let runtime = &self.host.runtime;
         let is_always = containers::said(pod, RESTART) == Some("always");
-        let Some(known) = state.filter(|_| is_always && !runtime.is_boot_marked(&self.uid)) else { return };
+        let Some(known) = state else { return };
+        if !is_always || runtime.is_boot_marked(&self.uid) {
+            return;
+        }
 
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
-        let was_stopped = containers::stopped(pod).is_some() && has_ended(pod) && !pod.is_deleting();
+        let was_stopped =
+            containers::stopped(pod).is_some() && Pod::of(pod).has_ended() && !pod.is_deleting();
         if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
             let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
             let start = Action::Start { attached: false };
             match container_requests::submit(&self.host.objects, target, Some(pod.uid()), start).await {
                 Ok(_) => {}
-                Err(error) if error.code_and_reason().0 >= 500 => return self.needs_retry = true,
+                Err(error) if error.code_and_reason().0 >= 500 => {
+                    self.needs_retry = true;
+                    return;
+                }
                 Err(error) => {
                     let message = format!("Cannot start the container after the node's boot: {error}");
                     Report::warning(Pod::KIND, pod, "Failed", &message).send_later(&self.cluster);
@@ -104,6 +110,9 @@ impl PodTask {
 
 /// Whether a pod has exited and is to be removed. An attached client removes the pod itself.
 pub(super) fn is_due_for_removal(pod: &Object) -> bool {
-    let is = |name| containers::is(pod, name);
-    plan::is_terminal(pod) && !pod.is_deleting() && is(containers::REMOVE) && !is(containers::ATTACHED)
+    let is_set = |name| containers::is(pod, name);
+    plan::is_terminal(pod)
+        && !pod.is_deleting()
+        && is_set(containers::REMOVE)
+        && !is_set(containers::ATTACHED)
 }

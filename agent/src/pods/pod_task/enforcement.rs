@@ -47,7 +47,7 @@ pub(super) fn watch(
         let uid = uid.clone();
         clock::spawn_in_span(async move {
             while tokio::time::timeout(PAUSE, sender.closed()).await.is_err() {
-                let current = pod.borrow().clone().filter(|_| has_storage_limit);
+                let current = if has_storage_limit { pod.borrow().clone() } else { None };
                 if let Some(pod) = current
                     && let Some(state) = runtime.pod(&uid).await
                     && limits::is_evictable(&state, &pod)
@@ -76,10 +76,14 @@ pub(super) fn watch(
 impl PodTask {
     /// A pod keeps the limits that it was first set up with, also across reboots.
     pub(super) async fn set_limits(&self, pod: &Object, spec: &mut PodSpec) -> Result<(), SpecError> {
-        (spec.has_limits, spec.pids_limit) = match self.host.runtime.pod(&self.uid).await {
-            Some(known) => (known.spec.has_limits, known.spec.pids_limit),
-            None => (true, limits::pids(pod, self.cluster.config.pod_max_pids)?),
-        };
+        if let Some(existing) = self.host.runtime.pod(&self.uid).await {
+            spec.has_limits = existing.spec.has_limits;
+            spec.pids_limit = existing.spec.pids_limit;
+        } else {
+            spec.pids_limit = limits::pids(pod, self.cluster.config.pod_max_pids)?;
+            spec.has_limits = true;
+        }
+
         Ok(())
     }
 
@@ -99,7 +103,7 @@ impl PodTask {
 
             let mut new = old.clone();
             new.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
-            api::managed::system::record(Pod::KIND, &old, &mut new, crate::clock::wall());
+            api::managed::system::record(Pod::KIND, &old, &mut new, clock::wall());
             Some(new.to_vec())
         };
 

@@ -161,7 +161,9 @@ impl Launch {
             tokio::time::sleep(ATTACH_TIMEOUT).await;
 
             let state = runtime.pod(&uid).await;
-            if state.is_some_and(|state| state.containers.iter().any(|one| one.attempt == attempt)) {
+            if state
+                .is_some_and(|state| state.containers.iter().any(|container| container.attempt == attempt))
+            {
                 // Attaching releases the output.
                 let _ = runtime.attach(&uid, &name, false).await;
             }

@@ -14,18 +14,15 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::PodTask;
-use crate::clock;
 use crate::network::fixed;
-use crate::node;
 use crate::objects::sealed::Opener;
 use crate::pods::dependencies::Obstacles;
-use crate::pods::references;
-use crate::pods::references::DataKind;
-use crate::pods::spec;
-use crate::pods::spec::PodContext;
+use crate::pods::references::{self, DataKind};
+use crate::pods::spec::{self, PodContext};
 use crate::pods::tokens::TokenReader;
 use crate::pods::{PodHost, dependencies, fields, volumes};
 use crate::store::{self, read_object};
+use crate::{clock, node};
 
 /// Shared by a pod's task and the tasks that start its containers.
 #[derive(Clone)]
@@ -56,15 +53,15 @@ impl Lookups {
         let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
         let services = |namespace: &str| store::list(&view, Service::KIND, Some(namespace));
         let host_ip = self.host.cluster.host_ip();
-        let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
-        let is_hosts = Pod::of(pod).spec().host_network();
+        let pod_address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
+        let is_host_network = Pod::of(pod).spec().host_network();
 
         read(&PodContext {
             config_map: &config_map,
             secret: &secret,
             token: &|projection| self.tokens.get(projection).map(Some),
             services: &services,
-            pod_ip: &if is_hosts { host_ip.clone() } else { own.unwrap_or_default() },
+            pod_ip: &if is_host_network { host_ip.clone() } else { pod_address.unwrap_or_default() },
             host_ip: &host_ip,
             node: self.host.cluster.name(),
             memory_bytes: node::memory_bytes(),
@@ -111,8 +108,8 @@ impl PodTask {
     pub(super) async fn set_cpu_weight(&self) {
         let Some(pod) = self.pod.borrow().clone() else { return };
         let containers = spec::weights(&pod);
-        let all = containers.iter().map(|(_, shares)| shares).sum();
-        if let Err(error) = self.host.runtime.weigh(&self.uid, all, containers).await {
+        let total = containers.iter().map(|(_, shares)| shares).sum();
+        if let Err(error) = self.host.runtime.weigh(&self.uid, total, containers).await {
             warn!(pod = pod.name(), %error, "cannot update the pod's CPU weight");
         }
     }
@@ -125,7 +122,7 @@ impl PodTask {
         }
         self.tokens.save();
         if self.lookups.load_data_keys(pod).await.is_err() {
-            self.needs_retry = !fields::has_ended(pod);
+            self.needs_retry = !Pod::of(pod).has_ended();
             return;
         }
 
@@ -133,15 +130,18 @@ impl PodTask {
         let Ok(updating) = self.updating_files.clone().try_lock_owned() else { return };
 
         let mut updates = Vec::new();
-        for container in containers.iter().filter(|one| matches!(one.status, ContainerStatus::Running(_))) {
+        for container in
+            containers.iter().filter(|container| matches!(container.status, ContainerStatus::Running(_)))
+        {
             let spec = fields::container(pod, container.name.as_str());
-            let found = self.lookups.with_context(pod, |context| volumes::changing(pod, spec, context));
+            let contents = self.lookups.with_context(pod, |context| volumes::changing(pod, spec, context));
 
             let mut hasher = DefaultHasher::new();
-            found.hash(&mut hasher);
+            contents.hash(&mut hasher);
             if self.file_hashes.insert(container.name.clone(), hasher.finish()) != Some(hasher.finish()) {
-                updates
-                    .extend(found.into_iter().map(|(volume, files)| (container.name.clone(), volume, files)));
+                updates.extend(
+                    contents.into_iter().map(|(volume, files)| (container.name.clone(), volume, files)),
+                );
             }
         }
         if updates.is_empty() {

@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use api::Object;
 use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
 
-use crate::pods::plan;
-use crate::pods::plan::{ContainerFact, Facts};
+use crate::pods::plan::{self, ContainerFact, Facts};
 use crate::pods::probes::Running;
 use crate::pods::status;
 
-/// Whether a previous agent's sandbox is attached, which the fabric does at startup. Its host ports may have been
-/// rejected unless a container has been created, and attaching again is harmless.
+/// Whether a sandbox that a previous agent created counts as attached. The fabric reattaches it at startup, but may
+/// have rejected its host ports. So a pod with host ports is attached again, harmlessly, unless a container shows that
+/// they were accepted.
 pub(super) fn attached_before(state: Option<&PodState>) -> bool {
     state.is_none_or(|state| {
-        state.spec.port_mappings.is_empty() || state.containers.iter().any(|one| !one.is_unstarted())
+        state.spec.port_mappings.is_empty()
+            || state.containers.iter().any(|container| !container.is_unstarted())
     })
 }
 

@@ -28,8 +28,7 @@ use crate::objects::image_records::keys_of;
 use crate::pods::PodHost;
 use crate::pods::dependencies::pull_secrets;
 use crate::pods::fields::first_container;
-use crate::pods::status;
-use crate::pods::status::Reason;
+use crate::pods::status::{self, Reason};
 
 /// The back-off after the first failed pull. It doubles with each further failure.
 const WAIT_MS: u64 = 10_000;
@@ -109,7 +108,7 @@ impl Puller {
         let name = container.name();
         let reference = container.image();
         let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
-        let again = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
+        let is_retry = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
 
         let chosen = match self.pin(pod, name, reference).await {
             Some(digest) => match self.pinned(pod, digest, reference, policy).await {
@@ -135,7 +134,7 @@ impl Puller {
             let (reason, message) = match error {
                 ImageError::Pulling { .. } => return ActError::ImagePending,
                 ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
-                error if again => {
+                error if is_retry => {
                     (Reason::ImagePullBackOff, format!("Back-off pulling image \"{reference}\": {error}"))
                 }
                 error => (Reason::ErrImagePull, error.to_string()),
@@ -179,36 +178,39 @@ impl Puller {
         reference: &str,
         policy: PullPolicy<'_>,
     ) -> Result<Digest, ImageError> {
-        let known = find(&self.cluster.store.view(), reference);
+        let existing = find(&self.cluster.store.view(), reference);
         // An image that the cluster has lost is pulled again.
-        let is_present =
-            |known: &Object| policy == PullPolicy::Never || (policy != PullPolicy::Always && !is_lost(known));
-        if let Some(known) = known.as_ref().filter(|known| is_present(known) || is_built_locally(known)) {
+        let is_present = |existing: &Object| {
+            policy == PullPolicy::Never || (policy != PullPolicy::Always && !is_lost(existing))
+        };
+        if let Some(existing) =
+            existing.as_ref().filter(|existing| is_present(existing) || is_built_locally(existing))
+        {
             // The state may show the image before its pull has ended.
-            if !platforms::is_pending(known, api::ARCHITECTURE) {
-                for name in [reference, Image::of(known).spec().reference()] {
+            if !platforms::is_pending(existing, api::ARCHITECTURE) {
+                for name in [reference, Image::of(existing).spec().reference()] {
                     if let Some(pull) = self.pulling.running.remove(name) {
-                        self.report_pulled(pod, &pull, known);
+                        self.report_pulled(pod, &pull, existing);
                     }
                 }
             }
 
-            return self.ensure(pod, known, policy).await;
+            return self.ensure(pod, existing, policy).await;
         }
 
         // A container restarts from this node's copy if its image was removed from the cluster.
-        let own = if known.is_none() { self.has_run_from(pod, name, reference).await } else { None };
-        match (policy, own) {
-            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(own)) => return Ok(own),
+        let local = if existing.is_none() { self.has_run_from(pod, name, reference).await } else { None };
+        match (policy, local) {
+            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(local)) => return Ok(local),
             (PullPolicy::Never, None) => return Err(ImageError::Never { reference: reference.into() }),
             _ => {}
         }
 
-        let image = match (self.pull(pod, reference, known.as_ref()).await, own) {
+        let image = match (self.pull(pod, reference, existing.as_ref()).await, local) {
             (Err(error @ ImageError::Pulling { .. }), _) => return Err(error),
-            (Err(_), Some(own)) => return Ok(own),
+            (Err(_), Some(local)) => return Ok(local),
             (Err(error), None) => {
-                let Some(known) = known else { return Err(error) };
+                let Some(existing) = existing else { return Err(error) };
                 if let ImageError::NotPulled { why, .. } = error {
                     let message = format!(
                         "Using the cluster's copy of image \"{reference}\", which may be outdated: {why}"
@@ -216,7 +218,7 @@ impl Puller {
                     Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
                 }
 
-                known
+                existing
             }
             (Ok(image), _) => image,
         };
@@ -267,7 +269,7 @@ impl Puller {
         if state
             .iter()
             .flat_map(|state| &state.containers)
-            .any(|one| has_digest(image, &one.image.to_string()))
+            .any(|container| has_digest(image, &container.image.to_string()))
         {
             return Ok(());
         }
@@ -307,9 +309,9 @@ impl Puller {
             return Err(ImageError::Pulling { reference: reference.into() });
         };
 
-        let broken =
+        let join_error =
             |error: JoinError| ImageError::NotPulled { reference: reference.into(), why: error.to_string() };
-        let pulled = pulled.map_err(broken).flatten();
+        let pulled = pulled.map_err(join_error).flatten();
         match &pulled {
             Ok(image) => self.report_pulled(pod, &pull, image),
             Err(ImageError::NotPulled { why, .. }) => self.pulling.failed(pull.request, why, clock::millis()),
@@ -336,14 +338,14 @@ impl Puller {
         let before = known.map(|known| Image::of(known).spec().digest().to_string());
         named(reference)?;
 
-        let (keys, useless) = self.pull_keys(pod).await;
+        let (keys, warnings) = self.pull_keys(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
         let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
         if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
             return Err(error);
         }
 
-        for message in useless {
+        for message in warnings {
             Report::warning(Pod::KIND, pod, "FailedToRetrieveImagePullSecret", &message)
                 .send_later(&self.cluster);
         }
@@ -363,10 +365,10 @@ impl Puller {
     /// The credentials in the pod's pull secrets, and a warning for each unusable secret.
     async fn pull_keys(&mut self, pod: &Object) -> (Vec<Key>, Vec<String>) {
         let mut keys = Vec::new();
-        let mut useless = Vec::new();
+        let mut warnings = Vec::new();
         let secrets = pull_secrets(pod, &self.cluster.store.view());
         if secrets.is_empty() {
-            return (keys, useless);
+            return (keys, warnings);
         }
 
         let opened = self.lookups.load_data_keys(pod).await;
@@ -377,16 +379,16 @@ impl Puller {
                 continue;
             }
 
-            let why = match (&opened, secret) {
+            let cause = match (&opened, secret) {
                 (Err(error), _) => error.to_string(),
                 (_, None) => "it does not exist in the pod's namespace".into(),
                 (_, Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".into(),
             };
 
-            useless.push(format!("Cannot use the image pull secret {name}: {why}"));
+            warnings.push(format!("Cannot use the image pull secret {name}: {cause}"));
         }
 
-        (keys, useless)
+        (keys, warnings)
     }
 
     /// The image of the container's last attempt, if it had this name and this node still has it.

@@ -13,11 +13,8 @@ use super::{ActError, PodTask, failed};
 use crate::clock;
 use crate::clock::comparison::Verdict;
 use crate::events::Report;
-use crate::pods::fields::has_ended;
-use crate::pods::plan;
-use crate::pods::plan::Facts;
-use crate::pods::status;
-use crate::pods::status::{Observed, Reason, Waiting};
+use crate::pods::plan::{self, Facts};
+use crate::pods::status::{self, Observed, Reason, Waiting};
 use crate::store::{TransactError, read_object};
 
 /// A lasting failure is reported again after this time, because events expire.
@@ -44,7 +41,10 @@ impl PodTask {
 
         let is_due =
             self.reported_at.get(name).is_none_or(|reported| clock::millis() - reported >= REPEAT_MS);
-        if let Some(pod) = self.last.as_ref().filter(|_| is_due || self.waiting.get(name) != Some(&waiting)) {
+        let is_new = self.waiting.get(name) != Some(&waiting);
+        if (is_due || is_new)
+            && let Some(pod) = &self.last
+        {
             let report = if *reason == Reason::ImagePullBackOff {
                 Report::normal(Pod::KIND, pod, "BackOff", message)
             } else {
@@ -66,8 +66,8 @@ impl PodTask {
                     debug!(container = name, state = ?fact.state, consecutive_restarts = fact.streak, "backing off before a restart");
                 }
 
-                let of = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
-                let message = format!("Back-off restarting failed container {name} in pod {of}");
+                let pod_id = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
+                let message = format!("Back-off restarting failed container {name} in pod {pod_id}");
                 Report::warning(Pod::KIND, pod, "BackOff", &message).send_later(&self.cluster);
             }
         }
@@ -82,7 +82,7 @@ impl PodTask {
 
         // A pod that was terminated externally is reported until its containers have stopped.
         let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
-        if has_ended(pod) && status::shows_all_terminated(pod, containers) {
+        if Pod::of(pod).has_ended() && status::shows_all_terminated(pod, containers) {
             return;
         }
         if *Pod::of(pod).status().json() == self.status(pod, state) {
@@ -104,7 +104,7 @@ impl PodTask {
         let sandboxed = state.is_some_and(|state| state.sandboxed);
         let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
         let first = status::first(pod, state);
-        let seen = Observed {
+        let observed = Observed {
             containers: state.map(|state| state.containers.as_slice()).unwrap_or(&[]),
             waiting: &self.waiting,
             pod_ip,
@@ -117,7 +117,7 @@ impl PodTask {
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
 
-        self.with_networks(pod, status::of(pod, &seen))
+        self.with_networks(pod, status::of(pod, &observed))
     }
 
     /// Marks the pod as failed. Its containers are stopped next.
@@ -158,7 +158,7 @@ impl PodTask {
 
             let old = current.clone();
             Pod::edit(&mut current).status().set_json(status);
-            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+            api::managed::system::record(Pod::KIND, &old, &mut current, clock::wall());
             Some(current.to_vec())
         };
 

@@ -15,14 +15,10 @@ use tracing::debug;
 
 use super::{ActError, PodTask, failed};
 use crate::clock;
-use crate::network;
-use crate::network::FabricError;
-use crate::network::resolv_conf;
+use crate::network::{self, FabricError, resolv_conf};
 use crate::pods::fields::first_container;
-use crate::pods::host_ports;
-use crate::pods::host_ports::OwnPorts;
-use crate::pods::rejection;
-use crate::pods::rejection::Rejection;
+use crate::pods::host_ports::{self, OwnPorts};
+use crate::pods::rejection::{self, Rejection};
 use crate::pods::spec;
 use crate::pods::status::Reason;
 
@@ -40,8 +36,8 @@ impl PodTask {
         let before = self.host.addresses.leases(pod.uid());
 
         let report = self.lease(pod, &sandbox).await;
-        if let Some(why) = report.failure {
-            return Err(ActError::Sandbox(why));
+        if let Some(message) = report.failure {
+            return Err(ActError::Sandbox(message));
         }
 
         let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
@@ -52,19 +48,19 @@ impl PodTask {
 
         let mesh = self.cluster.identity.member.address.port();
         let vxlan = self.cluster.network().vxlan_port;
-        let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
-        spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
+        let agent_ports = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
+        spec.port_mappings = host_ports::mappings(pod, agent_ports).map_err(|error| refused(&error))?;
         self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
 
         let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
-        let made = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
+        let created = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
 
         let leases = self.host.addresses.leases(pod.uid());
         if existed && (leases != before || containers::is(pod, containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
         }
 
-        if let Some(netns) = made.network_namespace {
+        if let Some(netns) = created.network_namespace {
             let interfaces = network::local_pods(&spec, &leases, &netns);
             let began = clock::millis();
             self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActError::Network)?;
@@ -81,9 +77,15 @@ impl PodTask {
         let leases = self.host.addresses.leases(pod.uid());
         let first = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
         let host_name = nix::unistd::gethostname().unwrap_or_default();
-        let of_node = resolv_conf::read();
-        let made = spec::sandbox(pod, &first, &host_name.to_string_lossy(), &of_node, self.cluster.network());
-        let mut spec = made.map_err(|error| error.to_string())?;
+        let node_resolv_conf = resolv_conf::read();
+        let result = spec::sandbox(
+            pod,
+            &first,
+            &host_name.to_string_lossy(),
+            &node_resolv_conf,
+            self.cluster.network(),
+        );
+        let mut spec = result.map_err(|error| error.to_string())?;
         spec.hosts
             .extend(leases.iter().skip(1).map(|lease| (lease.address.into(), vec![spec.hostname.clone()])));
 
@@ -97,7 +99,7 @@ impl PodTask {
             && self.cluster.store.view().version() >= features::CONTAINERS
         {
             let cluster = self.cluster.network().dns_addresses().map(IpAddr::V4);
-            spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &of_node, &cluster);
+            spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &node_resolv_conf, &cluster);
         }
 
         Ok(spec)

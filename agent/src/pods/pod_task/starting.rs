@@ -14,8 +14,7 @@ use super::observing::ran_for;
 use super::pulling::Puller;
 use super::{ActError, PodTask, retry_delay};
 use crate::clock;
-use crate::pods::plan;
-use crate::pods::plan::Activity;
+use crate::pods::plan::{self, Activity};
 use crate::pods::status;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,13 +127,13 @@ impl PodTask {
         let ended = self.start_ended.clone();
 
         clock::spawn_in_span(async move {
-            let began = clock::millis();
+            let started_ms = clock::millis();
             let outcome = match work {
                 Work::Start { attempt } => launch.start(attempt, cancelled).await,
                 Work::Discard => launch.discard().await,
             };
 
-            let took_ms = clock::millis().saturating_sub(began);
+            let took_ms = clock::millis().saturating_sub(started_ms);
             debug!(container = launch.name, ?work, took_ms, "a container's start has ended");
             // The pod's task outlives its starts, unless the agent is exiting.
             let _ = ended.send(Box::new(Ended { launch, outcome }));
@@ -221,7 +220,11 @@ impl PodTask {
 
         if exit.reason != ExitReason::ShimLost {
             let streak = self.streaks.entry(name.into()).or_default();
-            *streak = if status::is_replaced(pod, before) { 0 } else { plan::streak(*streak, ran_for(exit)) };
+            *streak = if status::is_replaced(pod, before) {
+                0
+            } else {
+                plan::next_restart_streak(*streak, ran_for(exit))
+            };
         }
     }
 }

@@ -19,8 +19,7 @@ use super::{ActError, PodTask, failed, retry_delay};
 use crate::clock;
 use crate::events::Report;
 use crate::network::draining;
-use crate::pods::plan;
-use crate::pods::plan::{Activity, StopReason};
+use crate::pods::plan::{self, Activity, StopReason};
 use crate::pods::probes::Input;
 use crate::pods::{PodHost, fields};
 
@@ -96,7 +95,8 @@ impl Stops {
     /// Ends the stops of the containers that have exited.
     pub(super) fn follow(&mut self, state: Option<&PodState>) {
         self.by_name.retain(|name, stop| {
-            running_states(state).any(|one| one.name.as_str() == name && one.attempt == stop.attempt)
+            running_states(state)
+                .any(|container| container.name.as_str() == name && container.attempt == stop.attempt)
         });
 
         if self.by_name.is_empty() && self.drained.initialized() {
@@ -161,7 +161,8 @@ impl PodTask {
     /// Stops a container whose `postStart` hook did not succeed.
     pub(super) async fn abandon(&mut self, pod: &Object, name: &str) {
         let state = self.host.runtime.pod(&self.uid).await;
-        if let Some(container) = running_states(state.as_ref()).find(|one| one.name.as_str() == name) {
+        if let Some(container) = running_states(state.as_ref()).find(|running| running.name.as_str() == name)
+        {
             self.stop(
                 Some(pod),
                 container,

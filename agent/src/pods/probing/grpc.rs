@@ -17,9 +17,9 @@ const SERVING: [u8; 2] = [0x08, 1];
 
 pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
     let service = Probe::new(&target.probe).grpc().service().unwrap_or("");
-    let broken = |error: hyper::Error| format!("gRPC: {error}");
+    let transport_error = |error: hyper::Error| format!("gRPC: {error}");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(broken)?;
+    let (mut sender, connection) = handshake.await.map_err(transport_error)?;
 
     // Ends with the last sender.
     clock::spawn_in_span(async { drop(connection.await) });
@@ -30,20 +30,20 @@ pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
         .body(Full::new(Bytes::from(encode_request(service))))
         .map_err(|error| error.to_string())?;
 
-    let answer = sender.send_request(request).await.map_err(broken)?;
-    let reported = |headers: &hyper::HeaderMap| {
+    let response = sender.send_request(request).await.map_err(transport_error)?;
+    let error_status = |headers: &hyper::HeaderMap| {
         let status = headers.get("grpc-status").filter(|status| status.as_bytes() != b"0")?;
         let message = headers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or("");
         Some(format!("gRPC status {}: {message}", status.to_str().unwrap_or("?")))
     };
 
-    if let Some(refused) = reported(answer.headers()) {
-        return Err(refused);
+    if let Some(failure) = error_status(response.headers()) {
+        return Err(failure);
     }
 
-    let body = answer.into_body().collect().await.map_err(broken)?;
-    if let Some(refused) = body.trailers().and_then(reported) {
-        return Err(refused);
+    let body = response.into_body().collect().await.map_err(transport_error)?;
+    if let Some(failure) = body.trailers().and_then(error_status) {
+        return Err(failure);
     }
 
     match body.to_bytes().get(5..) {

@@ -11,9 +11,9 @@ const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// As in Kubernetes, the container's field takes precedence, then its annotation, then the pod's field.
 pub(super) fn profile(pod: &Object, container: Container<'_>) -> Result<AppArmorProfile, SpecError> {
-    let own = container.security_context().app_armor_profile();
-    if own.exists() {
-        return from_field(own);
+    let field = container.security_context().app_armor_profile();
+    if field.exists() {
+        return from_field(field);
     }
 
     let pod = Pod::of(pod);
@@ -54,13 +54,13 @@ mod tests {
     use crate::pods::fields::first_container;
 
     fn requested(
-        own: &Value,
+        container_context: &Value,
         annotation: Option<&str>,
-        shared: &Value,
+        pod_context: &Value,
     ) -> Result<AppArmorProfile, SpecError> {
         let mut pod = Object(json!({
             "metadata": {"annotations": {format!("{ANNOTATION}other"): "unconfined"}},
-            "spec": {"securityContext": shared, "containers": [{"name": "c", "securityContext": own}]},
+            "spec": {"securityContext": pod_context, "containers": [{"name": "c", "securityContext": container_context}]},
         }));
         if let Some(value) = annotation {
             pod.0["metadata"]["annotations"][format!("{ANNOTATION}c")] = json!(value);

@@ -15,7 +15,7 @@ pub(super) fn of(pod: &Object, container: Container<'_>) -> Result<Process, Spec
     }
 
     let process = Process::of(pod).map_err(SpecError::Invalid)?;
-    process.check().map_err(|why| SpecError::Invalid(format!("annotation {PROCESS}: {why}")))?;
+    process.check().map_err(|error| SpecError::Invalid(format!("annotation {PROCESS}: {error}")))?;
     Ok(process)
 }
 
@@ -40,11 +40,11 @@ pub(super) fn apply(
                 spec.devices.push(Device { source: path, target, permissions: device.permissions.clone() });
             }
             _ => {
-                let why = format!(
+                let message = format!(
                     "annotation {PROCESS}: the device {} is not a mounted hostPath volume",
                     device.volume
                 );
-                return Err(SpecError::Invalid(why));
+                return Err(SpecError::Invalid(message));
             }
         }
     }

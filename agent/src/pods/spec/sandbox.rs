@@ -24,22 +24,21 @@ pub fn sandbox(
     let uid = PodUid::new(pod.uid()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
 
-    let wanted = Pod::of(pod).spec();
-    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(wanted.hostname());
+    let pod_spec = Pod::of(pod).spec();
+    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(pod_spec.hostname());
     let name = non_empty(hostname).unwrap_or(pod.name());
     spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
-    spec.host_network = wanted.host_network();
-    spec.host_pid = wanted.host_pid();
-    spec.host_ipc = wanted.host_ipc();
-
-    spec.shared_pid = wanted.share_process_namespace() == Some(true);
+    spec.host_network = pod_spec.host_network();
+    spec.host_pid = pod_spec.host_pid();
+    spec.host_ipc = pod_spec.host_ipc();
+    spec.shared_pid = pod_spec.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
     spec.cpu_shares = Some(weights(pod).iter().map(|(_, shares)| shares).sum());
 
     let mut names = vec![spec.hostname.clone()];
-    if let Some(subdomain) = non_empty(wanted.subdomain()) {
+    if let Some(subdomain) = non_empty(pod_spec.subdomain()) {
         let full = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
-        if wanted.set_hostname_as_fqdn() == Some(true) {
+        if pod_spec.set_hostname_as_fqdn() == Some(true) {
             spec.hostname = full.clone();
         }
         names.insert(0, full);
@@ -53,7 +52,7 @@ pub fn sandbox(
         Err(_) => {}
     }
 
-    for alias in wanted.host_aliases() {
+    for alias in pod_spec.host_aliases() {
         if let Ok(address) = alias.ip().parse() {
             spec.hosts.push((address, strings(alias.hostnames())));
         }
@@ -65,11 +64,11 @@ pub fn sandbox(
 
 /// Whether a sysctl belongs to one of the pod's own namespaces. The list is Docker's.
 fn is_namespaced(sysctl: &str, pod: Pod<'_>) -> bool {
-    let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
+    let ipc_prefixes = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
     if sysctl.starts_with("net.") {
         !pod.spec().host_network()
     } else {
-        !pod.spec().host_ipc() && of_ipc.iter().any(|prefix| sysctl.starts_with(prefix))
+        !pod.spec().host_ipc() && ipc_prefixes.iter().any(|prefix| sysctl.starts_with(prefix))
     }
 }
 
@@ -90,13 +89,13 @@ Err(SpecError::Invalid(format!(
 
 /// `host` is the node's resolv.conf.
 fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -> DnsConfig {
-    let own = Pod::of(pod).spec().dns_config();
+    let pod_config = Pod::of(pod).spec().dns_config();
     let mut node = resolv_conf::parse(host);
     let cluster: Vec<IpAddr> = network.dns_addresses().map(IpAddr::V4).into();
     let mut config = match (Pod::of(pod).spec().dns_policy(), host_network) {
         (DnsPolicy::None, _) => DnsConfig::default(),
         (DnsPolicy::Default | DnsPolicy::ClusterFirst, true) => {
-            if own.json().as_object().is_none_or(serde_json::Map::is_empty) {
+            if pod_config.json().as_object().is_none_or(serde_json::Map::is_empty) {
                 // The runtime copies the node's file.
                 return DnsConfig::default();
             }
@@ -115,9 +114,9 @@ fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -
         }
     };
 
-    add_new(&mut config.servers, own.nameservers().filter_map(|text| text.parse().ok()));
-    add_new(&mut config.search, strings(own.searches()));
-    resolv_conf::set_options(&mut config, own);
+    add_new(&mut config.servers, pod_config.nameservers().filter_map(|text| text.parse().ok()));
+    add_new(&mut config.search, strings(pod_config.searches()));
+    resolv_conf::set_options(&mut config, pod_config);
 
     config
 }
@@ -138,41 +137,41 @@ mod tests {
 
     #[test]
     fn a_host_network_pod_has_the_nodes_name_and_no_own_address() {
-        let made = |host_network: bool| {
+        let create = |host_network: bool| {
             let alias = json!({"ip": "10.0.0.9", "hostnames": ["alias"]});
             let spec = json!({"hostNetwork": host_network, "hostAliases": [alias]});
             let pod = Object(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
             sandbox(&pod, "10.42.0.2", "machine", "", &ClusterNetwork::default())
-                .map(|made| (made.hostname, made.hosts.len()))
+                .map(|create| (create.hostname, create.hosts.len()))
                 .unwrap()
         };
 
-        assert_eq!((made(false), made(true)), (("p".into(), 2), ("machine".into(), 1)));
+        assert_eq!((create(false), create(true)), (("p".into(), 2), ("machine".into(), 1)));
     }
 
     #[test]
     fn dns_config_is_merged_into_the_dns_policy() {
         let host = "# by hand\nnameserver 9.9.9.9\nsearch old\nsearch lan\noptions ndots:2 edns0\n";
-        let own = json!({
+        let pod_config = json!({
             "nameservers": ["1.1.1.1", "9.9.9.9"], "searches": ["lan", "own"],
             "options": [{"name": "ndots", "value": "3"}, {"name": "rotate"}],
         });
 
-        let made = |policy: &str, own: &Value, host_network| {
-            let pod = Object(json!({"spec": {"dnsPolicy": policy, "dnsConfig": own}}));
+        let resolve = |policy: &str, pod_config: &Value, host_network| {
+            let pod = Object(json!({"spec": {"dnsPolicy": policy, "dnsConfig": pod_config}}));
             let dns = dns(&pod, host_network, host, &ClusterNetwork::default());
             let servers = dns.servers.iter().map(ToString::to_string).collect::<Vec<_>>();
             [servers, dns.search, dns.options].map(|words| words.join(" "))
         };
 
         let merged = ["9.9.9.9 1.1.1.1", "lan own", "edns0 ndots:3 rotate"];
-        assert_eq!(made("Default", &own, false), merged);
-        assert_eq!(made("ClusterFirst", &own, true), merged);
-        assert_eq!(made("None", &own, false), ["1.1.1.1 9.9.9.9", "lan own", "ndots:3 rotate"]);
-        assert_eq!(made("Default", &Value::Null, true), ["", "", ""], "the node's file is copied");
-        assert!(made("ClusterFirst", &Value::Null, false)[1].ends_with(" cluster.local lan"));
+        assert_eq!(resolve("Default", &pod_config, false), merged);
+        assert_eq!(resolve("ClusterFirst", &pod_config, true), merged);
+        assert_eq!(resolve("None", &pod_config, false), ["1.1.1.1 9.9.9.9", "lan own", "ndots:3 rotate"]);
+        assert_eq!(resolve("Default", &Value::Null, true), ["", "", ""], "the node's file is copied");
+        assert!(resolve("ClusterFirst", &Value::Null, false)[1].ends_with(" cluster.local lan"));
 
-        let [servers, search, _] = made("ClusterFirst", &own, false);
+        let [servers, search, _] = resolve("ClusterFirst", &pod_config, false);
         assert!(
             servers.starts_with("10.43.0.10") && servers.ends_with("9.9.9.9") && search.ends_with("lan own")
         );
@@ -180,17 +179,20 @@ mod tests {
 
     #[test]
     fn pods_get_no_loopback_resolver_and_no_overlong_search_list() {
-        let made = |policy: &str, host: &str| {
+        let resolve = |policy: &str, host: &str| {
             dns(&Object(json!({"spec": {"dnsPolicy": policy}})), false, host, &Default::default())
         };
         let stub = "nameserver 127.0.0.53\noptions edns0\nsearch .\n";
-        assert_eq!(made("Default", stub).servers, made("ClusterFirst", stub).servers);
-        assert_eq!((made("Default", stub).search.len(), made("ClusterFirst", stub).search.len()), (0, 3));
+        assert_eq!(resolve("Default", stub).servers, resolve("ClusterFirst", stub).servers);
+        assert_eq!(
+            (resolve("Default", stub).search.len(), resolve("ClusterFirst", stub).search.len()),
+            (0, 3)
+        );
 
-        let mixed = made("Default", "nameserver ::1\nnameserver 9.9.9.9\ndomain lan.");
+        let mixed = resolve("Default", "nameserver ::1\nnameserver 9.9.9.9\ndomain lan.");
         assert_eq!((mixed.servers, mixed.search), (vec![IpAddr::from([9; 4])], vec!["lan".to_string()]));
 
-        let long = made("ClusterFirst", &format!("search {} lan", "a".repeat(220)));
+        let long = resolve("ClusterFirst", &format!("search {} lan", "a".repeat(220)));
         assert_eq!(long.search[3..], ["lan"]);
     }
 }

@@ -18,16 +18,16 @@ pub fn has_not_run(pod: &Object, state: &ContainerState) -> bool {
 }
 
 /// Replaces these conditions in the list.
-pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
+pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_>) {
     if !containers::is(pod, CONTAINER) {
         return;
     }
 
     list.retain(|found| ![CREATED, PROCESS, PAUSED, HEALTHY].contains(&PodCondition::new(found).type_()));
     let name = first_container(pod).name();
-    let state = seen.containers.iter().find(|state| state.name.as_str() == name);
+    let state = observed.containers.iter().find(|state| state.name.as_str() == name);
     let mut add = |name, holds, message: String| {
-        let mut added = condition(Pod::of(pod).status(), name, holds, "", seen.now);
+        let mut added = condition(Pod::of(pod).status(), name, holds, "", observed.now);
         PodCondition::edit_json(&mut added).message().set_or_omit(&message);
         list.push(added);
     };
@@ -38,7 +38,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
 
     if let Some(ContainerStatus::Running(started)) = state.map(|state| &state.status) {
         add(PROCESS, true, started.pid.to_string());
-        if seen.is_paused {
+        if observed.is_paused {
             add(PAUSED, true, String::new());
         }
     }
@@ -51,7 +51,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
         Some(Health { status: health::UNHEALTHY.into(), ..last })
     };
 
-    if let Some(found) = seen.health.cloned().or_else(unchecked) {
+    if let Some(found) = observed.health.cloned().or_else(unchecked) {
         add(HEALTHY, found.status == health::HEALTHY, json!(found).to_string());
     }
 }

@@ -23,9 +23,10 @@ use nix::unistd::{UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
 use rustix::fs::{Advice, FallocateFlags};
 use xattr::FileExt;
 
-use super::{CHUNK, Channel, CopyError, Message, Meta, Summary, WINDOW};
-use super::{check_depth, hashes, joined, kind, links, lost, names, open, path_in, status, survey};
-use super::{unexpected, xattr_names};
+use super::{
+    CHUNK, Channel, CopyError, Message, Meta, Summary, WINDOW, check_depth, hashes, joined, kind, links,
+    lost, names, open, path_in, status, survey, unexpected, xattr_names,
+};
 
 /// The bytes after which the free space is checked and writeback is started.
 const BATCH: u64 = 4 << 20;
@@ -74,9 +75,9 @@ impl Receiver {
     /// The summaries of the source and of the copy, which are computed at the same time.
     pub fn survey(&mut self) -> Result<(Summary, Summary), CopyError> {
         self.channel.send_now(&Message::Survey)?;
-        let own = survey(&self.root)?;
+        let copy = survey(&self.root)?;
         let Message::Summary(source) = self.channel.receive()? else { return Err(unexpected()) };
-        Ok((source, own))
+        Ok((source, copy))
     }
 
     /// Fails unless this many more bytes fit on the disk.
@@ -171,8 +172,9 @@ impl Receiver {
             }
             Message::File { name, size, is_delta } => {
                 // The file's other names may no longer share its content at the source.
-                let is_alone = |old: FileStat| kind(old.st_mode) == SFlag::S_IFREG && links(&old) == 1;
-                let is_new = !is_delta || !old(&name)?.is_some_and(is_alone);
+                let is_unshared_file =
+                    |old: FileStat| kind(old.st_mode) == SFlag::S_IFREG && links(&old) == 1;
+                let is_new = !is_delta || !old(&name)?.is_some_and(is_unshared_file);
                 let file = if is_new {
                     clear(&name)?;
                     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -249,8 +251,9 @@ impl Receiver {
                 }
                 Message::Compare { offset, length } if length <= WINDOW => {
                     let end = end_of(offset, length).ok_or_else(unexpected)?;
-                    let own = if is_new { Vec::new() } else { hashes(file, offset, end, &mut self.buffer)? };
-                    self.channel.send_now(&Message::Hashes(own))?;
+                    let local_hashes =
+                        if is_new { Vec::new() } else { hashes(file, offset, end, &mut self.buffer)? };
+                    self.channel.send_now(&Message::Hashes(local_hashes))?;
                 }
                 Message::Close(meta) => {
                     if is_new && written < size {
@@ -268,8 +271,13 @@ impl Meta {
     /// The owner comes first, because changing it clears setuid bits and capabilities.
     fn apply(&self, file: &File) -> io::Result<()> {
         fchown(file, Some(self.owner.0.into()), Some(self.owner.1.into()))?;
-        self.stale(xattr_names(file.list_xattr())?).try_for_each(|name| file.remove_xattr(name))?;
-        self.xattrs.iter().try_for_each(|(name, value)| file.set_xattr(OsStr::from_bytes(name), value))?;
+        for name in self.stale(xattr_names(file.list_xattr())?) {
+            file.remove_xattr(name)?;
+        }
+        for (name, value) in &self.xattrs {
+            file.set_xattr(OsStr::from_bytes(name), value)?;
+        }
+
         fchmod(file, Mode::from_bits_truncate(self.mode))?;
         let [accessed, modified] = self.times();
         Ok(futimens(file, &accessed, &modified)?)
@@ -280,8 +288,13 @@ impl Meta {
         let (user, group) = self.owner;
         let path = path_in(parent, name);
         fchownat(parent, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        self.stale(xattr_names(xattr::list(&path))?).try_for_each(|name| xattr::remove(&path, name))?;
-        self.xattrs.iter().try_for_each(|(name, value)| xattr::set(&path, OsStr::from_bytes(name), value))?;
+
+        for name in self.stale(xattr_names(xattr::list(&path))?) {
+            xattr::remove(&path, name)?;
+        }
+        for (name, value) in &self.xattrs {
+            xattr::set(&path, OsStr::from_bytes(name), value)?;
+        }
 
         if kind(self.mode) != SFlag::S_IFLNK {
             fchmodat(parent, name, Mode::from_bits_truncate(self.mode), FchmodatFlags::FollowSymlink)?;
@@ -293,7 +306,7 @@ impl Meta {
 
     /// The attributes that the source does not have, such as an inherited ACL.
     fn stale(&self, present: Vec<OsString>) -> impl Iterator<Item = OsString> {
-        present.into_iter().filter(|name| !self.xattrs.iter().any(|(own, _)| own == name.as_bytes()))
+        present.into_iter().filter(|name| !self.xattrs.iter().any(|(wanted, _)| wanted == name.as_bytes()))
     }
 
     fn times(&self) -> [TimeSpec; 2] {

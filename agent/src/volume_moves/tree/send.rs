@@ -23,9 +23,10 @@ use twox_hash::XxHash3_128;
 use xattr::FileExt;
 
 use super::journal::Journal;
-use super::{BLOCK, CHUNK, Channel, CopyError, Message, Meta, WINDOW};
-use super::{check_depth, hashes, if_present, joined, kind, links, lost, names, next_data, open, path_in};
-use super::{read_at, status, survey, unexpected, xattr_names};
+use super::{
+    BLOCK, CHUNK, Channel, CopyError, Message, Meta, WINDOW, check_depth, hashes, if_present, joined, kind,
+    links, lost, names, next_data, open, path_in, read_at, status, survey, unexpected, xattr_names,
+};
 use crate::clock;
 use crate::mesh::wire;
 
@@ -46,11 +47,16 @@ struct Sender {
 
 /// Answers the receiver until the stream ends. The journal is kept in `scratch`.
 pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settle: Duration) {
-    let (journal, linked) = Default::default();
-    let mut sender = Sender { channel, journal, settled_before: 0, linked, buffer: vec![0; CHUNK] };
+    let mut sender = Sender {
+        channel,
+        journal: Journal::default(),
+        settled_before: 0,
+        linked: HashMap::new(),
+        buffer: vec![0; CHUNK],
+    };
     let served = root.map_err(CopyError::Failed).and_then(|root| sender.answer(&root, scratch, settle));
-    if let Err(CopyError::Failed(why)) = served.map_err(|error| error.at(b"")) {
-        let _ = sender.channel.send_now(&Message::Failed(why));
+    if let Err(CopyError::Failed(reason)) = served.map_err(|error| error.at(b"")) {
+        let _ = sender.channel.send_now(&Message::Failed(reason));
     }
 }
 
@@ -135,9 +141,11 @@ impl Sender {
         }
 
         let inode = (stat.st_dev, stat.st_ino);
-        if let Some((first, left)) = self.linked.remove(&inode) {
+        if let Some((first, remaining)) = self.linked.remove(&inode) {
             self.channel.send(&Message::Link { name: name.into(), first: first.clone() })?;
-            self.linked.extend((left > 1).then_some((inode, (first, left - 1))));
+            if remaining > 1 {
+                self.linked.insert(inode, (first, remaining - 1));
+            }
             return Ok(());
         }
 
@@ -176,10 +184,13 @@ impl Sender {
         let is_delta = size >= MIN_DELTA;
         self.channel.send(&Message::File { name: name.into(), size, is_delta })?;
 
-        match is_delta {
-            true => self.delta(&file, size)?,
-            false if stat.st_blocks * 512 >= stat.st_size => self.data(&file, 0, size)?,
-            false => self.range(&file, 0, size, false)?,
+        let is_sparse = stat.st_blocks * 512 < stat.st_size;
+        if is_delta {
+            self.delta(&file, size)?;
+        } else if is_sparse {
+            self.range(&file, 0, size, false)?;
+        } else {
+            self.data(&file, 0, size)?;
         }
 
         self.channel.send(&Message::Close(meta_of(&file, stat)?))
@@ -201,15 +212,15 @@ impl Sender {
             }
 
             self.channel.send_now(&Message::Compare { offset: start, length: end - start })?;
-            let own = hashes(file, start, end, &mut self.buffer)?;
-            let Message::Hashes(other) = self.channel.receive()? else { return Err(unexpected()) };
+            let local_hashes = hashes(file, start, end, &mut self.buffer)?;
+            let Message::Hashes(remote_hashes) = self.channel.receive()? else { return Err(unexpected()) };
 
-            if other.is_empty() {
+            if remote_hashes.is_empty() {
                 return self.range(file, start, size, false);
             }
 
             for (index, block) in (start..end).step_by(BLOCK as usize).enumerate() {
-                if own.get(index) != other.get(index) {
+                if local_hashes.get(index) != remote_hashes.get(index) {
                     self.range(file, block, (block + BLOCK).min(end), true)?;
                 }
             }

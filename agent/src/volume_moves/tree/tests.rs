@@ -1,4 +1,4 @@
-//! Copies random trees between two threads, and compares them with code of its own.
+//! Copies random trees between two threads, and compares them with independent code.
 
 use std::collections::BTreeMap;
 use std::fs::{self, FileTimes, OpenOptions, Permissions};
@@ -35,7 +35,7 @@ fn thread(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
 impl Pair {
     fn new() -> Pair {
         let base = tempfile::tempdir().unwrap();
-        for name in ["from", "to", "outside"].iter() {
+        for name in ["from", "to", "outside"] {
             fs::create_dir(base.path().join(name)).unwrap();
         }
 
@@ -107,6 +107,45 @@ fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     file.set_times(FileTimes::new().set_modified(modified))
 }
 
+#[derive(Clone, Copy)]
+enum Mutation {
+    CreateDirectory,
+    CreateFile,
+    OverwriteByte,
+    OverwriteRange,
+    Resize,
+    PunchHole,
+    Symlink,
+    HardLink,
+    Remove,
+    Exchange,
+    Chmod,
+    Chown,
+    ToggleXattr,
+    CreateSpecial,
+}
+
+/// Creations are listed several times, so that the trees grow.
+const MUTATIONS: [Mutation; 17] = [
+    Mutation::CreateDirectory,
+    Mutation::CreateDirectory,
+    Mutation::CreateFile,
+    Mutation::CreateFile,
+    Mutation::CreateFile,
+    Mutation::OverwriteByte,
+    Mutation::OverwriteRange,
+    Mutation::Resize,
+    Mutation::PunchHole,
+    Mutation::Symlink,
+    Mutation::HardLink,
+    Mutation::Remove,
+    Mutation::Exchange,
+    Mutation::Chmod,
+    Mutation::Chown,
+    Mutation::ToggleXattr,
+    Mutation::CreateSpecial,
+];
+
 /// One random change. Many are impossible, and fail.
 fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
     let all = paths(root);
@@ -128,27 +167,29 @@ fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
     let offset = random.random_range(0..3u64 << 20);
     let byte = random.random::<u8>();
     let resize = || OpenOptions::new().write(true).open(&file);
-    match random.random_range(0..17) {
-        0 | 1 => fs::create_dir(new),
-        2..=4 => File::create_new(new)?.write_all(&[byte; 100]),
-        5 => overwrite(&file, 0, &[byte]),
-        6 => overwrite(&file, offset, &vec![byte; 100_000]),
-        7 => resize()?.set_len(offset),
-        8 => {
+    match MUTATIONS[random.random_range(0..MUTATIONS.len())] {
+        Mutation::CreateDirectory => fs::create_dir(new),
+        Mutation::CreateFile => File::create_new(new)?.write_all(&[byte; 100]),
+        Mutation::OverwriteByte => overwrite(&file, 0, &[byte]),
+        Mutation::OverwriteRange => overwrite(&file, offset, &vec![byte; 100_000]),
+        Mutation::Resize => resize()?.set_len(offset),
+        Mutation::PunchHole => {
             let flags = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
             Ok(rustix::fs::fallocate(resize()?, flags, offset / 2, 1 << 20)?)
         }
-        9 => symlink(root.join("../outside"), new),
-        10 => fs::hard_link(any, new),
-        11 if any != root => fs::remove_file(&any).or_else(|_| fs::remove_dir_all(&any)),
-        12 => {
-            let here = rustix::fs::CWD;
-            Ok(rustix::fs::renameat_with(here, any, here, other, rustix::fs::RenameFlags::EXCHANGE)?)
+        Mutation::Symlink => symlink(root.join("../outside"), new),
+        Mutation::HardLink => fs::hard_link(any, new),
+        Mutation::Remove if any != root => fs::remove_file(&any).or_else(|_| fs::remove_dir_all(&any)),
+        Mutation::Exchange => {
+            let cwd = rustix::fs::CWD;
+            Ok(rustix::fs::renameat_with(cwd, any, cwd, other, rustix::fs::RenameFlags::EXCHANGE)?)
         }
-        13 => fs::set_permissions(real, Permissions::from_mode(offset as u32 & 0o7777 | 0o700)),
-        14 => lchown(any, Some(byte.into()), Some(7)),
-        15 => xattr::remove(&any, "user.k").or_else(|_| xattr::set(&any, "user.k", &[byte])),
-        _ => Ok(make_special(&new, byte)?),
+        Mutation::Chmod => fs::set_permissions(real, Permissions::from_mode(offset as u32 & 0o7777 | 0o700)),
+        Mutation::Chown => lchown(any, Some(byte.into()), Some(7)),
+        Mutation::ToggleXattr => {
+            xattr::remove(&any, "user.k").or_else(|_| xattr::set(&any, "user.k", &[byte]))
+        }
+        Mutation::Remove | Mutation::CreateSpecial => Ok(make_special(&new, byte)?),
     }
 }
 
@@ -193,7 +234,7 @@ fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
     let writer = thread(move || {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..1500 {
-            drop(mutate(&root, &mut random));
+            let _ = mutate(&root, &mut random);
         }
         done.store(true, Relaxed);
     });
@@ -276,7 +317,7 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
         let [near, mut far] = channels();
         let before = describe(&pair.path("outside"));
 
-        for message in messages.iter() {
+        for message in &messages {
             far.send_now(message).unwrap();
         }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// Whether any account can enter a directory. Access that an administrator has given to a group does not count.
 pub fn is_exposed(directory: &Path) -> bool {
     let Ok(directory) = fs::canonicalize(directory) else { return false };
-    let is_barrier = |path: &Path| fs::metadata(path).is_ok_and(|found| found.mode() & 0o001 == 0);
+    let is_barrier = |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
 
     !directory.ancestors().any(is_barrier)
 }
@@ -27,11 +27,11 @@ fn is_volume_exposed(volume: &Path) -> bool {
 
 /// Whether a directory with one of skein's names is skein's, and not an administrator's mount point or link.
 fn is_own(directory: &Path) -> bool {
-    let Ok(found) = fs::symlink_metadata(directory) else { return false };
+    let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
     let is_mount_point = runtime::mount_points_below(directory)
         .is_ok_and(|points| fs::canonicalize(directory).is_ok_and(|path| points.contains(&path)));
 
-    found.is_dir() && found.uid() == geteuid().as_raw() && !is_mount_point
+    metadata.is_dir() && metadata.uid() == geteuid().as_raw() && !is_mount_point
 }
 
 /// Closes one of skein's directories to other accounts.

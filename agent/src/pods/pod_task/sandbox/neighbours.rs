@@ -33,9 +33,9 @@ impl PodTask {
         let enforced = pod_security::policy(&view, pod.namespace()).enforce;
 
         for other in &all {
-            if let Some(found) = enforced.violation(PodTemplateSpec::of(other)) {
+            if let Some(violation) = enforced.violation(PodTemplateSpec::of(other)) {
                 return Err(format!(
-                    "cannot share namespaces with container {}, which violates {found}",
+                    "cannot share namespaces with container {}, which violates {violation}",
                     names::shown(&other.0)
                 ));
             }
@@ -45,13 +45,13 @@ impl PodTask {
             let mut owner = other.uid.to_string();
             for _ in &all {
                 let Some(object) = all.iter().find(|object| object.uid() == owner) else { break };
-                let of_owner = Sandbox::of(object)?;
-                let named = self.named_spec(object, &of_owner)?;
+                let owner_sandbox = Sandbox::of(object)?;
+                let named = self.named_spec(object, &owner_sandbox)?;
                 spec.hostname = named.hostname;
                 spec.hosts = named.hosts;
                 spec.dns = named.dns;
 
-                let Some(next) = of_owner.network_of else { break };
+                let Some(next) = owner_sandbox.network_of else { break };
                 owner = next;
             }
 
@@ -75,9 +75,9 @@ impl PodTask {
             return Err(format!("sharing a namespace of the node violates PodSecurity \"{enforced}\""));
         }
 
-        let is_of_node =
+        let affects_node =
             |name: &&String| if name.starts_with("net.") { spec.host_network } else { spec.host_ipc };
-        match spec.sysctls.keys().find(is_of_node) {
+        match spec.sysctls.keys().find(affects_node) {
             Some(name) => Err(format!("the sysctl {name} would affect the whole node: set it on the node")),
             None => Ok(()),
         }
@@ -107,7 +107,10 @@ impl PodTask {
         let state = self.host.runtime.pod(&PodUid::new(uid).map_err(|error| error.to_string())?).await;
         let state = state.filter(|state| {
             !plan::is_terminal(other)
-                && state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+                && state
+                    .containers
+                    .iter()
+                    .any(|container| matches!(container.status, ContainerStatus::Running(_)))
         });
 
         state

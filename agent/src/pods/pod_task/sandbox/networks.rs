@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 
 use crate::clock;
 use crate::network::fixed;
-use crate::network::networks;
-use crate::network::networks::Networks;
+use crate::network::networks::{self, Networks};
 use crate::pods::addresses::Request;
 use crate::pods::plan;
 use crate::pods::pod_task::PodTask;
@@ -27,23 +26,23 @@ impl PodTask {
     pub(super) async fn lease(&self, pod: &Object, sandbox: &Sandbox) -> Report {
         let view = self.cluster.store.view();
         let mut requests = Vec::new();
-        let mut known = Vec::new();
+        let mut gateways = Vec::new();
         let mut failure = None;
         for endpoint in self.endpoints(pod, sandbox, &view) {
             match self.request(pod, &endpoint).await {
                 Ok((network, request)) => {
                     let gateway = network.gateway.unwrap_or(network::overlay(request.block.range));
-                    known.push((network, gateway));
+                    gateways.push((network, gateway));
                     requests.push(request);
                 }
-                Err(why) => failure = failure.or(Some(why)),
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
 
         let assigned = self.host.addresses.assign(pod.uid(), &requests);
         let interfaces = self.host.addresses.leases(pod.uid()).into_iter().filter_map(|lease| {
             let (network, gateway) =
-                known.iter().find(|(network, _)| network.cidr.contains(lease.address))?;
+                gateways.iter().find(|(network, _)| network.cidr.contains(lease.address))?;
             let address = lease.address;
             let prefix_length = network.cidr.length();
             Some(Interface { network: network.name.clone(), address, prefix_length, gateway: *gateway })
@@ -57,16 +56,16 @@ impl PodTask {
 
     /// A pod that lists no networks stays in that of its address, even if its namespace has moved to another.
     fn endpoints(&self, pod: &Object, sandbox: &Sandbox, view: &View) -> Vec<Endpoint> {
-        let mut all = sandbox.endpoints(pod, &networks::of_namespace(view, pod.namespace()));
+        let mut endpoints = sandbox.endpoints(pod, &networks::of_namespace(view, pod.namespace()));
         if let (None, [only], Some(address)) =
-            (&sandbox.networks, &mut all[..], self.host.addresses.get(pod.uid()))
+            (&sandbox.networks, &mut endpoints[..], self.host.addresses.get(pod.uid()))
             && !networks::named(view, &only.network).is_ok_and(|network| network.cidr.contains(address))
             && let Some(actual) = Networks::in_view(view).of_address(address)
         {
             only.network.clone_from(&actual.name);
         }
 
-        all
+        endpoints
     }
 
     async fn request(&self, pod: &Object, endpoint: &Endpoint) -> Result<(Network, Request), String> {
@@ -85,7 +84,7 @@ impl PodTask {
         Ok((network, Request { cidr, is_internal, block, fixed: endpoint.address, previous, mac }))
     }
 
-    /// Records what the pod's status is to say. Returns whether that has changed.
+    /// Records the networks for the pod's status. Returns whether they have changed.
     pub(super) fn record(&self, pod: &Object, report: Report) -> bool {
         is_reported(pod, &report) && self.host.addresses.set_report(pod.uid(), report)
     }
@@ -108,11 +107,11 @@ impl PodTask {
 
         let addresses = &self.host.addresses;
         let before = addresses.leases(pod.uid());
-        let known = addresses.report(pod.uid());
+        let previous = addresses.report(pod.uid());
 
         let mut report = self.lease(pod, &sandbox).await;
         let leases = addresses.leases(pod.uid());
-        if leases != before || known.as_ref().is_some_and(|known| known.failure.is_some()) {
+        if leases != before || previous.as_ref().is_some_and(|previous| previous.failure.is_some()) {
             let netns = self.cluster.config.run.join("netns").join(pod.uid());
             let attached = self
                 .host
@@ -133,9 +132,9 @@ impl PodTask {
             self.wake.notify_one();
         }
 
-        let runs =
+        let is_running =
             state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)));
-        if known.is_some() && !runs {
+        if previous.is_some() && !is_running {
             self.await_names(pod).await;
         }
     }
@@ -152,23 +151,29 @@ impl PodTask {
     /// Adds the pod's networks to its status.
     pub(in crate::pods::pod_task) fn with_networks(&self, pod: &Object, mut status: Value) -> Value {
         let Some(report) = self.host.addresses.report(pod.uid()) else { return status };
-        let holds = if report.failure.is_none() { ConditionStatus::True } else { ConditionStatus::False };
+        let state = if report.failure.is_none() { ConditionStatus::True } else { ConditionStatus::False };
 
         let mut old = Pod::of(pod).status().conditions();
-        let before = old.find(|one| one.type_() == NETWORKS_ATTACHED && one.status() == holds);
-        let since = before
-            .map_or_else(|| json!(duration::rfc3339(clock::wall())), |one| one.last_transition_time().into());
-        let mut own =
-            json!({"type": NETWORKS_ATTACHED, "status": holds.as_str(), "lastTransitionTime": since});
-        PodCondition::edit_json(&mut own).message().set_or_omit(report.message().as_str());
+        let before =
+            old.find(|condition| condition.type_() == NETWORKS_ATTACHED && condition.status() == state);
+        let since = before.map_or_else(
+            || json!(duration::rfc3339(clock::wall())),
+            |condition| condition.last_transition_time().into(),
+        );
+        let mut attached =
+            json!({"type": NETWORKS_ATTACHED, "status": state.as_str(), "lastTransitionTime": since});
+        PodCondition::edit_json(&mut attached).message().set_or_omit(report.message().as_str());
 
-        let mut all: Vec<Value> = PodStatus::new(&status).conditions().map(Value::from).collect();
-        match all.iter_mut().find(|one| PodCondition::new(one).type_() == NETWORKS_ATTACHED) {
-            Some(place) => *place = own,
-            None => all.push(own),
+        let mut conditions: Vec<Value> = PodStatus::new(&status).conditions().map(Value::from).collect();
+        match conditions
+            .iter_mut()
+            .find(|condition| PodCondition::new(condition).type_() == NETWORKS_ATTACHED)
+        {
+            Some(existing) => *existing = attached,
+            None => conditions.push(attached),
         }
 
-        PodStatus::edit_json(&mut status).conditions().set_json(all);
+        PodStatus::edit_json(&mut status).conditions().set_json(conditions);
         status
     }
 

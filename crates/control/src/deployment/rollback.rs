@@ -58,13 +58,15 @@ pub fn track(rollout: &mut Rollout<'_>) {
     for (index, set) in rollout.sets.iter_mut().enumerate() {
         match (Some(index) == target, is_target(set)) {
             (true, false) => set.object.set_annotation(TARGET, "true"),
-            (false, true) => drop(set.object.edit_meta().annotations().key(TARGET).remove()),
+            (false, true) => {
+                set.object.edit_meta().annotations().key(TARGET).remove();
+            }
             _ => {}
         }
     }
 
     // A rollback is reported until the next rollout. A pending one is decided again after any change.
-    let is_outdated = match state(rollout) {
+    let is_outdated = match rollback_status(rollout) {
         Some(Unknown) => {
             target.is_none() || Deployment::of(stored).status().observed_generation() != stored.generation()
         }
@@ -82,12 +84,12 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
     let is_complete = progressing == Some(status::COMPLETE)
         || (progressing == Some(status::PAUSED)
             && previous.pod_counts.available >= rollout.replicas().max(1));
-    let is_shaky = |(_, pod, info): PodRef<'_>| {
+    let is_unstable = |(_, pod, info): PodRef<'_>| {
         info.is_active()
             && (!info.is_ready() || container_statuses(&pod.object).any(|status| status.restart_count() > 0))
     };
 
-    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_shaky))
+    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_unstable))
 }
 
 /// When the observation of a completed rollout ends.
@@ -103,13 +105,13 @@ fn observed_until(rollout: &Rollout<'_>) -> Option<Timestamp> {
     Some(if wrong_clock::is_in_future(until, now) { now } else { until })
 }
 
-fn state<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
+fn rollback_status<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
     conditions::get(&rollout.object, ROLLED_BACK).map(|condition| condition.status())
 }
 
 /// Whether a failure has been reported, and the rollback is still to come.
 pub fn is_pending(rollout: &Rollout<'_>) -> bool {
-    state(rollout) == Some(Unknown)
+    rollback_status(rollout) == Some(Unknown)
 }
 
 /// Reports a failed rollout, and later rolls it back. Runs after the status has been computed.
@@ -128,7 +130,8 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
         report_failure(rollout, current, target);
     }
 
-    let Some(pending) = conditions::get(&rollout.object, ROLLED_BACK).filter(|one| one.status() == Unknown)
+    let Some(pending) =
+        conditions::get(&rollout.object, ROLLED_BACK).filter(|condition| condition.status() == Unknown)
     else {
         return;
     };
@@ -155,13 +158,14 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
         Some(why) => ("CrashLoopBackOff", why),
         None if progressing == Some(status::TIMED_OUT) => {
             let seconds = rollout.spec().progress_deadline_seconds().unwrap_or(0);
-            let obstacle = obstacle(rollout, &rollout.sets[current]).unwrap_or_default();
+            let obstacle = unready_reason(rollout, &rollout.sets[current]).unwrap_or_default();
             (status::TIMED_OUT, format!("it made no progress for {seconds} s{obstacle}"))
         }
         None => return,
     };
 
-    let [failed, good] = [current, target].map(|index| rollout.sets[index].revision());
+    let failed = rollout.sets[current].revision();
+    let good = rollout.sets[target].revision();
     let message = &format!("Rolling back to revision {good}, because revision {failed} failed: {why}");
 
     // Clients recognize a failed rollout only by this reason.
@@ -189,7 +193,7 @@ fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
 }
 
 /// Why a pod of the set is not ready, in parentheses. The pod is deleted by the rollback, and its status with it.
-fn obstacle(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
+fn unready_reason(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
     let mut pods = rollout.cx.cache.pods_of(set.object.uid());
     let (_, pod, info) = pods.find(|(_, _, pod)| pod.is_active() && !pod.is_ready())?;
     let waiting = container_statuses(&pod.object).map(|status| status.state().waiting().reason());
@@ -212,6 +216,8 @@ fn restore(rollout: &mut Rollout<'_>, target: usize) {
 
     match good.annotation(CHANGE_CAUSE) {
         Some(cause) => metadata.annotations().key(CHANGE_CAUSE).set(cause),
-        None => drop(metadata.annotations().key(CHANGE_CAUSE).remove()),
+        None => {
+            metadata.annotations().key(CHANGE_CAUSE).remove();
+        }
     }
 }

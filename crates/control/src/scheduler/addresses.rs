@@ -11,15 +11,16 @@ use crate::key::ObjectKey;
 use crate::step::Context;
 
 /// The first and last address of a block, and the node's own.
-const RESERVED: usize = 3;
+const RESERVED_ADDRESSES: usize = 3;
 
 pub const NO_FREE_ADDRESS: &str = "node(s) had no free address in the pod's network";
 
 /// The name of the network from which a pod gets its first address.
 fn network_name(cache: &Cache, pod: &Object) -> Option<String> {
     let namespace = cache.get(&ObjectKey::new(Namespace::KIND, "", pod.namespace()));
-    let usual = namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
-    Some(Sandbox::of(pod).ok()?.endpoints(pod, usual).into_iter().next()?.network)
+    let namespace_default =
+        namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
+    Some(Sandbox::of(pod).ok()?.endpoints(pod, namespace_default).into_iter().next()?.network)
 }
 
 /// `None` if the pod needs no address, or if its network is missing, which its node reports.
@@ -43,7 +44,7 @@ impl Pass<'_> {
             return true;
         }
 
-        let capacity = (1_usize << (32 - network.block_size)) - RESERVED;
+        let capacity = (1_usize << (32 - network.block_size)) - RESERVED_ADDRESSES;
         if self.loads[index].pods < capacity as i64 {
             return false;
         }

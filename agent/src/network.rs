@@ -84,7 +84,7 @@ pub struct FabricHandle {
     /// The newest revision that this node's rules are known to reflect.
     applied: watch::Receiver<Revision>,
     /// The same for its DNS records.
-    pub(crate) named: watch::Sender<Revision>,
+    pub(crate) dns_revision: watch::Sender<Revision>,
     /// Makes the driver read the newest view, even if none of its keys has changed.
     refresh: Arc<Notify>,
     store: Store,
@@ -101,8 +101,8 @@ impl FabricHandle {
     }
 
     /// Waits until this node's DNS records reflect the revision, which must be that of a pod.
-    pub async fn named(&self, revision: Revision) {
-        let _ = self.named.subscribe().wait_for(|named| *named >= revision).await;
+    pub async fn wait_for_dns(&self, revision: Revision) {
+        let _ = self.dns_revision.subscribe().wait_for(|applied| *applied >= revision).await;
     }
 
     /// Attaches a pod with one interface; returns when its network works.
@@ -190,13 +190,13 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         Driver { fabric, sources, held, changes, known, pods, conditions, published, applied, failed };
     spawn(driver.run(receiver, refresh.clone()));
 
-    let named = watch::Sender::new(Revision(0));
+    let dns_revision = watch::Sender::new(Revision(0));
     FabricHandle {
         commands,
         conditions: conditions_receiver,
         published: published_receiver,
         applied: applied_receiver,
-        named,
+        dns_revision,
         refresh,
         store,
     }

@@ -55,7 +55,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     let mut server = DnsServer::new(records, forwarders.clone(), local);
     let mut domains = names.forwarders();
     server.forward_domains(domains.clone());
-    fabric.named.send_replace(names.revision);
+    fabric.dns_revision.send_replace(names.revision);
 
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut was_listening = None;
@@ -69,7 +69,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                 if std::mem::replace(&mut domains, names.forwarders()) != domains {
                     server.forward_domains(domains.clone());
                 }
-                fabric.named.send_replace(names.revision);
+                fabric.dns_revision.send_replace(names.revision);
                 if !has_new_networks {
                     continue;
                 }

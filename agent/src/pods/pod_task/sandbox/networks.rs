@@ -144,7 +144,7 @@ impl PodTask {
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let revision = self.cluster.store.view().get(key.as_bytes()).map(|entry| entry.mod_revision());
         if let Some(revision) = revision {
-            let _ = tokio::time::timeout(DNS_WAIT, self.host.fabric.named(revision)).await;
+            let _ = tokio::time::timeout(DNS_WAIT, self.host.fabric.wait_for_dns(revision)).await;
         }
     }
 

@@ -49,11 +49,8 @@ impl User {
 
     /// An authenticated remote user.
     pub fn remote(name: &str, is_admin: bool) -> User {
-        User {
-            name: name.into(),
-            groups: is_admin.then(|| MASTERS.into()).into_iter().collect(),
-            ..User::default()
-        }
+        let groups = if is_admin { vec![MASTERS.into()] } else { Vec::new() };
+        User { name: name.into(), groups, ..User::default() }
     }
 
     pub fn service_account(namespace: &str, name: &str) -> User {
@@ -71,7 +68,7 @@ impl User {
     }
 
     pub fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|own| own == group)
+        self.groups.iter().any(|name| name == group)
     }
 
     pub fn is_admin(&self) -> bool {
@@ -130,7 +127,7 @@ impl Authorizer {
         }
 
         self.catch_up().await;
-        self.allows(user, attributes).then_some(()).ok_or_else(|| attributes.denied(user))
+        if self.allows(user, attributes) { Ok(()) } else { Err(attributes.denied(user)) }
     }
 
     /// Waits briefly for all acknowledged writes. Without a quorum, the local state decides.

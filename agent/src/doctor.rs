@@ -53,12 +53,12 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub fn of(topic: &str, found: Result<String, String>) -> Finding {
+    pub fn of(topic: &str, result: Result<String, String>) -> Finding {
         Finding {
             topic: topic.into(),
-            is_fault: found.is_err(),
+            is_fault: result.is_err(),
             is_note: false,
-            text: found.unwrap_or_else(|why| why),
+            text: result.unwrap_or_else(|why| why),
         }
     }
 
@@ -73,10 +73,10 @@ pub async fn check_unjoined(
     agent: Result<String, String>,
 ) -> Vec<(String, Vec<Finding>)> {
     let vxlan_port = Layout::default().vxlan_port;
-    let mut found = machine::examine(config, &[vxlan_port]).await;
-    found.push(encryption::support().await);
-    found.extend([machine::own_ports(config, vxlan_port), Finding::of("agent", agent)]);
-    vec![("this machine".into(), found)]
+    let mut findings = machine::examine(config, &[vxlan_port]).await;
+    findings.push(encryption::support().await);
+    findings.extend([machine::own_ports(config, vxlan_port), Finding::of("agent", agent)]);
+    vec![("this machine".into(), findings)]
 }
 
 /// The findings of every member. If this node has just joined, only the paths to and from it are checked.
@@ -100,11 +100,11 @@ pub(crate) async fn check_cluster(
             return (member.name, check_node(cluster, fabric, revision, newcomer).await);
         }
 
-        let found = match cluster.mesh
+        let findings = match cluster.mesh
             .request_for(member.node_id(), Request::Examine { revision, newcomer }, RESPONSE_TIMEOUT)
             .await
         {
-            Ok(Response::Findings(found)) => serde_json::from_slice(&found).unwrap_or_default(),
+            Ok(Response::Findings(findings)) => serde_json::from_slice(&findings).unwrap_or_default(),
             _ if has_joined => Vec::new(),
             // If such a node is down, the checks of the paths to it say so.
             _ if member.supported().newest < control::features::KERNEL_PROBES => {
@@ -116,22 +116,22 @@ pub(crate) async fn check_cluster(
             )],
         };
 
-        (member.name, found)
+        (member.name, findings)
     });
 
-    let mut found = join_all(requests).await;
-    if let Some((_, own)) = found.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
+    let mut reports = join_all(requests).await;
+    if let Some((_, local)) = reports.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
         if revision == 0 {
             let why = "this node reaches no majority of the voters, so nothing can be changed through it: start the nodes that do not respond, or see 'skein cluster status'";
             let why = cluster.store.disk_read_error().unwrap_or_else(|| why.into());
-            own.insert(0, Finding::of("quorum", Err(why)));
+            local.insert(0, Finding::of("quorum", Err(why)));
         }
 
-        own.extend(images(cluster));
-        own.extend(tenants::examine(&cluster.store.view()));
+        local.extend(images(cluster));
+        local.extend(tenants::examine(&cluster.store.view()));
     }
 
-    found
+    reports
 }
 
 /// The images of the whole cluster that have too few copies. One copy is enough to use an image, so that is only a note.
@@ -186,7 +186,7 @@ pub(crate) async fn check_node(
         peer.examine_member(overlay::is_ready(cluster, fabric, member))
     }));
 
-    let mut found = match newcomer {
+    let mut findings = match newcomer {
         None => machine::examine(&cluster.config, &ports).await,
         Some(new) if new == me => vec![machine::firewall(&cluster.config, &ports).await],
         Some(_) => Vec::new(),
@@ -194,41 +194,41 @@ pub(crate) async fn check_node(
 
     // With a wrong address, the checks of the paths would blame ports that are open.
     if let Some(fault) = own_address(cluster).await {
-        found.push(fault);
-        return found;
+        findings.push(fault);
+        return findings;
     }
 
-    found.extend(distance(&others).await);
+    findings.extend(distance(&others).await);
     if newcomer.is_some() {
-        found.extend(paths.await.into_iter().flatten());
-        return found;
+        findings.extend(paths.await.into_iter().flatten());
+        return findings;
     }
 
     let (paths, traffic) = tokio::join!(paths, traffic::measure(cluster, fabric, &layout, &others));
     let has_fault =
         |findings: &Vec<Finding>| findings.iter().any(|finding| finding.is_fault && finding.topic != "clock");
     let known = traffic::KnownFaults {
-        firewall: found.iter().any(|finding| finding.is_fault && finding.topic == "firewall"),
+        firewall: findings.iter().any(|finding| finding.is_fault && finding.topic == "firewall"),
         paths: paths.iter().map(has_fault).collect(),
     };
 
-    found.extend(paths.into_iter().flatten());
-    found.extend(encryption::examine(cluster));
-    found.extend(network_faults(fabric));
-    found.extend(blocking(apparmor::examine).await.unwrap_or_default());
-    found.extend(machine::nfs_client(&cluster.store.view()).await);
-    found.extend(privacy::examine(cluster).await);
+    findings.extend(paths.into_iter().flatten());
+    findings.extend(encryption::examine(cluster));
+    findings.extend(network_faults(fabric));
+    findings.extend(blocking(apparmor::examine).await.unwrap_or_default());
+    findings.extend(machine::nfs_client(&cluster.store.view()).await);
+    findings.extend(privacy::examine(cluster).await);
 
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
-        found.extend(ranges::examine(&host, cluster.network()));
+        findings.extend(ranges::examine(&host, cluster.network()));
     }
 
-    found.extend(blocking(move || managers::examine(Path::new("/run"))).await.unwrap_or_default());
+    findings.extend(blocking(move || managers::examine(Path::new("/run"))).await.unwrap_or_default());
     let diagnose = move || traffic::diagnose(traffic, &known, &layout, netfabric::suspected_firewall);
     let failed = |error| vec![Finding::of("traffic", Err(format!("the check failed: {error}")))];
-    found.extend(blocking(diagnose).await.unwrap_or_else(failed));
+    findings.extend(blocking(diagnose).await.unwrap_or_else(failed));
 
-    found
+    findings
 }
 
 /// A note if the longest round trip to the other nodes needs a larger timeout factor, or else if one is set.

@@ -63,8 +63,8 @@ impl Drills {
         let store = &self.cluster.store;
         admission::check_duration(&request)?;
 
-        if let Some(own) = local::running(&self.cluster.config.run) {
-            return Err(DrillError::Running { node: own.record.drill.node }.into());
+        if let Some(local_drill) = local::running(&self.cluster.config.run) {
+            return Err(DrillError::Running { node: local_drill.record.drill.node }.into());
         }
 
         store.linearizable().await.ok_or_else(no_leader)?;
@@ -121,10 +121,10 @@ impl Drills {
 
     pub async fn status(&self) -> DrillStatus {
         let view = self.view().await;
-        let own = local::running(&self.cluster.config.run).map(|own| own.current());
+        let local_drill = local::running(&self.cluster.config.run).map(|local_drill| local_drill.current());
         let others = self.others(&view).filter(Record::is_running).map(|record| record.current());
-        let mut drills: Vec<Drill> = others.chain(own).collect();
-        drills.sort_by(|one, other| one.node.cmp(&other.node));
+        let mut drills: Vec<Drill> = others.chain(local_drill).collect();
+        drills.sort_by(|a, b| a.node.cmp(&b.node));
         DrillStatus { enabled: records::is_enabled(&view), drills }
     }
 
@@ -139,22 +139,28 @@ impl Drills {
         let mut result = StoppedDrills::default();
 
         // First, because an isolated node cannot confirm the end of other drills.
-        if let Some(own) = local::running(&cluster.config.run).filter(|_| is_selected(cluster.name())) {
-            self.end_here(&own.record.drill.id).await?;
-            result.stopped.push(own.current());
+        if let Some(local_drill) = local::running(&cluster.config.run)
+            && is_selected(cluster.name())
+        {
+            self.end_here(&local_drill.record.drill.id).await?;
+            result.stopped.push(local_drill.current());
         }
 
         let view = self.view().await;
         let selected = self.others(&view).filter(|record| is_selected(&record.drill.node));
         let stops = selected.map(async |record| (record.current(), self.stop_remote(&record).await));
         for (drill, is_confirmed) in join_all(stops).await {
-            match is_confirmed {
-                _ if drill.remaining_seconds == 0 => {}
-                true => result.stopped.push(drill),
-                false => result.failures.push(format!(
-                    "{} did not confirm the end of its drill: run 'skein chaos stop' on that node, or wait until the drill ends by itself",
-                    drill.node
-                )),
+            if drill.remaining_seconds == 0 {
+                continue;
+            }
+
+            if is_confirmed {
+                result.stopped.push(drill);
+            } else {
+                result.failures.push(format!(
+            "{} did not confirm the end of its drill: run 'skein chaos stop' on that node, or wait until the drill ends by itself",
+            drill.node
+            ));
             }
         }
 

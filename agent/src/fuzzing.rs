@@ -321,14 +321,14 @@ fn marks() -> Vec<Vec<u8>> {
 fn some_questions() -> Vec<Question> {
     let key = || Key::from("stream/a");
     let range = Ask::Range { start: key(), end: "stream/z".into(), limit: 10, read: Read::Local };
-    let asks = [
+    let operations = [
         Ask::Transact(transaction()),
         Ask::Get { key: key(), read: Read::Linearizable },
         Ask::Get { key: key(), read: Read::AtLeast(Revision(300)) },
         range,
     ];
 
-    asks.into_iter().map(|ask| Question { id: 70_000, ask }).collect()
+    operations.into_iter().map(|ask| Question { id: 70_000, ask }).collect()
 }
 
 fn questions() -> Vec<Vec<u8>> {
@@ -354,7 +354,7 @@ fn replies() -> Vec<Vec<u8>> {
 
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
-    for question in some_questions().iter() {
+    for question in &some_questions() {
         protocol::put_frame(question, &mut bytes);
     }
     vec![bytes]
@@ -375,7 +375,7 @@ fn check_frame(bytes: &[u8]) -> Result<bool, String> {
 
     let questions = take(bytes);
     let mut again = Vec::new();
-    for question in questions.iter() {
+    for question in &questions {
         protocol::put_frame(question, &mut again);
     }
 
@@ -441,12 +441,8 @@ fn check_gossip(input: Input) -> Result<bool, String> {
             Effect::Wake { timer, .. } => Some(timer),
             _ => None,
         });
-        effects = timers
-            .take(64)
-            .collect::<Vec<_>>()
-            .into_iter()
-            .flat_map(|timer| core.handle(Input::Timer(timer)))
-            .collect();
+        let timers: Vec<_> = timers.take(64).collect();
+        effects = timers.into_iter().flat_map(|timer| core.handle(Input::Timer(timer))).collect();
     }
 
     core.handle(Input::Members(vec![1, 2, 3, 4]));

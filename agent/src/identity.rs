@@ -123,13 +123,14 @@ impl Identity {
             let path = directory.join(name);
             fs::read_to_string(&path).map_err(|cause| IdentityError::File { path, cause })
         };
+
         identity.key = read("node.key")?;
         identity.certificate = read("node.crt")?;
         identity.ca_certificate = read("ca.crt")?;
 
-        let seen = fs::read(directory.join(MEMBERS)).ok();
-        if let Some(seen) = seen.and_then(|text| serde_json::from_slice::<Vec<Member>>(&text).ok()) {
-            identity.known = seen;
+        let members = fs::read(directory.join(MEMBERS)).ok();
+        if let Some(members) = members.and_then(|text| serde_json::from_slice::<Vec<Member>>(&text).ok()) {
+            identity.known = members;
         }
 
         Ok(Some(identity))
@@ -201,9 +202,8 @@ pub fn forget(data: &Path) {
     let _ = fs::remove_file(member.join(RECORD));
     let _ = File::open(&member).and_then(|directory| directory.sync_all());
 
-    for name in
-        CREDENTIAL_FILES.into_iter().chain([STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, FOUNDING])
-    {
+    let state_files = [STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, FOUNDING];
+    for name in CREDENTIAL_FILES.into_iter().chain(state_files) {
         let _ = fs::remove_file(member.join(name));
     }
 
@@ -362,6 +362,7 @@ pub fn set_store_aside(data: &Path, now: i64) -> Result<(), IdentityError> {
     if seen.exists() {
         fs::remove_file(&seen).map_err(|cause| IdentityError::File { path: seen, cause })?;
     }
+
     if let Some(kept) = Stores::in_data_dir(data).move_aside(&format!("left-{now}"))? {
         tracing::warn!(kept = %kept.display(), "found a store without a node identity and moved it aside");
     }

@@ -199,7 +199,7 @@ impl Mesh {
     ) -> Result<Mesh, MeshError> {
         let address = listen_address(identity.member.address.port());
         let failed = |cause| MeshError::Listen { address, cause };
-        let (mesh, raft) = port::bind_both(address).map_err(failed)?;
+        let (mesh_socket, raft_socket) = port::bind_both(address).map_err(failed)?;
 
         let (packets, arrived) = mpsc::channel(1024);
         let unknown = Arc::new(UnknownNodes::new(&identity.ca_certificate));
@@ -207,15 +207,13 @@ impl Mesh {
             let server = tls::server(credential, roster.clone(), unknown.clone(), half, identity.epoch)?;
             Lane::start(half, socket, server, packets.clone()).map_err(failed)
         };
-        let mesh = lane(Half::Mesh, mesh)?;
-        let raft_lane = lane(Half::Raft, raft)?;
+        let mesh = lane(Half::Mesh, mesh_socket)?;
+        let raft_lane = lane(Half::Raft, raft_socket)?;
 
         let mut client = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
-            client.insert(
-                class,
-                tls::client(credential, roster.clone(), unknown.clone(), class, identity.epoch)?,
-            );
+            let config = tls::client(credential, roster.clone(), unknown.clone(), class, identity.epoch)?;
+            client.insert(class, config);
         }
 
         let inner = Inner {
@@ -354,14 +352,14 @@ impl Mesh {
         &self,
         to: NodeId,
         request: Request,
-        limit: std::time::Duration,
+        timeout: std::time::Duration,
     ) -> Result<Response, MeshError> {
         let work = async {
             let (_send, mut receive) = self.open(to, Class::Control, &request).await?;
             wire::read_frame::<Response>(&mut receive).await.map_err(|why| self.broken(to, why.to_string()))
         };
-        match tokio::time::timeout(limit, work).await {
-            Ok(answer) => answer,
+        match tokio::time::timeout(timeout, work).await {
+            Ok(response) => response,
             Err(_) => Err(self.broken(to, "request timed out".into())),
         }
     }
@@ -407,13 +405,13 @@ impl Mesh {
 
     /// Closes the connections to members that are no longer listed.
     pub fn disconnect_non_members(&self) {
-        let listed = |id: NodeId| self.0.roster.get(id).is_some();
-        self.0.links.close_non_members(listed);
+        let is_listed = |id: NodeId| self.0.roster.get(id).is_some();
+        self.0.links.close_non_members(is_listed);
 
         if let Some(mut packets) = self.packets() {
-            packets.retain(listed);
+            packets.retain(is_listed);
         }
-        self.0.raft.lock().retain(|(id, _), _| listed(*id));
+        self.0.raft.lock().retain(|(id, _), _| is_listed(*id));
     }
 
     fn broken(&self, to: NodeId, why: String) -> MeshError {
@@ -429,26 +427,30 @@ impl Mesh {
 
         let started = clock::millis();
         let dial_lock = self.0.links.dial_lock(pair);
-        let mut last = dial_lock.lock().await;
+        let mut last_failure = dial_lock.lock().await;
 
         if let Some(connection) = self.0.links.used(pair) {
             return Ok(connection);
         }
 
-        match last.as_ref().filter(|(at, _)| *at > started) {
+        match last_failure.as_ref().filter(|(at, _)| *at > started) {
             Some((_, why)) => Err(self.unreachable(to, why.clone())),
-            None => self.dial(pair, &mut last).await,
+            None => self.dial(pair, &mut last_failure).await,
         }
     }
 
-    async fn dial(&self, pair: links::Pair, last: &mut links::LastFailure) -> Result<Connection, MeshError> {
+    async fn dial(
+        &self,
+        pair: links::Pair,
+        last_failure: &mut links::LastFailure,
+    ) -> Result<Connection, MeshError> {
         match connection::dial(self, pair.0, pair.1).await {
             Ok(connection) => {
-                *last = None;
+                *last_failure = None;
                 Ok(connection)
             }
             Err(why) => {
-                *last = Some((clock::millis(), why.clone()));
+                *last_failure = Some((clock::millis(), why.clone()));
                 Err(self.unreachable(pair.0, why))
             }
         }
@@ -463,7 +465,7 @@ impl Mesh {
         address: SocketAddr,
     ) -> Result<quinn::Connecting, quinn::ConnectError> {
         let lane = self.lane(class.half());
-        let _inside = lane.thread.enter();
+        let _runtime = lane.thread.enter();
         lane.endpoint.connect_with(config, address, crate::identity::pki::SERVER_NAME)
     }
 
@@ -482,10 +484,10 @@ impl Mesh {
     }
 
     fn dial_in_background(&self, to: NodeId, class: Class) {
-        let Some(mut last) = self.0.links.try_lock_dial((to, class)) else { return };
+        let Some(mut last_failure) = self.0.links.try_lock_dial((to, class)) else { return };
         let mesh = self.clone();
         self.spawn_on(class.half(), async move {
-            let _ = mesh.dial((to, class), &mut last).await;
+            let _ = mesh.dial((to, class), &mut last_failure).await;
         });
     }
 }

@@ -54,11 +54,11 @@ impl Report {
     ];
 
     pub fn at(path: &str) -> Option<Report> {
-        Report::PATHS.iter().find(|(_, own)| *own == path).map(|(report, _)| *report)
+        Report::PATHS.iter().find(|(_, known)| *known == path).map(|(report, _)| *report)
     }
 
     fn path(self) -> &'static str {
-        Report::PATHS.iter().find(|(own, _)| *own == self).map_or("", |(_, path)| path)
+        Report::PATHS.iter().find(|(report, _)| *report == self).map_or("", |(_, path)| path)
     }
 
     pub fn media_type(self) -> &'static str {
@@ -122,12 +122,8 @@ impl Monitor {
             return Err(unavailable("it is unreachable"));
         }
 
-        match tokio::time::timeout(
-            TIMEOUT,
-            self.cluster.mesh.request(id, Request::Report(report.path().into())),
-        )
-        .await
-        {
+        let request = self.cluster.mesh.request(id, Request::Report(report.path().into()));
+        match tokio::time::timeout(TIMEOUT, request).await {
             Ok(Ok(Response::Usage(bytes))) => Ok(bytes),
             Ok(Ok(Response::Refused(why))) => Err(unavailable(&why)),
             Ok(Err(error)) => Err(unavailable(&error.to_string())),

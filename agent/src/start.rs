@@ -164,7 +164,10 @@ impl State {
 
 /// Runs the agent until the process is ended.
 pub async fn run(config: Config) -> Result<(), RunError> {
-    config.advertise_address.map(crate::config::check_advertised).transpose()?;
+    if let Some(address) = config.advertise_address {
+        crate::config::check_advertised(address)?;
+    }
+
     crate::timing::set_factor(timeout_factor::saved(&config.data));
     restart::reap_earlier_children();
     identity::make_private_directory(&config.data)?;
@@ -187,9 +190,9 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     }
 
     rebuild::finish(&config.data)?;
-    let half_created = |identity: &Identity| identity::is_half_created(&config.data, identity);
+    let is_half_created = |identity: &Identity| identity::is_half_created(&config.data, identity);
     let identity = match Identity::load(&config.data)? {
-        Some(identity) if half_created(&identity) => {
+        Some(identity) if is_half_created(&identity) => {
             warn!(
                 "the agent was stopped while creating a cluster, and the incomplete cluster was discarded: run 'skein init' or 'skein snapshot restore' again"
             );
@@ -236,11 +239,11 @@ async fn start_existing(
         Ok(server) => return Ok(server),
         Err(error) => error,
     };
-    let distrusted = match &error {
+    let untrusted_reason = match &error {
         RunError::Store(error) => rebuild::untrusted_reason(error),
         _ => None,
     };
-    let Some(why) = distrusted else { return Err(error) };
+    let Some(why) = untrusted_reason else { return Err(error) };
 
     match rebuild::rebuild(config, &identity, &why).await {
         Ok(identity) => start(config, identity, OpenMode::Joining).await,
@@ -253,9 +256,9 @@ async fn start_existing(
 
 /// How to open a member's store. After the first start, its files must exist.
 fn open_mode(config: &Config, identity: &Identity) -> OpenMode {
-    let alone =
+    let is_alone =
         identity.epoch == 0 && identity.known.len() == 1 && identity.known.first() == Some(&identity.member);
-    match (config.data.join("member").join(identity::STORE_SEEN).exists(), alone) {
+    match (config.data.join("member").join(identity::STORE_SEEN).exists(), is_alone) {
         (true, _) => OpenMode::Existing,
         (false, true) => OpenMode::First,
         (false, false) => OpenMode::Joining,
@@ -292,13 +295,13 @@ fn docker_handler(state: State) -> Handler {
         };
 
         let is_copy = request.method() == Method::PUT && request.uri().path().ends_with("/archive");
-        let answer = docker_api::handle(server, sessions.clone(), user, request);
+        let response = docker_api::handle(server, sessions.clone(), user, request);
         if !is_copy {
-            return Box::pin(answer);
+            return Box::pin(response);
         }
 
         // A response is dropped, possibly before its first poll, if the client leaves after its last byte. A task is not.
-        let copy = clock::spawn(answer);
+        let copy = clock::spawn(response);
         Box::pin(async {
             copy.await.unwrap_or_else(|error| http::status(&ApiError::Internal(error.to_string())))
         })
@@ -319,8 +322,8 @@ async fn answer_unjoined(
     let route = request.uri().path().strip_prefix(skein_v1::PATH_PREFIX).map(String::from);
     let endpoint = route.as_deref().and_then(|route| Endpoint::parse(request.method(), route));
     if endpoint == Some(Endpoint::SearchBackups) {
-        let found = server::skein_api::backups::search(&config, request).await;
-        return found.unwrap_or_else(|error| http::status(&error));
+        let result = server::skein_api::backups::search(&config, request).await;
+        return result.unwrap_or_else(|error| http::status(&error));
     }
 
     match request_setup(&config, requests, endpoint, request).await {
@@ -344,7 +347,7 @@ async fn request_setup(
     }
 
     let body = http::body(request).await?;
-    let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
+    let bad_request = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
     let command = match endpoint {
         Some(Endpoint::Doctor) => {
             let status = Ok("waiting for 'skein init' or 'skein join'".into());
@@ -354,22 +357,22 @@ async fn request_setup(
         Some(Endpoint::Init) => {
             let fields: serde_json::Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
             let skein_v1::InitRequest { name, pod_cidr, service_cidr, vxlan_port, advertise_address, timeout_factor, encrypt } =
-                serde_json::from_value(fields.into()).map_err(|error| bad(&error))?;
+                serde_json::from_value(fields.into()).map_err(|error| bad_request(&error))?;
             let network =
                 ClusterNetwork::from_flags(pod_cidr.as_deref(), service_cidr.as_deref(), vxlan_port, config.mesh_port);
-            let factor = timeout_factor::check(timeout_factor.unwrap_or(1)).map_err(|error| bad(&error))?;
+            let factor = timeout_factor::check(timeout_factor.unwrap_or(1)).map_err(|error| bad_request(&error))?;
 
-            SetupCommand::Init { name, advertise: advertise_address, factor, encrypt, network: network.map_err(|error| bad(&error))? }
+            SetupCommand::Init { name, advertise: advertise_address, factor, encrypt, network: network.map_err(|error| bad_request(&error))? }
         }
         Some(Endpoint::Join) => {
             let skein_v1::JoinRequest { address: text, token, name, advertise_address } =
                 serde_json::from_slice(&body).unwrap_or_default();
-            let token = Token::parse(&token).map_err(|error| bad(&error))?;
-            let address = parse_address(&text).ok_or_else(|| bad(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
+            let token = Token::parse(&token).map_err(|error| bad_request(&error))?;
+            let address = parse_address(&text).ok_or_else(|| bad_request(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
             SetupCommand::Join { address, token, name, advertise: advertise_address }
         }
         Some(Endpoint::RestoreBackup) => {
-            SetupCommand::RestoreFromRepository(serde_json::from_slice(&body).map_err(|error| bad(&error))?)
+            SetupCommand::RestoreFromRepository(serde_json::from_slice(&body).map_err(|error| bad_request(&error))?)
         }
         _ => return Err(ApiError::Unavailable("this machine is not a member of a cluster: run 'skein init' or 'skein join ADDRESS --token TOKEN'".into())),
     };
@@ -386,12 +389,12 @@ fn given_recovery_key(request: &Request<hyper::body::Incoming>) -> Result<Option
 
 /// Submits a command and waits for its result.
 async fn submit(requests: mpsc::Sender<SetupRequest>, command: SetupCommand) -> Result<Value, ApiError> {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     requests.try_send((command, reply)).map_err(|_| {
         ApiError::Unavailable("this machine is already joining a cluster; wait for it to finish".into())
     })?;
 
-    let result = answer
+    let result = response
         .await
         .map_err(|_| ApiError::Internal("the agent stopped while joining; see its log".into()))?;
 
@@ -431,12 +434,12 @@ async fn wait_for_setup(
 
         let Some((command, reply)) = request else { continue };
         match attempt(config, command).await {
-            Ok((server, answer)) => {
+            Ok((server, response)) => {
                 // Before the reply, because the client's next request follows at once.
                 state.set(Phase::Member(server));
 
-                let has_keys = !answer.recovery_key.is_empty();
-                if reply.send(Ok(answer)).is_err() && has_keys {
+                let has_keys = !response.recovery_key.is_empty();
+                if reply.send(Ok(response)).is_err() && has_keys {
                     warn!(
                         "the client that created this cluster disconnected before it received the recovery key: create a new one with 'skein cluster recovery-key'"
                     );
@@ -516,23 +519,23 @@ async fn join_cluster(
     name: Option<String>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let name = own_name(config, name)?;
-    let own = match config.address {
-        Some(own) => own,
+    let node_address = match config.address {
+        Some(node_address) => node_address,
         None => address::source_address(address).map_or_else(|| config.own_address(), Ok)?,
     };
 
     // Two connections, because a member waits only briefly for the request, and the steps between may be slow.
     let connect = || join::connect(address, token, raft_store::Supported::OURS);
     let greeting = connect().await?.greeting;
-    let (own, local_address) = advertised::addresses(config, own);
-    advertised::check_join(address, &greeting, token, own).await?;
+    let (node_address, local_address) = advertised::addresses(config, node_address);
+    advertised::check_join(address, &greeting, token, node_address).await?;
 
     let network = greeting.network;
     let warnings = host_network::check(network, Origin::Cluster).await?;
 
     if !greeting.wireguard_ports.is_empty() {
-        let fits = crate::members::encryption::check_machine(&greeting.wireguard_ports);
-        fits.await.map_err(RunError::CannotJoinEncrypted)?;
+        let supported = crate::members::encryption::check_machine(&greeting.wireguard_ports);
+        supported.await.map_err(RunError::CannotJoinEncrypted)?;
     }
 
     let key = identity::joining_key(&config.data, &token.ca_hash)?;
@@ -540,13 +543,13 @@ async fn join_cluster(
     let request = JoinRequest {
         secret: token.secret.clone(),
         name,
-        address: SocketAddr::new(own, config.mesh_port),
+        address: SocketAddr::new(node_address, config.mesh_port),
         api_port: config.api_port,
         signing_request,
     };
 
-    let answer = connect().await?.ask(&request).await?;
-    let JoinAnswer::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = answer
+    let response = connect().await?.ask(&request).await?;
+    let JoinAnswer::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = response
     else {
         return Err(RunError::InvalidResponse("refused".into()));
     };
@@ -571,8 +574,8 @@ async fn join_cluster(
     let server = start(config, identity, OpenMode::Joining).await?;
     identity::joined(&config.data);
 
-    let answer = SetupResponse { warnings, ..membership(&server.cluster) };
-    Ok((server, answer))
+    let response = SetupResponse { warnings, ..membership(&server.cluster) };
+    Ok((server, response))
 }
 
 /// The fields that all setup responses have.

@@ -80,12 +80,13 @@ impl Peer {
         timeout: Duration,
     ) -> Result<Value, String> {
         let exchange = async {
-            let _turn = pool::turn(format!("{}{}", self.place.authority(), request.uri().path())).await;
+            let _permit = pool::turn(format!("{}{}", self.place.authority(), request.uri().path())).await;
             self.exchange(&store.view(), &request).await
         };
-        let late = |_| format!("no response from {} within {} s", self.place.authority(), timeout.as_secs());
+        let timed_out =
+            |_| format!("no response from {} within {} s", self.place.authority(), timeout.as_secs());
 
-        match tokio::time::timeout(timeout, exchange).await.map_err(late)?? {
+        match tokio::time::timeout(timeout, exchange).await.map_err(timed_out)?? {
             (status, body) if status.is_success() => {
                 serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
             }
@@ -115,10 +116,12 @@ impl Peer {
         if has_alternatives {
             fail_when_unacknowledged(stream.get_ref().0)?;
         }
+
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
         // Ends when the sender is dropped, or the server closes the connection.
         spawn(connection);
+
         let response = self.send(&mut sender, request).await?;
         pool::put(self.key(&address), sender);
         Ok(response)
@@ -160,11 +163,11 @@ impl Peer {
         addresses.reverse();
         let mut failure = String::new();
         while let Some(address) = addresses.pop() {
-            let limit = if addresses.is_empty() { Duration::MAX } else { NEXT_ENDPOINT_AFTER };
-            match tokio::time::timeout(limit, TcpStream::connect((address.0.as_str(), address.1))).await {
+            let timeout = if addresses.is_empty() { Duration::MAX } else { NEXT_ENDPOINT_AFTER };
+            match tokio::time::timeout(timeout, TcpStream::connect((address.0.as_str(), address.1))).await {
                 Ok(Ok(stream)) => return Ok((address, tls::handshake(self, stream).await?)),
                 Ok(Err(error)) => failure = error.to_string(),
-                Err(late) => failure = late.to_string(),
+                Err(elapsed) => failure = elapsed.to_string(),
             }
         }
 

@@ -38,7 +38,7 @@ fn survey(view: &View) -> AccessStatus {
     let namespaces = store::list(view, Namespace::KIND, None);
     let roles = store::list(view, ClusterRole::KIND, None);
     let defaults = default_roles::all();
-    let shadows =
+    let shadows_default =
         |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
 
     AccessStatus {
@@ -48,7 +48,7 @@ fn survey(view: &View) -> AccessStatus {
         autoscalers: names(store::list(view, api::typed::HorizontalPodAutoscaler::KIND, None).iter()),
         quotas: names(store::list(view, ResourceQuota::KIND, None).iter()),
         limit_ranges: names(store::list(view, LimitRange::KIND, None).iter()),
-        kept_roles: names(roles.iter().filter(shadows)),
+        kept_roles: names(roles.iter().filter(shadows_default)),
     }
 }
 
@@ -90,13 +90,11 @@ pub async fn record(cluster: &Cluster, view: &View) -> bool {
         return false;
     }
 
-    let system = store::list(view, Namespace::KIND, None)
-        .into_iter()
-        .find(|namespace| namespace.name() == "kube-system");
-    for (system, note) in
-        system.iter().flat_map(|system| status.notes().into_iter().map(move |note| (system, note)))
-    {
-        Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note).send_later(cluster);
+    let namespaces = store::list(view, Namespace::KIND, None);
+    if let Some(system) = namespaces.iter().find(|namespace| namespace.name() == "kube-system") {
+        for note in status.notes() {
+            Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note).send_later(cluster);
+        }
     }
 
     true
@@ -124,8 +122,11 @@ mod tests {
             binding("a", ("ClusterRole", "view"), ("User", "ann")),
         ]);
 
-        let found = survey(&view(&objects));
-        assert_eq!([found.quotas, found.limit_ranges], [["a/q"], ["b/l"]]);
-        assert_eq!([found.bindings, found.namespaces, found.kept_roles], [["a/view-ann"], ["a"], ["view"]]);
+        let status = survey(&view(&objects));
+        assert_eq!([status.quotas, status.limit_ranges], [["a/q"], ["b/l"]]);
+        assert_eq!(
+            [status.bindings, status.namespaces, status.kept_roles],
+            [["a/view-ann"], ["a"], ["view"]]
+        );
     }
 }

@@ -25,7 +25,7 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 const ID_DIGITS: usize = 16;
 /// How long a certificate that is valid in the local state waits for the leader's confirmation.
 const CONFIRMATION: Duration = Duration::from_secs(1);
-/// The most records that one new credential clears away.
+/// The maximum number of records that storing one credential deletes.
 const PRUNED: usize = 32;
 /// The number of expired records that are kept, because they may only seem expired to a clock that is ahead.
 const KEPT_EXPIRED: usize = 1_000;
@@ -148,22 +148,24 @@ impl Certificate {
     pub fn user(&self, view: &View) -> Option<User> {
         let mut user = self.identified_subject();
         if self.is_legacy() {
-            accepts_legacy(view).then_some(())?;
-        } else {
-            let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
-            (record.info.user == user.name && record.has_user(view)).then_some(())?;
-            user.uid = record.user_uid;
-            user.groups = record.info.groups;
+            return accepts_legacy(view).then_some(user);
         }
 
+        let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
+        if record.info.user != user.name || !record.has_user(view) {
+            return None;
+        }
+
+        user.uid = record.user_uid;
+        user.groups = record.info.groups;
         Some(user)
     }
 
     /// Its user after all acknowledged writes. Without a quorum, the local state decides.
     pub async fn confirmed_user(&self, store: &Store) -> Option<User> {
         let is_known = self.user(&store.view()).is_some();
-        let limit = if is_known { CONFIRMATION } else { timing::REQUEST_DEADLINE.get() };
-        let _ = tokio::time::timeout(limit, store.linearizable()).await;
+        let timeout = if is_known { CONFIRMATION } else { timing::REQUEST_DEADLINE.get() };
+        let _ = tokio::time::timeout(timeout, store.linearizable()).await;
         self.user(&store.view())
     }
 
@@ -207,19 +209,19 @@ mod tests {
 
     #[test]
     fn a_certificate_needs_its_record_and_the_user_that_it_was_issued_to() {
-        let own = stored(&record("a", "1", 100));
-        let first = ann(json!({"uid": "1"}));
-        let both = view(&[own.clone(), first.clone()]);
+        let record_entry = stored(&record("a", "1", 100));
+        let user_entry = ann(json!({"uid": "1"}));
+        let both = view(&[record_entry.clone(), user_entry.clone()]);
         assert_eq!(certificate("a", "ann", false).user(&both).unwrap().groups, ["staff"]);
         assert_eq!(certificate("b", "ann", false).user(&both), None);
         assert_eq!(certificate("a", "bob", false).user(&both), None);
 
         let terminating = ann(json!({"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}));
         for entries in [
-            vec![first],
-            vec![own.clone()],
-            vec![own.clone(), ann(json!({"uid": "2"}))],
-            vec![own, terminating],
+            vec![user_entry],
+            vec![record_entry.clone()],
+            vec![record_entry.clone(), ann(json!({"uid": "2"}))],
+            vec![record_entry, terminating],
         ] {
             assert_eq!(certificate("a", "ann", false).user(&view(&entries)), None);
             assert_eq!(live(&view(&entries), 0), []);

@@ -139,11 +139,14 @@ const ROLES: &[(&str, &[&str], &[Row])] = &[
 
 fn rules(rows: &[Row]) -> Vec<Rule> {
     let words = |text: &str| text.split(' ').map(String::from).collect();
-    let rule = |(verbs, group, what): &Row| match *group {
-        "/" => Rule { verbs: words(verbs), urls: words(what), ..Rule::default() },
-        _ => {
-            Rule { verbs: words(verbs), api_groups: words(group), resources: words(what), ..Rule::default() }
-        }
+    let rule = |(verbs, group, targets): &Row| match *group {
+        "/" => Rule { verbs: words(verbs), urls: words(targets), ..Rule::default() },
+        _ => Rule {
+            verbs: words(verbs),
+            api_groups: words(group),
+            resources: words(targets),
+            ..Rule::default()
+        },
     };
 
     rows.iter().map(rule).collect()
@@ -172,18 +175,18 @@ fn object(kind: &'static Kind, name: &str, fields: Value) -> (&'static Kind, Obj
 /// All default objects, each role before its binding.
 pub fn all() -> Vec<(&'static Kind, Object)> {
     let mut all = Vec::new();
-    let into = |role: &str| json!({format!("{RBAC}/aggregate-to-{role}"): "true"});
+    let aggregate_to = |role: &str| json!({format!("{RBAC}/aggregate-to-{role}"): "true"});
     for (name, rows, part_of) in
         [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)]
     {
-        let part = json!({"metadata": {"labels": into(name)}, "rules": rules(rows)});
+        let part = json!({"metadata": {"labels": aggregate_to(name)}, "rules": rules(rows)});
         all.push(object(ClusterRole::KIND, &format!("system:aggregate-to-{name}"), part));
 
-        let whole = json!({
-            "metadata": {"labels": part_of.map_or(json!({}), into)},
-            "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": into(name)}]},
+        let aggregated = json!({
+            "metadata": {"labels": part_of.map_or(json!({}), aggregate_to)},
+            "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": aggregate_to(name)}]},
         });
-        all.push(object(ClusterRole::KIND, name, whole));
+        all.push(object(ClusterRole::KIND, name, aggregated));
     }
 
     for (name, groups, rows) in ROLES {
@@ -192,12 +195,14 @@ pub fn all() -> Vec<(&'static Kind, Object)> {
             groups.iter().map(|group| json!({"apiGroup": RBAC, "kind": "Group", "name": group})).collect();
         let binding =
             json!({"roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name}, "subjects": subjects});
-        all.extend((!groups.is_empty()).then(|| object(ClusterRoleBinding::KIND, name, binding)));
+        if !groups.is_empty() {
+            all.push(object(ClusterRoleBinding::KIND, name, binding));
+        }
     }
 
     // Charts of API extensions and metrics proxies bind this role.
     let mut reader = rules(&[(READ, "", "configmaps")]);
-    for rule in reader.iter_mut() {
+    for rule in &mut reader {
         rule.resource_names = vec!["extension-apiserver-authentication".into()];
     }
 

@@ -69,29 +69,29 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
     let roles = keys::prefix(ClusterRole::KIND, None);
 
     let all = view.prefix(roles.as_bytes(), None).filter_map(read_object);
-    let mut wanted: BTreeMap<String, Object> =
+    let mut desired: BTreeMap<String, Object> =
         all.map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version())).collect();
     for (kind, default) in default_roles::all() {
         let role = keys::object(ClusterRole::KIND, "", RoleBinding::of(&default).role_ref().name());
         // A user's role of the same name must not be bound to everyone.
-        if kind.id() == ClusterRoleBinding::ID && !wanted.get(&role).is_some_and(is_default) {
+        if kind.id() == ClusterRoleBinding::ID && !desired.get(&role).is_some_and(is_default) {
             continue;
         }
 
         let key = key_of(kind, &default);
         let object = stored(&key).map_or_else(|| default.clone(), |stored| completed(stored, &default));
-        wanted.insert(key, object);
+        desired.insert(key, object);
     }
 
-    let cluster_roles: Vec<_> = wanted.iter().filter(|(key, _)| key.starts_with(&roles)).collect();
+    let cluster_roles: Vec<_> = desired.iter().filter(|(key, _)| key.starts_with(&roles)).collect();
     for (key, rules) in aggregate(&cluster_roles) {
-        if let Some(role) = wanted.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
+        if let Some(role) = desired.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
             role.set(&["rules"], json!(rules));
         }
     }
 
-    wanted.retain(|key, object| stored(key).as_ref() != Some(object));
-    wanted
+    desired.retain(|key, object| stored(key).as_ref() != Some(object));
+    desired
 }
 
 /// Adds what a default object lacks, and keeps what an administrator has added.
@@ -102,11 +102,11 @@ fn completed(mut stored: Object, default: &Object) -> Object {
 
     for path in [&["rules"][..], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]] {
         let pointer = format!("/{}", path.join("/"));
-        let has = stored.list(&pointer).to_vec();
-        let lacks: Vec<_> =
-            default.list(&pointer).iter().filter(|item| !has.contains(item)).cloned().collect();
-        if !lacks.is_empty() {
-            stored.set(path, json!([has, lacks].concat()));
+        let present = stored.list(&pointer).to_vec();
+        let missing: Vec<_> =
+            default.list(&pointer).iter().filter(|item| !present.contains(item)).cloned().collect();
+        if !missing.is_empty() {
+            stored.set(path, json!([present, missing].concat()));
         }
     }
 
@@ -122,24 +122,27 @@ fn completed(mut stored: Object, default: &Object) -> Object {
 fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
     let selected = |role: &Object| -> Option<Vec<usize>> {
         let rule = Some(ClusterRole::of(role).aggregation_rule()).filter(|rule| rule.exists())?;
-        let selectors =
-            rule.cluster_role_selectors().filter_map(|found| LabelSelector::from_object(found.json()).ok());
+        let selectors = rule
+            .cluster_role_selectors()
+            .filter_map(|selector| LabelSelector::from_object(selector.json()).ok());
         let selectors: Vec<LabelSelector> = selectors.collect();
-        let matches = |at: &usize| selectors.iter().any(|selector| selector.matches(roles[*at].1.labels()));
+        let matches =
+            |index: &usize| selectors.iter().any(|selector| selector.matches(roles[*index].1.labels()));
         Some((0..roles.len()).filter(matches).collect())
     };
 
     let parts: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected(role)).collect();
-    let aggregated = (0..roles.len()).filter(|at| parts[*at].is_some()).map(|start| {
+    let aggregated = (0..roles.len()).filter(|index| parts[*index].is_some()).map(|start| {
         let mut reached = BTreeSet::new();
         let mut next = vec![start];
-        while let Some(at) = next.pop() {
-            next.extend(parts[at].iter().flatten().filter(|part| reached.insert(**part)));
+        while let Some(index) = next.pop() {
+            next.extend(parts[index].iter().flatten().filter(|part| reached.insert(**part)));
         }
 
-        let plain = reached.into_iter().filter(|at| parts[*at].is_none());
+        let plain = reached.into_iter().filter(|index| parts[*index].is_none());
         let mut seen = BTreeSet::new();
-        let rules = plain.flat_map(|at| Rule::all_of(roles[at].1)).filter(|rule| seen.insert(rule.clone()));
+        let rules =
+            plain.flat_map(|index| Rule::all_of(roles[index].1)).filter(|rule| seen.insert(rule.clone()));
 
         (roles[start].0.clone(), rules.collect())
     });
@@ -206,7 +209,7 @@ mod tests {
 
     #[test]
     fn defaults_are_restored_unless_opted_out_and_a_users_role_is_left_alone() {
-        let own = role("", "system:discovery", &["get"], "", "secrets");
+        let custom = role("", "system:discovery", &["get"], "", "secrets");
         let emptied = ["cluster-admin", "system:aggregate-to-view"].map(|name| {
             let mut role = role("", name, &[], "", "none");
             role.set_label(default_roles::LABEL.0, default_roles::LABEL.1);
@@ -214,11 +217,14 @@ mod tests {
             role
         });
 
-        let objects = settled([&emptied[..], std::slice::from_ref(&own)].concat());
+        let objects = settled([&emptied[..], std::slice::from_ref(&custom)].concat());
         assert!(
             allows(&objects, "cluster-admin", "get", "", "pods")
                 && !allows(&objects, "view", "get", "", "pods")
         );
-        assert_eq!(objects.iter().filter(|object| object.name() == own.name()).collect::<Vec<_>>(), [&own]);
+        assert_eq!(
+            objects.iter().filter(|object| object.name() == custom.name()).collect::<Vec<_>>(),
+            [&custom]
+        );
     }
 }

@@ -45,8 +45,12 @@ impl Binding {
                 "User" => users.push(subject.name().into()),
                 "Group" => groups.push(subject.name().into()),
                 "ServiceAccount" => {
-                    let home = [subject.namespace(), namespace].into_iter().find(|home| !home.is_empty());
-                    users.extend(home.map(|home| User::service_account(home, subject.name()).name));
+                    let account_namespace = [subject.namespace(), namespace]
+                        .into_iter()
+                        .find(|account_namespace| !account_namespace.is_empty());
+                    users.extend(account_namespace.map(|account_namespace| {
+                        User::service_account(account_namespace, subject.name()).name
+                    }));
                 }
                 _ => {}
             }
@@ -130,7 +134,7 @@ impl Policy {
             return;
         }
 
-        for roles in self.roles.iter_mut() {
+        for roles in &mut self.roles {
             roles.follow(view, |_, _, _| {});
         }
 
@@ -175,13 +179,13 @@ impl Policy {
     }
 
     /// The binding that grants this permission, if any.
-    pub fn grant<'a>(&'a self, user: &'a User, wanted: &Attributes<'a>) -> Option<&'a Arc<Binding>> {
-        let allows = |rules: &Arc<[Rule]>| rules.iter().any(|rule| rule.allows(wanted));
-        self.bindings_of(user, wanted.namespace).find(|binding| self.rules(binding).is_some_and(allows))
+    pub fn grant<'a>(&'a self, user: &'a User, attributes: &Attributes<'a>) -> Option<&'a Arc<Binding>> {
+        let allows = |rules: &Arc<[Rule]>| rules.iter().any(|rule| rule.allows(attributes));
+        self.bindings_of(user, attributes.namespace).find(|binding| self.rules(binding).is_some_and(allows))
     }
 
-    pub fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
-        user.is_admin() || self.grant(user, wanted).is_some()
+    pub fn allows(&self, user: &User, attributes: &Attributes<'_>) -> bool {
+        user.is_admin() || self.grant(user, attributes).is_some()
     }
 }
 
@@ -256,8 +260,8 @@ pub(crate) mod tests {
             (&User::remote("eve", false), "pods", "a", false),
             (&User::root(), "secrets", "", true),
         ] {
-            let wanted = Attributes::resource("get", "", resource).named(namespace, "x");
-            assert_eq!(policy.allows(user, &wanted), allowed, "{} {resource} {namespace}", user.name);
+            let attributes = Attributes::resource("get", "", resource).named(namespace, "x");
+            assert_eq!(policy.allows(user, &attributes), allowed, "{} {resource} {namespace}", user.name);
         }
     }
 }

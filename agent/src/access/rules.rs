@@ -105,14 +105,14 @@ impl Rule {
         rules.filter_map(|rule| Rule::deserialize(rule.json()).ok()).collect()
     }
 
-    pub fn allows(&self, wanted: &Attributes<'_>) -> bool {
-        includes(&self.verbs, wanted.verb)
-            && match wanted.path {
+    pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        includes(&self.verbs, attributes.verb)
+            && match attributes.path {
                 Some(path) => self.has_url(path),
                 None => {
-                    includes(&self.api_groups, wanted.group)
-                        && self.has_resource(wanted.resource, wanted.subresource)
-                        && (self.resource_names.is_empty() || self.has_name(wanted.name))
+                    includes(&self.api_groups, attributes.group)
+                        && self.has_resource(attributes.resource, attributes.subresource)
+                        && (self.resource_names.is_empty() || self.has_name(attributes.name))
                 }
             }
     }
@@ -125,16 +125,18 @@ impl Rule {
 
     /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
     fn has_resource(&self, resource: &str, subresource: &str) -> bool {
-        self.resources.iter().any(|own| match own.split_once('/') {
-            None => own == ALL || (own == resource && subresource.is_empty()),
-            Some((own, below)) => {
-                !below.is_empty() && below == subresource && (own == ALL || own == resource)
+        self.resources.iter().any(|listed| match listed.split_once('/') {
+            None => listed == ALL || (listed == resource && subresource.is_empty()),
+            Some((listed, listed_subresource)) => {
+                !listed_subresource.is_empty()
+                    && listed_subresource == subresource
+                    && (listed == ALL || listed == resource)
             }
         })
     }
 
     fn has_name(&self, name: &str) -> bool {
-        !name.is_empty() && self.resource_names.iter().any(|own| own == name)
+        !name.is_empty() && self.resource_names.iter().any(|listed| listed == name)
     }
 
     /// The number of items that [`Rule::permissions`] yields, at most.

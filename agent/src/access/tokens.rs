@@ -32,7 +32,7 @@ impl Tokens {
                 let view = self.store.linearizable().await.ok_or(Rejection::Unconfirmed)?;
                 self.verifier.verify(token, &view, clock::agreed())
             }
-            decided => decided,
+            result => result,
         }
     }
 }

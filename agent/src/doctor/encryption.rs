@@ -33,7 +33,7 @@ pub async fn wait_for_key_of(cluster: &Cluster, member: &str) {
 pub fn examine(cluster: &Cluster) -> Option<Finding> {
     let view = cluster.store.view();
     let status = encryption::status(&view, cluster.network());
-    let found = match status.waits_for.iter().find(|wait| wait.node == cluster.name()) {
+    let result = match status.waits_for.iter().find(|wait| wait.node == cluster.name()) {
         Some(wait) => Err(format!("{}, but this node is not ready: {}", status.state, wait.reason)),
         None if status.ports.is_empty() => return None,
         None if status.phase.is_some() => {
@@ -46,7 +46,7 @@ pub fn examine(cluster: &Cluster) -> Option<Finding> {
         None => Ok(format!("WireGuard on port {}/udp", encryption::overlay_port(&view, cluster.network()))),
     };
 
-    Some(Finding::of("encryption", found))
+    Some(Finding::of("encryption", result))
 }
 
 /// Whether a machine that is not a member could encrypt. That is optional.

@@ -35,7 +35,7 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     let network = Fabric::open(FabricConfig::default()).await.map(drop).map_err(|error| error.to_string());
     let data = config.data.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).to_owned();
     let disk = disk_in_time(&data).await;
-    let found = blocking(move || {
+    let checks = blocking(move || {
         let release = read("/proc/sys/kernel/osrelease");
         [
             ("kernel", kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
@@ -46,9 +46,13 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
         ]
     });
 
-    let found = found.await.into_iter().flatten().map(|(topic, found)| Finding::of(topic, found));
-    let found = user_namespace().into_iter().chain(found);
-    found.chain([firewall(config, overlay_ports).await]).chain(unreadable_tables().await).collect()
+    let results = checks.await.into_iter().flatten();
+
+    let mut findings = Vec::from_iter(user_namespace());
+    findings.extend(results.map(|(topic, result)| Finding::of(topic, result)));
+    findings.push(firewall(config, overlay_ports).await);
+    findings.extend(unreadable_tables().await);
+    findings
 }
 
 fn user_namespace() -> Option<Finding> {
@@ -72,11 +76,11 @@ pub async fn firewall(config: &Config, overlay_ports: &[u16]) -> Finding {
     let find = move || {
         netfabric::firewall_in_the_way(&ports).or_else(|| netfabric::legacy_firewall_in_the_way(&ports))
     };
-    let found = blocking(find).await.ok().flatten();
+    let obstacle = blocking(find).await.ok().flatten();
 
     Finding::of(
         "firewall",
-        found.map_or(Ok("no nftables or iptables chain drops all pod traffic".into()), Err),
+        obstacle.map_or(Ok("no nftables or iptables chain drops all pod traffic".into()), Err),
     )
 }
 
@@ -92,20 +96,18 @@ pub(super) fn own_ports(config: &Config, vxlan_port: u16) -> Finding {
     // An overlay outlives its agent.
     let is_ours = nix::ifaddrs::getifaddrs()
         .is_ok_and(|mut all| all.any(|link| netfabric::is_our_link(&link.interface_name)));
-    Finding::of(
-        "ports",
-        if TcpListener::bind((any, config.api_port)).is_err() {
-            Err(taken(config.api_port, "tcp"))
-        } else if UdpSocket::bind((any, config.mesh_port)).is_err() {
-            Err(taken(config.mesh_port, "udp"))
-        } else if !is_ours && UdpSocket::bind((any, vxlan_port)).is_err() {
-            Err(format!(
-                "{vxlan_port}/udp is in use: remove the overlay that 'ip -d link show type vxlan' shows"
-            ))
-        } else {
-            Ok(format!("{}/tcp, {}/udp and {vxlan_port}/udp are free", config.api_port, config.mesh_port))
-        },
-    )
+
+    let result = if TcpListener::bind((any, config.api_port)).is_err() {
+        Err(taken(config.api_port, "tcp"))
+    } else if UdpSocket::bind((any, config.mesh_port)).is_err() {
+        Err(taken(config.mesh_port, "udp"))
+    } else if !is_ours && UdpSocket::bind((any, vxlan_port)).is_err() {
+        Err(format!("{vxlan_port}/udp is in use: remove the overlay that 'ip -d link show type vxlan' shows"))
+    } else {
+        Ok(format!("{}/tcp, {}/udp and {vxlan_port}/udp are free", config.api_port, config.mesh_port))
+    };
+
+    Finding::of("ports", result)
 }
 
 fn read(path: &str) -> String {
@@ -125,7 +127,10 @@ fn kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
 
 fn has_file_system(name: &str) -> bool {
     read("/proc/filesystems").contains(&format!("\t{name}\n"))
-        || std::process::Command::new("modprobe").args(["-nq", name]).status().is_ok_and(|end| end.success())
+        || std::process::Command::new("modprobe")
+            .args(["-nq", name])
+            .status()
+            .is_ok_and(|status| status.success())
 }
 
 /// Checks for the NFS client, if a PersistentVolume or a pod uses an export.
@@ -137,13 +142,13 @@ pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
         return None;
     }
 
-    let found = if blocking(|| has_file_system("nfs")).await.ok()? {
+    let result = if blocking(|| has_file_system("nfs")).await.ok()? {
         Ok("the kernel has an NFS client".into())
     } else {
         Err("the kernel has no NFS client, so pods with NFS volumes cannot start here: install the kernel's full module package, then run 'modprobe nfs'".into())
     };
 
-    Some(Finding::of("nfs", found))
+    Some(Finding::of("nfs", result))
 }
 
 fn overlay_module() -> CheckResult {
@@ -240,7 +245,10 @@ fn sync_time(directory: &Path) -> io::Result<Duration> {
 fn free_space(data: &Path) -> CheckResult {
     let free = statfs(data).map_or(0.0, |disk| disk.blocks_available() as f64 * disk.block_size() as f64);
     let free = format!("{:.1} GB free", free / 1e9);
-    disks::short(data, false).map(|why| format!("{free}; {why}")).map_or(Ok(free), Err)
+    match disks::short(data, false) {
+        Some(why) => Err(format!("{free}; {why}")),
+        None => Ok(free),
+    }
 }
 
 #[cfg(test)]

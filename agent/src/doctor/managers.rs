@@ -6,6 +6,31 @@ use std::path::Path;
 
 use super::Finding;
 
+struct Manager {
+    name: &'static str,
+    /// The directory of its state files, relative to /run.
+    directory: &'static str,
+    /// The lines of a state file that mean that it manages the interface.
+    managed: &'static [&'static str],
+    /// The command that excludes skein's interfaces.
+    command: &'static str,
+}
+
+const MANAGERS: [Manager; 2] = [
+    Manager {
+        name: "NetworkManager",
+        directory: "NetworkManager/devices",
+        managed: &["managed=true"],
+        command: r"printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*\nmanaged=0\n' > /etc/NetworkManager/conf.d/skein.conf; systemctl restart NetworkManager",
+    },
+    Manager {
+        name: "systemd-networkd",
+        directory: "systemd/netif/links",
+        managed: &["ADMIN_STATE=configuring", "ADMIN_STATE=configured", "ADMIN_STATE=failed"],
+        command: r"printf '[Match]\nName=skp* skx*\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/00-skein.network; networkctl reload",
+    },
+];
+
 /// `run` is the machine's /run.
 pub fn examine(run: &Path) -> Vec<Finding> {
     let Ok(links) = nix::net::if_::if_nameindex() else { return Vec::new() };
@@ -15,22 +40,7 @@ pub fn examine(run: &Path) -> Vec<Finding> {
         .filter(|(_, name)| netfabric::is_our_link(name))
         .collect();
 
-    let managers: [(&str, &str, &[&str], &str); 2] = [
-        (
-            "NetworkManager",
-            "NetworkManager/devices",
-            &["managed=true"],
-            r"printf '[device-skein]\nmatch-device=interface-name:skp*;interface-name:skx*\nmanaged=0\n' > /etc/NetworkManager/conf.d/skein.conf; systemctl restart NetworkManager",
-        ),
-        (
-            "systemd-networkd",
-            "systemd/netif/links",
-            &["ADMIN_STATE=configuring", "ADMIN_STATE=configured", "ADMIN_STATE=failed"],
-            r"printf '[Match]\nName=skp* skx*\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/00-skein.network; networkctl reload",
-        ),
-    ];
-
-    let notes = managers.into_iter().filter_map(|(manager, directory, managed, command)| {
+    let notes = MANAGERS.into_iter().filter_map(|Manager { name: manager, directory, managed, command }| {
         let (_, link) = ours.iter().find(|(index, _)| {
             let state = std::fs::read_to_string(run.join(directory).join(index.to_string()));
             state.is_ok_and(|state| state.lines().any(|line| managed.contains(&line)))

@@ -74,8 +74,8 @@ impl Peer {
             _ => {}
         }
 
-        let ports = [80, 443].into_iter().filter(|_| self.has_ingress && api.is_some());
-        let notes = futures_util::future::join_all(ports.map(async |port| {
+        let ports = if self.has_ingress && api.is_some() { vec![80, 443] } else { Vec::new() };
+        let notes = futures_util::future::join_all(ports.into_iter().map(async |port| {
             let text = format!("as seen from this node, {}", closed(port, "tcp"));
             let note = Finding::note("ingress", text);
             with_retries(|| probe_tcp((mesh.ip(), port).into())).await.is_none().then_some(note)
@@ -85,16 +85,22 @@ impl Peer {
         if let Some(api) = api {
             let before = clock::wall();
             let theirs = timeout(Duration::from_secs(5), peer_time(api)).await.ok().flatten();
-            faults.extend(theirs.is_none().then(|| {
-                (
-                    "clock",
-                    format!("cannot read the clock of {name}: run 'ss -ltnp' there to see which program uses port {api_port}"),
-                )
-            }));
-
-            faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
-                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
-            }));
+            match theirs {
+                None => {
+                    let text = format!(
+                        "cannot read the clock of {name}: run 'ss -ltnp' there to see which program uses port {api_port}"
+                    );
+                    faults.push(("clock", text));
+                }
+                Some(theirs) => {
+                    if let Some(seconds) = skew(before, theirs, clock::wall()) {
+                        let text = format!(
+                            "the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"
+                        );
+                        faults.push(("clock", text));
+                    }
+                }
+            }
 
             if let Some(overlay) = self.overlay {
                 // Only a probe that starts after the set-up says something about the port.
@@ -170,10 +176,10 @@ fn open_port_commands(port: u16, protocol: &str) -> String {
 }
 
 pub(super) async fn with_retries<T, F: Future<Output = Option<T>>>(probe: impl Fn() -> F) -> Option<T> {
-    for limit in ATTEMPT_TIMEOUTS_MS.map(Duration::from_millis) {
-        match timeout(limit, probe()).await {
-            Ok(Some(found)) => return Some(found),
-            Ok(None) => tokio::time::sleep(limit / 2).await,
+    for attempt_timeout in ATTEMPT_TIMEOUTS_MS.map(Duration::from_millis) {
+        match timeout(attempt_timeout, probe()).await {
+            Ok(Some(result)) => return Some(result),
+            Ok(None) => tokio::time::sleep(attempt_timeout / 2).await,
             Err(_) => {}
         }
     }
@@ -185,9 +191,9 @@ pub(super) async fn with_retries<T, F: Future<Output = Option<T>>>(probe: impl F
 pub(super) async fn round_trip(api: SocketAddr) -> Option<Duration> {
     let mut shortest = None;
     for _ in 0..5 {
-        let began = clock::millis();
+        let started = clock::millis();
         match timeout(Duration::from_millis(900), probe_tcp(api)).await {
-            Ok(Some(())) => shortest = shortest.into_iter().chain([clock::millis() - began]).min(),
+            Ok(Some(())) => shortest = shortest.into_iter().chain([clock::millis() - started]).min(),
             // A node that is down must not delay the other checks.
             _ if shortest.is_none() => break,
             _ => {}
@@ -244,8 +250,8 @@ async fn peer_time(api: TcpStream) -> Option<Timestamp> {
 }
 
 /// How far the peer's time lies outside the duration of the request, if that exceeds the tolerance.
-fn skew(sent: Timestamp, theirs: Timestamp, received: Timestamp) -> Option<i64> {
-    Some(theirs.as_second() - theirs.max(sent).min(received).as_second())
+fn skew(sent: Timestamp, peer_time: Timestamp, received: Timestamp) -> Option<i64> {
+    Some(peer_time.as_second() - peer_time.max(sent).min(received).as_second())
         .filter(|seconds| seconds.abs() > MAX_SKEW_S)
 }
 

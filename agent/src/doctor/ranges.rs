@@ -6,13 +6,13 @@ use netfabric::overlap::{HostNetwork, Overlap};
 use super::Finding;
 
 pub fn examine(host: &HostNetwork, network: &ClusterNetwork) -> Vec<Finding> {
-    let overlaps = [("pod", network.pod_cidr), ("Service", network.service_cidr)]
-        .into_iter()
-        .flat_map(|(name, range)| host.overlaps(range).into_iter().map(move |found| (name, range, found)));
+    let overlaps = [("pod", network.pod_cidr), ("Service", network.service_cidr)].into_iter().flat_map(
+        |(name, range)| host.overlaps(range).into_iter().map(move |overlap| (name, range, overlap)),
+    );
 
-    let finding = |(name, range, found)| {
-        let text = format!("the {name} range {range} overlaps {found}");
-        match found {
+    let finding = |(name, range, overlap)| {
+        let text = format!("the {name} range {range} overlaps {overlap}");
+        match overlap {
             Overlap::Subnet(_) => {
                 Finding::of("ranges", Err(format!("{text}: move that interface to another subnet")))
             }

@@ -113,8 +113,8 @@ fn subjects(binding: &Binding) -> impl Iterator<Item = (String, User)> {
     let users = binding.users.iter().map(|name| {
         let user = User::remote(name, false);
         match user.as_service_account() {
-            Some((home, name)) => {
-                (format!("service account {home}/{name}"), User::service_account(home, name))
+            Some((namespace, name)) => {
+                (format!("service account {namespace}/{name}"), User::service_account(namespace, name))
             }
             None => (format!("user {name}"), user),
         }
@@ -163,8 +163,9 @@ mod tests {
             binding("quiet", ("ClusterRole", "deploy"), ("User", "boss")),
         ];
 
-        let texts =
-            |objects: &[Object]| findings(&view(objects)).into_iter().map(|one| one.text).collect::<Vec<_>>();
+        let texts = |objects: &[Object]| {
+            findings(&view(objects)).into_iter().map(|finding| finding.text).collect::<Vec<_>>()
+        };
         let found = texts(&objects);
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(

@@ -40,11 +40,11 @@ pub async fn measure(
     layout: &Layout,
     others: &[Member],
 ) -> Result<Measured, StartError> {
-    let own = layout.test_addresses(&cluster.identity.member).ok_or(StartError::NoBlock)?;
+    let addresses = layout.test_addresses(&cluster.identity.member).ok_or(StartError::NoBlock)?;
     let pods = TestPods::start(cluster, fabric, layout).await?;
     let remote = async |member: &Member| (member.name.clone(), to_node(cluster, &pods, layout, member).await);
     let (local, service, dns, remote) = tokio::join!(
-        exchange(&pods, own.server),
+        exchange(&pods, addresses.server),
         exchange(&pods, layout.test_service()),
         resolve(&pods, layout.dns()),
         join_all(others.iter().map(remote)),
@@ -58,7 +58,7 @@ async fn to_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &M
         return Remote::TooOld;
     }
 
-    let Some(theirs) = layout.test_addresses(member) else {
+    let Some(addresses) = layout.test_addresses(member) else {
         return Remote::NoServer(StartError::NoBlock.to_string());
     };
 
@@ -73,7 +73,7 @@ async fn to_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &M
     let limit = if is_suspected { Duration::from_secs(2) } else { START_TIMEOUT + Duration::from_secs(1) };
     match timeout(limit, request).await.ok().flatten() {
         // The node's pods run while the stream is open.
-        Some((Response::Done, _stream)) => Remote::Tested(exchange(pods, theirs.server).await),
+        Some((Response::Done, _stream)) => Remote::Tested(exchange(pods, addresses.server).await),
         Some((Response::Refused(why), _)) => Remote::NoServer(why),
         _ => Remote::NoServer("its agent does not respond".into()),
     }

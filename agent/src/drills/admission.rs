@@ -58,11 +58,11 @@ impl From<DrillError> for ApiError {
 }
 
 pub fn check_duration(request: &DrillRequest) -> Result<(), DrillError> {
-    (1..=MAX_DRILL_SECONDS).contains(&request.seconds).then_some(()).ok_or(DrillError::Duration)
+    if (1..=MAX_DRILL_SECONDS).contains(&request.seconds) { Ok(()) } else { Err(DrillError::Duration) }
 }
 
 pub fn check_version(view: &View) -> Result<(), DrillError> {
-    (view.version() >= features::HEALING).then_some(()).ok_or(DrillError::OldCluster)
+    if view.version() >= features::HEALING { Ok(()) } else { Err(DrillError::OldCluster) }
 }
 
 /// Checks everything but the quorum, and returns the drill's node.
@@ -125,8 +125,9 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
         ));
     } else {
         effects.extend(on_pods(request.kind, situation.fenced_pods));
-        effects
-            .extend(situation.is_leader.then(|| "It is the leader, so the others elect a new one.".into()));
+        if situation.is_leader {
+            effects.push("It is the leader, so the others elect a new one.".into());
+        }
         effects.push(format!("The cluster keeps its quorum: {count}."));
     }
 
@@ -156,11 +157,14 @@ fn on_pods(kind: DrillKind, fenced: usize) -> Vec<String> {
         DrillKind::Kill => "replaced after their lease has expired",
         _ => "frozen when their lease expires, and then replaced",
     };
-    let fencing = format!(
-        "Its fenced pods ({fenced}) are {fencing}. A lease lasts {LEASE_SECONDS} seconds by default."
-    );
 
-    [replacement.into()].into_iter().chain((fenced > 0).then_some(fencing)).collect()
+    let mut effects = vec![replacement.into()];
+    if fenced > 0 {
+        effects.push(format!(
+            "Its fenced pods ({fenced}) are {fencing}. A lease lasts {LEASE_SECONDS} seconds by default."
+        ));
+    }
+    effects
 }
 
 #[cfg(test)]

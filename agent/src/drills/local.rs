@@ -87,14 +87,14 @@ mod tests {
         };
 
         begin(run, Record { drill, stop_token: [0; 16] }, 7443).unwrap();
-        let own = running(run).unwrap();
-        assert!((590..=600).contains(&own.current().remaining_seconds));
+        let active = running(run).unwrap();
+        assert!((590..=600).contains(&active.current().remaining_seconds));
 
-        for over in [
-            LocalDrill { ends_ms: clock::millis(), ..own.clone() },
-            LocalDrill { boot_id: "0".into(), ..own },
+        for ended in [
+            LocalDrill { ends_ms: clock::millis(), ..active.clone() },
+            LocalDrill { boot_id: "0".into(), ..active },
         ] {
-            files::write_json(&path(run), &over).unwrap();
+            files::write_json(&path(run), &ended).unwrap();
             assert!(running(run).is_none());
         }
 

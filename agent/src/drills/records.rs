@@ -97,10 +97,8 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
         admission::check_version(&view)?;
         let plan = change_setting(&view, &Setting { enabled, ..Setting::default() });
         let event = if enabled { "DrillsEnabled" } else { "DrillsDisabled" };
-        match store
-            .transact(history::append(plan, &view, event, "", &format!("by {user}")).build(), None)
-            .await
-        {
+        let plan = history::append(plan, &view, event, "", &format!("by {user}"));
+        match store.transact(plan.build(), None).await {
             Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
             result => return Ok(result.map(drop)?),
         }

@@ -142,7 +142,7 @@ impl Drills {
             clock::spawn(async move {
                 sleep(DRILL_DELAY).await;
                 // The new agent waits for the end of the drill, in `start::drill`.
-                if local::running(&run).is_some_and(|own| own.record.drill.kind == kind) {
+                if local::running(&run).is_some_and(|local_drill| local_drill.record.drill.kind == kind) {
                     restart::restart_now();
                 }
             });
@@ -180,7 +180,7 @@ impl Drills {
     pub(super) async fn end_here(&self, id: &str) -> Result<(), DrillError> {
         let _changing = self.changing.lock().await;
         let run = &self.cluster.config.run;
-        if local::running(run).is_some_and(|own| own.record.drill.id == id) {
+        if local::running(run).is_some_and(|local_drill| local_drill.record.drill.id == id) {
             info!("ending the drill early");
             local::end(run).map_err(failed)?;
         }
@@ -199,7 +199,7 @@ impl Drills {
             warn!(%error, "cannot remove the rules of a drill that has ended; they have no effect");
         }
 
-        running.map(|own| own.record.drill)
+        running.map(|local_drill| local_drill.record.drill)
     }
 }
 

@@ -22,42 +22,48 @@ pub struct Credential(Arc<Inner>);
 struct Inner {
     ca_certificate: String,
     key: String,
-    current: RwLock<(String, Arc<CertifiedKey>)>,
+    current: RwLock<Current>,
+}
+
+struct Current {
+    pem: String,
+    certified_key: Arc<CertifiedKey>,
 }
 
 impl Credential {
     pub fn new(identity: &Identity) -> Result<Credential, PkiError> {
         let ca = identity.ca_certificate.clone();
         let key = identity.key.clone();
-        let pair = certified(&identity.certificate, &ca, &key)?;
-        let current = RwLock::new((identity.certificate.clone(), pair));
+        let certified_key = certified(&identity.certificate, &ca, &key)?;
+        let current = RwLock::new(Current { pem: identity.certificate.clone(), certified_key });
         Ok(Credential(Arc::new(Inner { ca_certificate: ca, key, current })))
     }
 
     /// Switches to another certificate.
     pub fn replace(&self, certificate: &str) -> Result<(), PkiError> {
-        let pair = certified(certificate, &self.0.ca_certificate, &self.0.key)?;
-        *self.0.current.write() = (certificate.to_string(), pair);
+        let certified_key = certified(certificate, &self.0.ca_certificate, &self.0.key)?;
+        *self.0.current.write() = Current { pem: certificate.to_string(), certified_key };
         Ok(())
     }
 
     /// PEM of the certificate in use.
     pub fn certificate(&self) -> String {
-        self.0.current.read().0.clone()
+        self.0.current.read().pem.clone()
     }
 
     fn pair(&self) -> Arc<CertifiedKey> {
-        self.0.current.read().1.clone()
+        self.0.current.read().certified_key.clone()
     }
 }
 
 fn certified(certificate: &str, authority: &str, key: &str) -> Result<Arc<CertifiedKey>, PkiError> {
-    let read = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
+    let parse_error = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
     let chain = vec![pki::certificate_der(certificate)?, pki::certificate_der(authority)?];
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| read(&error))?;
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| read(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| parse_error(&error))?;
+    let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| parse_error(&error))?;
+
     let pair = CertifiedKey::new(chain, key);
-    pair.keys_match().map_err(|error| read(&error))?;
+    pair.keys_match().map_err(|error| parse_error(&error))?;
 
     Ok(Arc::new(pair))
 }

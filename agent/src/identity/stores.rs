@@ -57,7 +57,7 @@ impl Stores {
 
     /// The device and inode of the log directory, which change when another disk is mounted.
     pub fn directory_id(&self) -> Option<(u64, u64)> {
-        fs::metadata(self.log()).ok().map(|found| (found.dev(), found.ino()))
+        fs::metadata(self.log()).ok().map(|metadata| (metadata.dev(), metadata.ino()))
     }
 
     /// Creates the directory.
@@ -75,9 +75,9 @@ impl Stores {
             Err(cause) => return Err(IdentityError::File { path: log, cause }),
         }
 
-        let kept = self.unused_path(&format!("log.{name}"));
-        self.rename(&log, &kept)?;
-        Ok(Some(kept))
+        let moved = self.unused_path(&format!("log.{name}"));
+        self.rename(&log, &moved)?;
+        Ok(Some(moved))
     }
 
     /// Fails unless the disk has space for a second store of the same size.
@@ -134,8 +134,8 @@ impl Stores {
 
 /// The free space on this directory's disk.
 pub(crate) fn free_bytes(directory: &Path) -> std::io::Result<u64> {
-    let found = nix::sys::statvfs::statvfs(directory)?;
-    Ok(found.blocks_available() as u64 * found.fragment_size() as u64)
+    let stats = nix::sys::statvfs::statvfs(directory)?;
+    Ok(stats.blocks_available() as u64 * stats.fragment_size() as u64)
 }
 
 #[cfg(test)]
@@ -152,9 +152,9 @@ mod tests {
         for name in ["log.epoch-0", "log.epoch-0.2"] {
             fs::create_dir_all(stores.log()).unwrap();
             fs::write(stores.untrusted(), name).unwrap();
-            let kept = stores.move_aside("epoch-0").unwrap().unwrap();
-            assert_eq!(kept, data.join("store").join(name));
-            assert_eq!(fs::read_to_string(kept.join("untrusted")).unwrap(), name);
+            let moved = stores.move_aside("epoch-0").unwrap().unwrap();
+            assert_eq!(moved, data.join("store").join(name));
+            assert_eq!(fs::read_to_string(moved.join("untrusted")).unwrap(), name);
             assert!(!stores.log().exists());
         }
 

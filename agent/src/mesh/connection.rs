@@ -39,10 +39,10 @@ pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
     let mut addresses = Addresses::default();
     while let Some(handshake) = endpoint.accept().await {
         // The Raft endpoint serves only members, so it computes no handshake for an unvalidated address.
-        let crowded = half == Half::Raft
+        let is_crowded = half == Half::Raft
             || slots.available_permits() < MAX_UNAUTHENTICATED / 2
             || member_slots.available_permits() < MAX_FROM_MEMBER_ADDRESSES / 2;
-        if crowded && handshake.may_retry() {
+        if is_crowded && handshake.may_retry() {
             let _ = handshake.retry();
             continue;
         }
@@ -53,15 +53,15 @@ pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
 
         let is_counted =
             !is_member_address && handshake.remote_address_validated() && ingress::clients::are_limited();
-        let share = if is_counted { addresses.admit(from.ip()) } else { None };
-        if is_counted && share.is_none() {
+        let address_permit = if is_counted { addresses.admit(from.ip()) } else { None };
+        if is_counted && address_permit.is_none() {
             handshake.refuse();
             continue;
         }
 
         match slots.clone().try_acquire_owned() {
             Ok(permit) => {
-                mesh.spawn_on(half, accept(mesh.clone(), handshake, permit, share));
+                mesh.spawn_on(half, accept(mesh.clone(), handshake, permit, address_permit));
             }
             Err(_) => handshake.refuse(),
         }
@@ -73,7 +73,12 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit, share: Option<Share>) {
+async fn accept(
+    mesh: Mesh,
+    handshake: Handshake,
+    permit: OwnedSemaphorePermit,
+    address_permit: Option<Share>,
+) {
     let connection = match tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, "mesh handshake failed"),
@@ -88,7 +93,8 @@ async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit, 
         _ => return connection.close(VarInt::from_u32(2), b"unknown protocol"),
     };
 
-    drop((permit, share));
+    drop(permit);
+    drop(address_permit);
 
     match peer(&mesh, &connection) {
         Some(id) => {
@@ -146,12 +152,15 @@ pub async fn dial_address(
 
 /// Reads datagrams, Raft streams and requests until the connection ends or is no longer needed.
 async fn serve(mesh: Mesh, link: Link, pair: Pair) {
+    let (peer_id, class) = pair;
     let Link { connection, surplus } = link;
     if let Some(mut packets) = mesh.packets() {
-        packets.restart(pair.0);
+        packets.restart(peer_id);
     }
 
-    let send = |datagram| drop(connection.send_datagram(wire::encode(&datagram).into()));
+    let send = |datagram| {
+        let _ = connection.send_datagram(wire::encode(&datagram).into());
+    };
     let serving = Arc::new(());
     let mut idleness = Idleness::default();
     let mut checks = tokio::time::interval(timing::MESH_IDLE_CHECK);
@@ -161,16 +170,20 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     let error = loop {
         tokio::select! {
             datagram = connection.read_datagram() => match datagram {
-                Ok(bytes) => mesh.handle_datagram(pair.0, &bytes).into_iter().for_each(send),
-                Err(error) => break ended(&mesh, Some(pair.0), &error),
+                Ok(bytes) => {
+                    if let Some(reply) = mesh.handle_datagram(peer_id, &bytes) {
+                        send(reply);
+                    }
+                }
+                Err(error) => break ended(&mesh, Some(peer_id), &error),
             },
             stream = connection.accept_uni() => match stream {
-                Ok(stream) => { mesh.spawn_on(pair.1.half(), read_raft(mesh.clone(), pair.0, stream)); }
-                Err(error) => break ended(&mesh, Some(pair.0), &error),
+                Ok(stream) => { mesh.spawn_on(class.half(), read_raft(mesh.clone(), peer_id, stream)); }
+                Err(error) => break ended(&mesh, Some(peer_id), &error),
             },
             streams = connection.accept_bi() => match streams {
-                Ok(streams) => { mesh.spawn(read_request(mesh.clone(), pair.0, streams, serving.clone())); }
-                Err(error) => break ended(&mesh, Some(pair.0), &error),
+                Ok(streams) => { mesh.spawn(read_request(mesh.clone(), peer_id, streams, serving.clone())); }
+                Err(error) => break ended(&mesh, Some(peer_id), &error),
             },
             _ = checks.tick() => {
                 let is_busy = Arc::strong_count(&serving) > 1;
@@ -183,7 +196,7 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
                     Verdict::Retire => mesh.0.links.retire(pair, &connection),
                     Verdict::Release => {
                         // Other connections close with their last stream. Raft's streams never end.
-                        if pair.1 == Class::Raft {
+                        if class == Class::Raft {
                             connection.close(VarInt::from_u32(0), b"idle");
                         }
                         break "no longer needed".into();
@@ -193,7 +206,7 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
         }
     };
 
-    debug!(from = %pair.0, why = %error, "mesh connection closed");
+    debug!(from = %peer_id, why = %error, "mesh connection closed");
     mesh.0.links.ended(pair, &connection);
 }
 

@@ -69,7 +69,9 @@ impl Mesh {
     /// Without a connection, dials and drops the datagram.
     fn send_on_connection(&self, to: NodeId, class: Class, datagram: &Datagram) {
         match self.0.links.used((to, class)) {
-            Some(connection) => drop(connection.send_datagram(wire::encode(datagram).into())),
+            Some(connection) => {
+                let _ = connection.send_datagram(wire::encode(datagram).into());
+            }
             None => self.dial_in_background(to, class),
         }
     }

@@ -27,7 +27,11 @@ impl Hints {
 impl Mesh {
     /// Records that a member is, or is said to be, at this IP address.
     pub(super) fn found_at(&self, id: NodeId, address: SocketAddr) {
-        let Some(member) = self.0.roster.get(id).filter(|_| id != self.me()) else { return };
+        if id == self.me() {
+            return;
+        }
+        let Some(member) = self.0.roster.get(id) else { return };
+
         match SocketAddr::new(address.ip().to_canonical(), member.address.port()) {
             address if address == member.address => self.0.hints.lock().remove(&id),
             address => self.0.hints.lock().insert(id, address),

@@ -24,13 +24,14 @@ pub struct Idleness {
 impl Idleness {
     /// Takes the number of stream and datagram frames so far, and whether a request is being served. Older
     /// agents expect a connection to stay, so without `is_on_demand` only a redundant one is released.
-    pub fn check(&mut self, frames: u64, is_busy: bool, is_surplus: bool, is_on_demand: bool) -> Verdict {
+    pub fn check(&mut self, frames: u64, is_busy: bool, is_redundant: bool, is_on_demand: bool) -> Verdict {
         let is_quiet = std::mem::replace(&mut self.frames, frames) == frames && !is_busy;
-        self.quiet_checks = if is_quiet && (is_on_demand || is_surplus) { self.quiet_checks + 1 } else { 0 };
+        self.quiet_checks =
+            if is_quiet && (is_on_demand || is_redundant) { self.quiet_checks + 1 } else { 0 };
 
         match self.quiet_checks {
             RELEASE_AFTER.. => Verdict::Release,
-            RETIRE_AFTER.. if is_surplus => Verdict::Release,
+            RETIRE_AFTER.. if is_redundant => Verdict::Release,
             RETIRE_AFTER.. => Verdict::Retire,
             _ => Verdict::Keep,
         }
@@ -42,9 +43,9 @@ mod tests {
     use super::Verdict::{Keep, Release, Retire};
     use super::*;
 
-    fn verdicts(frames: [u64; 5], is_busy: bool, is_surplus: bool, is_on_demand: bool) -> [Verdict; 5] {
+    fn verdicts(frames: [u64; 5], is_busy: bool, is_redundant: bool, is_on_demand: bool) -> [Verdict; 5] {
         let mut idleness = Idleness::default();
-        frames.map(|frames| idleness.check(frames, is_busy, is_surplus, is_on_demand))
+        frames.map(|frames| idleness.check(frames, is_busy, is_redundant, is_on_demand))
     }
 
     #[test]

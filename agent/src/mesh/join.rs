@@ -111,10 +111,10 @@ impl Joining {
     /// Sends the join request.
     pub async fn ask(mut self, request: &JoinRequest) -> Result<JoinAnswer, JoinError> {
         wire::write_frame(&mut self.send, request).await.map_err(broken(self.address))?;
-        let answer = read_answer(&mut self.receive, self.address).await;
+        let response = read_answer(&mut self.receive, self.address).await;
         self.connection.close(0u32.into(), b"done");
         self.endpoint.wait_idle().await;
-        answer
+        response
     }
 }
 
@@ -122,7 +122,7 @@ async fn read_answer(receive: &mut RecvStream, address: SocketAddr) -> Result<Jo
     let read = tokio::time::timeout(timing::JOIN_REQUEST, wire::read_frame(receive)).await;
     match read.map_err(|_| broken(address)("request timed out"))?.map_err(broken(address))? {
         JoinAnswer::Refused(why) => Err(JoinError::Refused(why)),
-        answer => Ok(answer),
+        response => Ok(response),
     }
 }
 
@@ -165,9 +165,8 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         let supported = wire::read_frame::<Supports>(&mut receive).await.ok()?.supported();
 
         if !is_old(&connection) {
-            wire::write_frame(&mut send, &JoinAnswer::Network(serde_json::to_string(&greeting).ok()?))
-                .await
-                .ok()?;
+            let response = JoinAnswer::Network(serde_json::to_string(&greeting).ok()?);
+            wire::write_frame(&mut send, &response).await.ok()?;
         }
 
         Some((send, wire::read_frame::<JoinRequest>(&mut receive).await.ok()?, supported))

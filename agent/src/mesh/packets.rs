@@ -129,7 +129,9 @@ impl Packets {
 
     /// Accepts lower numbers again, from a member that may have restarted with an earlier clock.
     pub fn restart(&mut self, id: NodeId) {
-        self.peers.entry(id).and_modify(|peer| peer.received = Window::default());
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.received = Window::default();
+        }
     }
 
     pub fn retain(&mut self, is_listed: impl Fn(NodeId) -> bool) {

@@ -84,8 +84,8 @@ pub fn bind_both(address: SocketAddr) -> io::Result<(UdpSocket, UdpSocket)> {
     setsockopt(&raft, sockopt::ReusePort, &true)?;
     bind(as_raw(&raft), &SockaddrStorage::from(mesh.local_addr()?))?;
 
-    let mut steps = program();
-    let program = sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    let mut instructions = program();
+    let program = sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
     setsockopt(&mesh, sockopt::AttachReusePortCbpf, &program)?;
 
     Ok((mesh, raft))
@@ -109,16 +109,16 @@ fn as_raw(socket: &UdpSocket) -> std::os::fd::RawFd {
 
 /// Returns the index in the group of a packet's socket. A packet too short to have an ID goes to the first.
 fn program() -> [sock_filter; 8] {
-    let step = |code: u32, jt: u8, jf: u8, k: u32| sock_filter { code: code as u16, jt, jf, k };
+    let instruction = |code: u32, jt: u8, jf: u8, k: u32| sock_filter { code: code as u16, jt, jf, k };
     [
-        step(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
-        step(BPF_JMP | BPF_JSET | BPF_K, 0, 2, 0x80),
-        step(BPF_LD | BPF_H | BPF_ABS, 0, 0, LONG),
-        step(BPF_JMP, 0, 0, 1),
-        step(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT),
-        step(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT))),
-        step(BPF_RET | BPF_K, 0, 0, 1),
-        step(BPF_RET | BPF_K, 0, 0, 0),
+        instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
+        instruction(BPF_JMP | BPF_JSET | BPF_K, 0, 2, 0x80),
+        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, LONG),
+        instruction(BPF_JMP, 0, 0, 1),
+        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT))),
+        instruction(BPF_RET | BPF_K, 0, 0, 1),
+        instruction(BPF_RET | BPF_K, 0, 0, 0),
     ]
 }
 

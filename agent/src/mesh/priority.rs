@@ -6,8 +6,8 @@ use tracing::info;
 const NICE: i32 = -10;
 
 /// Raises the calling thread's priority. Without permission, it continues at its current priority.
-pub fn raise_priority(whose: &str) {
+pub fn raise_priority(thread: &str) {
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE) {
-        info!(%error, whose, "cannot raise the thread priority: this node may lose leadership when it is overloaded");
+        info!(%error, whose = thread, "cannot raise the thread priority: this node may lose leadership when it is overloaded");
     }
 }

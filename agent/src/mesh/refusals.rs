@@ -43,8 +43,9 @@ impl Refusals {
         let mut state = self.0.lock();
         state.by_peer.entry(peer).or_insert((now, now)).1 = now;
 
-        let lasts = now.saturating_sub(*state.since.get_or_insert(now));
-        lasts >= timing::REFUSED.get().as_millis() as u64 && !std::mem::replace(&mut state.reported, true)
+        let duration_ms = now.saturating_sub(*state.since.get_or_insert(now));
+        duration_ms >= timing::REFUSED.get().as_millis() as u64
+            && !std::mem::replace(&mut state.reported, true)
     }
 
     /// Whether that was reported, and no peer has accepted this node since.
@@ -65,11 +66,11 @@ impl Refusals {
     /// knew this node, if a quorum refuses, or if this node has itself seen its removal.
     pub fn prove_removal(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
         let state = self.0.lock();
-        let lasts = |(first, latest): &(u64, u64)| {
+        let is_persistent = |(first, latest): &(u64, u64)| {
             latest.saturating_sub(*first) >= timing::REFUSED.get().as_millis() as u64
         };
         let refusing: Vec<&NodeId> =
-            state.by_peer.iter().filter(|(_, times)| lasts(times)).map(|(peer, _)| peer).collect();
+            state.by_peer.iter().filter(|(_, times)| is_persistent(times)).map(|(peer, _)| peer).collect();
 
         refusing.iter().any(|peer| is_unlisted || state.accepted.contains(peer))
             || voters.iter().filter(|voter| refusing.contains(voter)).count() * 2 > voters.len()

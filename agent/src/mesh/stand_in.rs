@@ -25,7 +25,7 @@ use crate::timing;
 
 /// Runs until SIGTERM.
 pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
-    let mut end = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     let identity = Identity::load(data)?.ok_or("this machine is not a cluster member")?;
     let roster = Roster::default();
     let mut endpoint = Endpoint::client(listen_address(0))?;
@@ -37,16 +37,16 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
 
     let agent_down = watch::Sender::new(false);
     let others = identity.known.iter().filter(|member| member.id != identity.member.id);
-    let answers = join_all(others.map(|member| serve(&endpoint, member.address, agent_down.subscribe())));
+    let responders = join_all(others.map(|member| serve(&endpoint, member.address, agent_down.subscribe())));
     let poll_agent = async {
-        while timeout(timing::RETRY_PAUSE, end.recv()).await.is_err() {
+        while timeout(timing::RETRY_PAUSE, sigterm.recv()).await.is_err() {
             agent_down.send_replace(!is_bound(identity.member.address.port()));
         }
     };
 
     tokio::select! {
         () = poll_agent => {}
-        _ = answers, if identity.known.len() > 1 => {}
+        _ = responders, if identity.known.len() > 1 => {}
     }
 
     endpoint.close(0u32.into(), b"closing");
@@ -56,7 +56,8 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
 
 /// Reads `/proc` instead of binding the port, which could take it from a starting agent.
 fn is_bound(port: u16) -> bool {
-    std::fs::read_to_string("/proc/net/udp").is_ok_and(|all| all.contains(&format!(": 00000000:{port:04X} ")))
+    std::fs::read_to_string("/proc/net/udp")
+        .is_ok_and(|sockets| sockets.contains(&format!(": 00000000:{port:04X} ")))
 }
 
 /// Dials again whenever an agent has stopped, because that agent's connection is the newer one.

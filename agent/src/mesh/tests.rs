@@ -84,12 +84,12 @@ async fn round_trip(from: &Side, to: &mut Side, class: Class) -> Result<Response
 
     let requester = async {
         let (_send, mut receive) = from.mesh.open(id, class, &Request::Exchange(Vec::new())).await?;
-        let answer = wire::read_frame(&mut receive).await;
-        answer.map_err(|why| from.mesh.broken(id, why.to_string()))
+        let response = wire::read_frame(&mut receive).await;
+        response.map_err(|why| from.mesh.broken(id, why.to_string()))
     };
 
     tokio::select! {
-        answer = tokio::time::timeout(Duration::from_secs(5), requester) => answer.unwrap(),
+        response = tokio::time::timeout(Duration::from_secs(5), requester) => response.unwrap(),
         () = responder => unreachable!(),
     }
 }
@@ -245,12 +245,12 @@ async fn an_unauthenticated_peer_gets_one_stream_and_no_datagrams_and_a_member_m
 
 #[tokio::test]
 async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with_the_default_ones() {
-    let own = ClusterNetwork { vxlan_port: 8472, ..ClusterNetwork::default() };
+    let custom = ClusterNetwork { vxlan_port: 8472, ..ClusterNetwork::default() };
     let new = ClusterNetwork { publish_on_all_addresses: true, ..ClusterNetwork::default() };
-    for (network, protocol, answer) in [
-        (own, tls::JOIN, "passed on"),
+    for (network, protocol, expected) in [
+        (custom, tls::JOIN, "passed on"),
         (new, tls::OLD_JOIN, "passed on"),
-        (own, tls::OLD_JOIN, "upgrade skein"),
+        (custom, tls::OLD_JOIN, "upgrade skein"),
     ] {
         let mut here = side_with("here", 0, network);
         let ca_hash = <Sha256 as sha2::Digest>::digest(pki::certificate_der(&here.authority).unwrap()).into();
@@ -262,11 +262,11 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
 
         let [secret, name, signing_request] = Default::default();
         let request = wire::JoinRequest { secret, name, address, api_port: 0, signing_request };
-        let found = tokio::select! {
-            answer = joining.ask(&request) => answer.unwrap_err().to_string(),
+        let outcome = tokio::select! {
+            expected = joining.ask(&request) => expected.unwrap_err().to_string(),
             Some(Incoming::Join { .. }) = here.incoming.recv() => "passed on".into(),
         };
-        assert!(found.contains(answer), "{found}");
+        assert!(outcome.contains(expected), "{outcome}");
     }
 }
 

@@ -53,32 +53,32 @@ pub fn start(
     listen: impl FnOnce(Timers) -> io::Result<Endpoint> + Send + 'static,
 ) -> io::Result<(Handle, Endpoint)> {
     let timers = Timers::new()?;
-    let sleeping = timers.clone();
+    let park_timers = timers.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .on_thread_park(move || sleeping.before_sleep())
+        .on_thread_park(move || park_timers.before_sleep())
         .build()?;
     let handle = Handle { runtime: runtime.handle().clone(), timers: timers.clone(), ending: Arc::default() };
     let endpoint = {
-        let _inside = runtime.enter();
+        let _runtime = runtime.enter();
         listen(timers.clone())?
     };
 
-    let ending = handle.ending.clone();
-    let open = endpoint.clone();
+    let stop_signal = handle.ending.clone();
+    let thread_endpoint = endpoint.clone();
     std::thread::Builder::new().name(name.into()).spawn(move || {
         raise_priority(name);
-        let waking = timers.clone().run();
+        let timer_loop = timers.clone().run();
         runtime.spawn(async move {
-            if let Err(why) = waking.await {
+            if let Err(why) = timer_loop.await {
                 error!(%why, "cannot poll this thread's timers; the agent is exiting");
                 std::process::exit(70);
             }
         });
 
         runtime.block_on(async {
-            ending.notified().await;
-            let _ = tokio::time::timeout(timing::MESH_CLOSE, open.wait_idle()).await;
+            stop_signal.notified().await;
+            let _ = tokio::time::timeout(timing::MESH_CLOSE, thread_endpoint.wait_idle()).await;
         });
     })?;
 

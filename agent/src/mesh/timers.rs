@@ -78,7 +78,10 @@ impl Timers {
         let due = std::mem::replace(&mut queue.waiting, later);
         self.set(&mut queue);
         drop(queue);
-        due.into_values().for_each(Waker::wake);
+
+        for waker in due.into_values() {
+            waker.wake();
+        }
     }
 
     /// Call before the thread sleeps. Postpones the alarm if its timer was cancelled.
@@ -96,8 +99,9 @@ impl Timers {
             Some(tick) => {
                 let since = clock::monotonic().saturating_duration_since(self.0.started);
                 // Zero would turn the alarm off.
-                let left = Duration::from_millis(tick).saturating_sub(since).max(Duration::from_nanos(1));
-                let expiration = Expiration::OneShot(TimeSpec::from_duration(left));
+                let remaining =
+                    Duration::from_millis(tick).saturating_sub(since).max(Duration::from_nanos(1));
+                let expiration = Expiration::OneShot(TimeSpec::from_duration(remaining));
                 self.0.alarm.set(expiration, TimerSetTimeFlags::empty())
             }
             None => self.0.alarm.unset(),

@@ -319,7 +319,7 @@ impl ServerCertVerifier for PinnedAuthority {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let wrong = || {
+        let wrong_cluster = || {
             rustls::Error::General(
                 "the node at this address belongs to a different cluster than the token".into(),
             )
@@ -327,8 +327,8 @@ impl ServerCertVerifier for PinnedAuthority {
 
         let authority = intermediates
             .iter()
-            .find(|found| <[u8; 32]>::from(Sha256::digest(found)) == self.ca_hash)
-            .ok_or_else(wrong)?;
+            .find(|certificate| <[u8; 32]>::from(Sha256::digest(certificate)) == self.ca_hash)
+            .ok_or_else(wrong_cluster)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
 

@@ -74,9 +74,8 @@ impl AsyncUdpSocket for Watched {
                     ready.clear_ready();
                 }
 
-                for (buffer, meta) in
-                    buffers.iter().zip(meta.iter_mut()).take(*received.as_ref().unwrap_or(&0))
-                {
+                let count = *received.as_ref().unwrap_or(&0);
+                for (buffer, meta) in buffers.iter().zip(meta.iter_mut()).take(count) {
                     if let Some(packet) = buffer.get(..meta.len).filter(|packet| packet.starts_with(&MARKER))
                     {
                         let _ = self.diverted.try_send(packet.to_vec());
@@ -115,7 +114,7 @@ struct WritablePoller {
 
 impl fmt::Debug for WritablePoller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Room").field("waits", &self.watch.is_some()).finish()
+        f.debug_struct("WritablePoller").field("waits", &self.watch.is_some()).finish()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The messages between nodes, their `bincode` 2 encoding and their size limits.
 //!
-//! For compatibility, these types may only gain variants.
+//! For compatibility, these types may only gain variants, at the end. Names are not encoded, but order is.
 
 use std::net::SocketAddr;
 

@@ -29,17 +29,19 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
     let mut states: BTreeMap<String, Autoscaler> = BTreeMap::new();
 
     let specs = |view: &View| -> Vec<(String, String)> {
-        let is_enabled = |_: &Object| view.version() >= features::MONITORING;
-        let found = store::list(view, HorizontalPodAutoscaler::KIND, None).into_iter().filter(is_enabled);
-        found
-            .map(|one| (one.uid().into(), HorizontalPodAutoscaler::of(&one).spec().json().to_string()))
-            .collect()
+        if view.version() < features::MONITORING {
+            return Vec::new();
+        }
+
+        let autoscalers = store::list(view, HorizontalPodAutoscaler::KIND, None);
+        let spec = |object: &Object| HorizontalPodAutoscaler::of(object).spec().json().to_string();
+        autoscalers.iter().map(|object| (object.uid().into(), spec(object))).collect()
     };
 
     loop {
         let view = changes.view();
         let seen = specs(&view);
-        states.retain(|uid, _| seen.iter().any(|(own, _)| own == uid));
+        states.retain(|uid, _| seen.iter().any(|(seen_uid, _)| seen_uid == uid));
 
         if !seen.is_empty() {
             pass(monitor, objects, &view, &mut states).await;
@@ -59,8 +61,10 @@ async fn workload(
     view: &View,
     autoscaler: &Object,
 ) -> Option<(Object, &'static Kind, Vec<Object>)> {
-    let custom =
-        std::iter::once(()).flat_map(|()| objects.catalog.all(view)).flat_map(|found| found.kinds.clone());
+    // Lazy, so that the catalog is read only if the search reaches it.
+    let custom = std::iter::once(())
+        .flat_map(|()| objects.catalog.all(view))
+        .flat_map(|definition| definition.kinds.clone());
     let model = objects.model(target_kind(autoscaler, custom)?).await.ok()?;
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
     let stored = store::get(view, model.kind, autoscaler.namespace(), name)?;
@@ -69,7 +73,7 @@ async fn workload(
     let workload = tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored)).await.ok()?.ok()?;
     let scale = Object(model.scale_of(&workload));
     let selector =
-        LabelSelector::parse(scale.text("/status/selector")).ok().filter(|found| !found.is_empty())?;
+        LabelSelector::parse(scale.text("/status/selector")).ok().filter(|selector| !selector.is_empty())?;
 
     let prefix = keys::prefix(Pod::KIND, Some(autoscaler.namespace()));
     let pods = view
@@ -103,19 +107,19 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
         tokio::task::yield_now().await;
     }
 
-    let pods = work.iter().filter_map(|(found, _)| found.as_ref()).flat_map(|(.., pods)| pods);
+    let pods = work.iter().filter_map(|(resolved, _)| resolved.as_ref()).flat_map(|(.., pods)| pods);
     let nodes: Vec<String> = pods.map(|pod| Pod::of(pod).spec().node_name().to_string()).collect();
     let nodes = monitor.usage_of(nodes).await;
-    for (found, autoscaler) in &work {
+    for (resolved, autoscaler) in &work {
         let state = states.entry(autoscaler.uid().into()).or_default();
         let pods: Vec<Measured> =
-            found.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
-        let workload = found.as_ref().map(|(workload, ..)| workload);
+            resolved.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
+        let workload = resolved.as_ref().map(|(workload, ..)| workload);
         let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
         let decision = state.decide(autoscaler, workload, &pods, now);
 
         if let Some((replicas, reason)) = &decision.scale
-            && let Some((workload, scaled_kind, _)) = found
+            && let Some((workload, scaled_kind, _)) = resolved
         {
             let kind = HorizontalPodAutoscaler::KIND;
             if let Err(error) = scale(objects, scaled_kind, workload, *replicas).await {
@@ -153,14 +157,14 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
 async fn scale(
     objects: &Objects,
     kind: &'static Kind,
-    seen: &Object,
+    observed: &Object,
     replicas: i64,
 ) -> Result<Object, ApiError> {
-    let target = Target { kind, namespace: seen.namespace(), name: seen.name() };
+    let target = Target { kind, namespace: observed.namespace(), name: observed.name() };
     let model = objects.model(kind).await?;
     let objects = objects.managed_by(api::managed::system::AUTOSCALER, kind);
     let scaled = |current: &Object| {
-        if model.scale_of(current)["spec"] != seen.0["spec"] {
+        if model.scale_of(current)["spec"] != observed.0["spec"] {
             return Err(ApiError::Unavailable("the workload was scaled by someone else meanwhile".into()));
         }
         Ok(objects.scaled(&model, current, Scaling::Update(Some(replicas)))?.without_resource_version())

@@ -47,12 +47,18 @@ fn of_pod(pod: &PodUsage) -> Labels {
     labels([("namespace", &pod.namespace), ("pod", &pod.name)])
 }
 
-/// `more` gives further labels from a pod's UID and a container's name and image.
-fn add_columns(page: &mut Page, node: &NodeUsage, columns: &[Column], more: fn(&str, &str, &str) -> Labels) {
+/// `extra_labels` gives further labels from a pod's UID and a container's name and image.
+fn add_columns(
+    page: &mut Page,
+    node: &NodeUsage,
+    columns: &[Column],
+    extra_labels: fn(&str, &str, &str) -> Labels,
+) {
     for (metric, help, value) in columns {
         let rows = node.pods.iter().flat_map(|(uid, pod)| {
             pod.containers.iter().filter_map(move |(name, container)| {
-                let all = [of_pod(pod), labels([("container", name)]), more(uid, name, &container.image)];
+                let all =
+                    [of_pod(pod), labels([("container", name)]), extra_labels(uid, name, &container.image)];
                 Some((all.concat(), value(container)?))
             })
         });
@@ -64,9 +70,9 @@ fn add_columns(page: &mut Page, node: &NodeUsage, columns: &[Column], more: fn(&
 pub fn cadvisor(node: &NodeUsage) -> String {
     let mut page = Page::default();
     // Dashboards select containers by a non-empty `image` or `name`.
-    let more =
+    let extra_labels =
         |uid: &str, name: &str, image: &str| labels([("name", &format!("{uid}/{name}")), ("image", image)]);
-    add_columns(&mut page, node, &COLUMNS, more);
+    add_columns(&mut page, node, &COLUMNS, extra_labels);
 
     for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
         let rows = node.pods.iter().filter_map(|(uid, pod)| {
@@ -106,7 +112,7 @@ pub fn resources(node: &NodeUsage) -> String {
 /// `/stats/summary`.
 pub fn summary(name: &str, node: &NodeUsage) -> Value {
     let time = api::duration::rfc3339(node.time);
-    let with = |used: Used, mut fields: Value| {
+    let with_usage = |used: Used, mut fields: Value| {
         fields["cpu"] =
             json!({"time": time, "usageNanoCores": used.nanocores, "usageCoreNanoSeconds": used.cpu_ns});
         fields["memory"] = json!({"time": time, "workingSetBytes": used.memory_bytes});
@@ -115,7 +121,7 @@ pub fn summary(name: &str, node: &NodeUsage) -> Value {
 
     let pods = node.pods.iter().map(|(uid, pod)| {
         let containers = pod.containers.iter().map(|(name, container)| {
-            with(
+            with_usage(
                 container.used,
                 json!({"name": name, "startTime": api::duration::rfc3339(container.started)}),
             )
@@ -125,13 +131,13 @@ pub fn summary(name: &str, node: &NodeUsage) -> Value {
             pod.network.map(|[rx, tx]| json!({"time": time, "name": "eth0", "rxBytes": rx, "txBytes": tx}));
         let reference = json!({"name": pod.name, "namespace": pod.namespace, "uid": uid});
 
-        with(
+        with_usage(
             pod.total(),
             json!({"podRef": reference, "containers": containers.collect::<Vec<_>>(), "network": network}),
         )
     });
 
-    let mut own = with(node.used, json!({"nodeName": name}));
-    own["memory"]["availableBytes"] = json!(node.memory_total.saturating_sub(node.used.memory_bytes));
-    json!({"node": own, "pods": pods.collect::<Vec<_>>()})
+    let mut node_stats = with_usage(node.used, json!({"nodeName": name}));
+    node_stats["memory"]["availableBytes"] = json!(node.memory_total.saturating_sub(node.used.memory_bytes));
+    json!({"node": node_stats, "pods": pods.collect::<Vec<_>>()})
 }

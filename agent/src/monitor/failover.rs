@@ -60,10 +60,10 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
             images.extend(unconfirmed_images);
 
             let quorum = quorum(view.members(), &up, member.node_id());
-            let own_backups =
+            let hosted_backups =
                 backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
             forecaster.predict(NodeForecast {
-                backup_repository: own_backups.map(|settings| settings.location.clone()),
+                backup_repository: hosted_backups.map(|settings| settings.location.clone()),
                 node: member.name,
                 quorum,
                 volumes,

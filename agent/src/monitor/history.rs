@@ -56,8 +56,8 @@ struct NodeState {
 
 /// The event, its node and its description for each difference.
 fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> {
-    let mut found = Vec::new();
-    let mut add = |event, node: &str, detail: String| found.push((event, node.to_string(), detail));
+    let mut events = Vec::new();
+    let mut add = |event, node: &str, detail: String| events.push((event, node.to_string(), detail));
     if (old.epoch, &old.leader) != (new.epoch, &new.leader) {
         let previous = if old.leader.is_empty() {
             String::new()
@@ -67,14 +67,14 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
         add("LeaderElected", &new.leader, previous);
     }
 
-    for (name, now) in &new.nodes {
+    for (name, current) in &new.nodes {
         let Some(before) = old.nodes.get(name) else {
-            add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, now.build.clone());
+            add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, current.build.clone());
             continue;
         };
 
-        match now.problem.as_str() {
-            _ if now.problem == before.problem => {}
+        match current.problem.as_str() {
+            _ if current.problem == before.problem => {}
             "" if Cause::from_reason(&before.problem).is_some() => add("NodeFit", name, String::new()),
             "" => add("NodeReturned", name, String::new()),
             "NodeDied" => add("NodeDied", name, "a majority of the voters cannot reach it".into()),
@@ -84,8 +84,8 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
             _ => add("AgentStopped", name, "the machine responds, but its agent does not".into()),
         }
 
-        if now.build != before.build && !before.build.is_empty() && !now.build.is_empty() {
-            add("NodeUpgraded", name, format!("from {} to {}", before.build, now.build));
+        if current.build != before.build && !before.build.is_empty() && !current.build.is_empty() {
+            add("NodeUpgraded", name, format!("from {} to {}", before.build, current.build));
         }
     }
 
@@ -106,12 +106,12 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
         add("ClusterVersion", "", format!("the cluster version is {}", new.version));
     }
 
-    if found.len() > AT_ONCE {
-        let more = format!("{} further changes at the same time", found.len() - AT_ONCE);
-        found.splice(AT_ONCE.., [("Omitted", String::new(), more)]);
+    if events.len() > AT_ONCE {
+        let more = format!("{} further changes at the same time", events.len() - AT_ONCE);
+        events.splice(AT_ONCE.., [("Omitted", String::new(), more)]);
     }
 
-    found
+    events
 }
 
 /// The recorded entries, oldest first.
@@ -186,15 +186,15 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
 /// next leader may have been down at the time.
 pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
     let mut leadership = cluster.store.leadership();
-    while leadership.wait_for(|now| now.leader.is_some()).await.is_ok()
-        && leadership.wait_for(|now| now.leader.is_none()).await.is_ok()
+    while leadership.wait_for(|state| state.leader.is_some()).await.is_ok()
+        && leadership.wait_for(|state| state.leader.is_none()).await.is_ok()
     {
         let since = clock::agreed();
-        let began = clock::millis();
+        let started_ms = clock::millis();
         let mut missing = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
 
-        while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|now| now.leader.is_some()))
+        while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|state| state.leader.is_some()))
             .await
             .is_err()
         {
@@ -208,7 +208,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         }
 
         let ended = clock::agreed();
-        let seconds = (clock::millis() - began) / 1000;
+        let seconds = (clock::millis() - started_ms) / 1000;
 
         let since = api::duration::rfc3339(since);
         let missing = Vec::from_iter(missing).join(", ");
@@ -303,9 +303,9 @@ mod tests {
             summary(1, &["a", "b"], &[("a", "", "1"), ("b", "", "1"), ("c", "NodeDied", ""), ("d", "", "1")]);
         let new =
             summary(2, &["b", "c"], &[("a", "NodeDied", "1"), ("b", "", "2"), ("c", "", "2"), ("e", "", "")]);
-        let found: Vec<String> =
+        let events: Vec<String> =
             changes(&old, &new).iter().map(|(event, node, _)| format!("{event} {node}")).collect();
         let expected = "LeaderElected b, NodeDied a, NodeUpgraded b, NodeReturned c, NodeJoined e, NodeRemoved d, VoterAdded c, VoterRemoved a";
-        assert_eq!((found.join(", ").as_str(), changes(&new, &new).len()), (expected, 0));
+        assert_eq!((events.join(", ").as_str(), changes(&new, &new).len()), (expected, 0));
     }
 }

@@ -43,8 +43,10 @@ impl Default for Counts {
 
 fn pod_state(pod: &Object) -> Option<&'static str> {
     let pod = Pod::of(pod);
-    let is_ready =
-        pod.status().conditions().any(|one| one.type_() == "Ready" && one.status() == ConditionStatus::True);
+    let is_ready = pod
+        .status()
+        .conditions()
+        .any(|condition| condition.type_() == "Ready" && condition.status() == ConditionStatus::True);
     Some(match pod.status().phase().as_str() {
         "Succeeded" => "succeeded",
         "Failed" => "failed",
@@ -146,12 +148,12 @@ fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
 fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     let count = |wanted| nodes_with_health(view, |health| health == wanted).len();
     let dead = count(Health::Dead);
-    let away = count(Health::AgentDown);
-    let alive = view.prefix(roster::PREFIX.as_bytes(), None).count().saturating_sub(dead + away);
+    let agent_down = count(Health::AgentDown);
+    let alive = view.prefix(roster::PREFIX.as_bytes(), None).count().saturating_sub(dead + agent_down);
     page.add(
         "skein_nodes",
         "Nodes by state",
-        by("state", [("alive", alive), ("agent-away", away), ("dead", dead)]),
+        by("state", [("alive", alive), ("agent-away", agent_down), ("dead", dead)]),
     );
 
     if cluster.store.leader() == Some(cluster.me()) {
@@ -192,11 +194,11 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
     pods.follow(view, |_, _, _| {});
     claims.follow(view, |_, _, _| {});
 
-    let pods = POD_STATES.map(|state| (state, pods.all().filter(|own| **own == state).count()));
+    let pods = POD_STATES.map(|state| (state, pods.all().filter(|value| **value == state).count()));
     page.add("skein_pods", "Pods by state. Reported by the leader", by("state", pods));
 
-    let claims =
-        ["pending", "bound", "lost"].map(|phase| (phase, claims.all().filter(|own| *own == phase).count()));
+    let claims = ["pending", "bound", "lost"]
+        .map(|phase| (phase, claims.all().filter(|value| *value == phase).count()));
     page.add(
         "skein_volume_claims",
         "PersistentVolumeClaims by phase. Reported by the leader",

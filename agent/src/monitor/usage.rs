@@ -80,14 +80,10 @@ fn parse_machine(stat: &str, meminfo: &str) -> (Used, u64) {
     let ticks: u64 = BUSY.iter().filter_map(|column| number(stat, "cpu ", *column)).sum();
     let [total, available] =
         ["MemTotal:", "MemAvailable:"].map(|name| number(meminfo, name, 1).unwrap_or(0) << 10);
-    (
-        Used {
-            cpu_ns: ticks.wrapping_mul(TICK_NS),
-            nanocores: 0,
-            memory_bytes: total.saturating_sub(available),
-        },
-        total,
-    )
+
+    let cpu_ns = ticks.wrapping_mul(TICK_NS);
+    let used = Used { cpu_ns, nanocores: 0, memory_bytes: total.saturating_sub(available) };
+    (used, total)
 }
 
 fn network(pid: i32) -> Option<[u64; 2]> {
@@ -109,7 +105,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
             let used =
                 Used { cpu_ns: counters.cpu_ns, nanocores: 0, memory_bytes: counters.working_set_bytes };
             let image = container.image_name.unwrap_or_else(|| container.image.to_string());
-            let found = ContainerUsage {
+            let container_usage = ContainerUsage {
                 image,
                 started: Timestamp::from_millisecond(started.started_at.nanos() / 1_000_000)
                     .unwrap_or_default(),
@@ -117,7 +113,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
                 counters,
             };
 
-            usage.containers.insert(container.name.as_str().into(), found);
+            usage.containers.insert(container.name.as_str().into(), container_usage);
             if usage.network.is_none() && !spec.host_network {
                 usage.network = network(started.pid);
             }
@@ -142,14 +138,14 @@ impl NodeUsage {
         self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier.used.cpu_ns), window_ms);
 
         for (uid, pod) in &mut self.pods {
-            for (name, now) in &mut pod.containers {
+            for (name, current) in &mut pod.containers {
                 let before = earlier.pods.get(uid).and_then(|pod| pod.containers.get(name));
-                now.used.nanocores = match before.filter(|before| before.started == now.started) {
-                    Some(before) => rate(now.used.cpu_ns.saturating_sub(before.used.cpu_ns), window_ms),
+                current.used.nanocores = match before.filter(|before| before.started == current.started) {
+                    Some(before) => rate(current.used.cpu_ns.saturating_sub(before.used.cpu_ns), window_ms),
                     None => {
                         let life_ms =
-                            u64::try_from(self.time.as_millisecond() - now.started.as_millisecond());
-                        rate(now.used.cpu_ns, life_ms.unwrap_or(0).max(1000))
+                            u64::try_from(self.time.as_millisecond() - current.started.as_millisecond());
+                        rate(current.used.cpu_ns, life_ms.unwrap_or(0).max(1000))
                     }
                 };
             }
@@ -191,7 +187,9 @@ impl Sampler {
 
         let reading = read(runtime).await;
         let now = clock::millis();
-        last.insert((now, Arc::new(reading.since(&earlier, now - then)))).1.clone()
+        let sample = Arc::new(reading.since(&earlier, now - then));
+        *last = Some((now, sample.clone()));
+        sample
     }
 }
 

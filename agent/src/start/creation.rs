@@ -45,9 +45,9 @@ struct NewCluster {
 impl NewCluster {
     /// Saves the sealed keyring, which this node writes to the store once it is the leader.
     fn seal(&self, config: &Config) -> Result<(), RunError> {
-        let to = holders::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
+        let recipients = holders::SealKeys::from([(self.identity.member.node_id(), self.seal_key.public())]);
         let recovery = Some(self.recovery_key.public());
-        let ring = Ring::seal(&self.identity.cluster, &self.secrets, &to, recovery, keyring::fresh)?;
+        let ring = Ring::seal(&self.identity.cluster, &self.secrets, &recipients, recovery, keyring::fresh)?;
         Ok(keyring::write_first(&config.data, &ring)?)
     }
 }
@@ -130,13 +130,13 @@ pub(super) async fn init(
             write_encryption(cluster).await?;
         }
 
-        let answer = creation_response(cluster, &new.recovery_key).await?;
+        let response = creation_response(cluster, &new.recovery_key).await?;
         identity::finish_creation(&config.data)?;
-        Ok(answer)
+        Ok(response)
     };
 
-    let answer = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
-    Ok((server, SetupResponse { warnings, ..answer }))
+    let response = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
+    Ok((server, SetupResponse { warnings, ..response }))
 }
 
 async fn check_encryption(config: &Config, network: &ClusterNetwork) -> Result<(), String> {
@@ -153,8 +153,11 @@ async fn check_encryption(config: &Config, network: &ClusterNetwork) -> Result<(
 /// Turns encryption on before any token exists, and after the version that keeps older agents out.
 async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     let mut views = cluster.store.views();
-    let raised = async { drop(views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await) };
+    let raised = async {
+        let _ = views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await;
+    };
     tokio::time::timeout(timing::LEADER_REQUEST, raised).await.map_err(|_| RunError::NoLeader)?;
+
     let transaction = encryption::replace_setting(&cluster.store.view(), &Setting::encrypted());
     cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::First)
 }
@@ -175,8 +178,8 @@ pub(super) async fn restore_from_repository(
     let state = Upload(config.data.join("uploads").join(clock::uuid()));
     let span = debug_span!("restore", backup = request.backup);
     let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
-    let (server, answer) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
-    Ok((server, SetupResponse { backup: fetched.id().into(), ..answer }))
+    let (server, response) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
+    Ok((server, SetupResponse { backup: fetched.id().into(), ..response }))
 }
 
 pub(super) async fn restore_cluster(
@@ -223,27 +226,27 @@ pub(super) async fn restore_cluster(
     let server = start(config, new.identity, OpenMode::Existing).await?;
     let cluster = &server.cluster;
     let initialize = async {
-        if cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
-            let answer = creation_response(cluster, &new.recovery_key).await?;
-            identity::finish_creation(&config.data)?;
-            Ok(answer)
-        } else {
-            Err(RunError::NoLeader)
+        if !cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
+            return Err(RunError::NoLeader);
         }
+
+        let response = creation_response(cluster, &new.recovery_key).await?;
+        identity::finish_creation(&config.data)?;
+        Ok(response)
     };
 
-    let mut answer = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
+    let mut response = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
     // The backup's holder lists describe the old cluster. The leader corrects whatever this misses.
     let _ =
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
 
-    answer.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
-    answer.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
-    answer.warnings = warnings;
-    answer.from = restored.cluster;
-    answer.objects = Some(restored.objects);
+    response.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
+    response.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
+    response.warnings = warnings;
+    response.from = restored.cluster;
+    response.objects = Some(restored.objects);
 
-    Ok((server, answer))
+    Ok((server, response))
 }
 
 /// The response to init or restore.

@@ -20,8 +20,8 @@ use crate::timing;
 
 /// Returns when the agent may start. It must hold the agent's lock, and must not have opened anything else.
 pub(super) async fn wait_for_end(config: &Config) {
-    if let Some(own) = local::running(&config.run) {
-        let drill = own.current();
+    if let Some(local_drill) = local::running(&config.run) {
+        let drill = local_drill.current();
         if drill.kind == DrillKind::Isolate {
             return netfabric::arp::set_silent(true);
         }
@@ -41,7 +41,7 @@ pub(super) async fn wait_for_end(config: &Config) {
 
         tokio::select! {
             () = deadline => {}
-            Ok(()) = receive_stop_token(&own) => {}
+            Ok(()) = receive_stop_token(&local_drill) => {}
         }
 
         info!("the drill has ended");
@@ -55,9 +55,11 @@ pub(super) async fn wait_for_end(config: &Config) {
 /// Leaves the pods as a power failure would: without shims, processes and leases.
 async fn kill_pods(config: &Config) -> Result<(), Box<dyn Error>> {
     let uids = processes::pod_uids(&config.data, &config.run);
-    let mut found = processes::of_pods(&uids);
-    found.sort_by_key(|process| !process.is_shim);
-    found.iter().for_each(processes::PodProcess::kill);
+    let mut victims = processes::of_pods(&uids);
+    victims.sort_by_key(|process| !process.is_shim);
+    for process in &victims {
+        process.kill();
+    }
     reset::kill_all(&uids, |process| process.is_shim).await?;
 
     // The runtime kills what is left of a pod without a shim, also if it is frozen, and records the exits.
@@ -68,9 +70,9 @@ async fn kill_pods(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 /// Waits for another node to stop the drill. The other nodes' mesh traffic gets no response.
-async fn receive_stop_token(own: &LocalDrill) -> std::io::Result<()> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, own.mesh_port)).await?;
+async fn receive_stop_token(local_drill: &LocalDrill) -> std::io::Result<()> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, local_drill.mesh_port)).await?;
     let mut token = StopToken::default();
-    while socket.recv(&mut token).await? < token.len() || token != own.record.stop_token {}
+    while socket.recv(&mut token).await? < token.len() || token != local_drill.record.stop_token {}
     Ok(())
 }

@@ -41,7 +41,7 @@ pub async fn check(network: ClusterNetwork, origin: Origin) -> Result<Vec<String
         return Err(HostNetworkError::PortTaken { port, origin });
     }
 
-    for warning in warnings.iter() {
+    for warning in &warnings {
         tracing::warn!("{warning}");
     }
 
@@ -53,7 +53,7 @@ fn check_ranges(
     network: ClusterNetwork,
     origin: Origin,
 ) -> Result<Vec<String>, HostNetworkError> {
-    let mut refused = Vec::new();
+    let mut conflicts = Vec::new();
     let mut warnings = Vec::new();
     let mut flags = Some(String::new());
     let mut proposed = [network.pod_cidr, network.service_cidr];
@@ -61,26 +61,26 @@ fn check_ranges(
         [("pod", "--pod-cidr"), ("Service", "--service-cidr")].into_iter().enumerate()
     {
         let range = proposed[index];
-        let earlier = refused.len();
+        let earlier_conflicts = conflicts.len();
 
-        for found in host.overlaps(range) {
-            let text = format!("the {name} range {range} overlaps {found}");
-            match found {
-                Overlap::Subnet(_) => refused.push(text),
+        for overlap in host.overlaps(range) {
+            let text = format!("the {name} range {range} overlaps {overlap}");
+            match overlap {
+                Overlap::Subnet(_) => conflicts.push(text),
                 Overlap::Route(_) => warnings.push(format!(
                     "{text}: on this machine, the addresses that they share reach only one of the two"
                 )),
             }
         }
 
-        if refused.len() > earlier {
+        if conflicts.len() > earlier_conflicts {
             let free = host.free_range(range.length(), proposed[1 - index]);
             proposed[index] = free.unwrap_or(range);
             flags = flags.zip(free).map(|(flags, free)| format!("{flags} {flag} {free}"));
         }
     }
 
-    if refused.is_empty() {
+    if conflicts.is_empty() {
         return Ok(warnings);
     }
 
@@ -97,7 +97,7 @@ fn check_ranges(
         ),
     };
 
-    Err(HostNetworkError::Overlap { overlaps: refused.join(", and "), remedy })
+    Err(HostNetworkError::Overlap { overlaps: conflicts.join(", and "), remedy })
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     let _lock = lock_out_agent(config).await?;
     check_directories(config)?;
 
-    for warning in leaving::check(&config.data, true).await.iter() {
-        warn(warning);
+    for warning in leaving::check(&config.data, true).await {
+        warn(&warning);
     }
 
     remove_pods(config, warn).await?;
@@ -128,11 +128,11 @@ fn check_directories(config: &Config) -> Result<(), ResetError> {
 /// Removes the pods under the cgroup parent that they really have, and checks that none of their processes is left.
 async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
     let uids = processes::pod_uids(&config.data, &config.run);
-    let given = &config.cgroup_parent;
-    let parent = processes::cgroup_parent(&uids).unwrap_or_else(|| given.clone());
-    if parent != *given {
+    let configured = &config.cgroup_parent;
+    let parent = processes::cgroup_parent(&uids).unwrap_or_else(|| configured.clone());
+    if parent != *configured {
         warn(&format!(
-            "containers run below cgroup {parent}, not below {given} (--cgroup-parent): stopping them there"
+            "containers run below cgroup {parent}, not below {configured} (--cgroup-parent): stopping them there"
         ));
     }
 
@@ -164,15 +164,19 @@ pub(super) async fn kill_all(
 ) -> Result<(), ResetError> {
     let deadline = clock::millis() + KILL_TIMEOUT_MS;
     loop {
-        let found: Vec<PodProcess> = processes::of_pods(uids).into_iter().filter(&matches).collect();
-        if found.is_empty() {
+        let remaining: Vec<PodProcess> = processes::of_pods(uids).into_iter().filter(&matches).collect();
+        if remaining.is_empty() {
             return Ok(());
         }
         if clock::millis() > deadline {
-            return Err(ResetError::StillRunning { pids: found.iter().map(|process| process.pid).collect() });
+            return Err(ResetError::StillRunning {
+                pids: remaining.iter().map(|process| process.pid).collect(),
+            });
         }
 
-        found.iter().for_each(PodProcess::kill);
+        for process in &remaining {
+            process.kill();
+        }
         tokio::time::sleep(timing::RETRY_PAUSE).await;
     }
 }

@@ -94,7 +94,7 @@ impl Backup {
     }
 }
 
-fn changes(view: &View, own: &Member, from: &str) -> Transaction {
+fn changes(view: &View, member: &Member, source_cluster: &str) -> Transaction {
     let nodes = keys::prefix(Node::KIND, None);
     let mut plan = disaster::end_moves(view, TransactionBuilder::new());
     // `c/` holds the old cluster's transient state: its eviction pause and duplicate members.
@@ -105,24 +105,25 @@ fn changes(view: &View, own: &Member, from: &str) -> Transaction {
     }
 
     // The backed-up cluster may itself have been restored, and still have been waiting for this node.
-    let mut own_settings = NodeSettings::saved(view, &own.name).unwrap_or_default();
+    let mut member_settings = NodeSettings::saved(view, &member.name).unwrap_or_default();
     for node in view.prefix(nodes.as_bytes(), None).filter_map(read_object) {
         let settings = NodeSettings::of(&node);
-        if node.name() == own.name {
-            own_settings = settings;
+        if node.name() == member.name {
+            member_settings = settings;
         } else {
             plan = plan.put(&node_settings::key(node.name()), json!(settings).to_string());
         }
     }
 
-    let mut own_node = join::new_node(own, &identity::stored_network(view));
-    own_settings.apply(&mut own_node);
+    let mut member_node = join::new_node(member, &identity::stored_network(view));
+    member_settings.apply(&mut member_node);
 
-    let audit = json!({"from": "backup", "cluster": from, "at": api::duration::rfc3339(clock::wall())});
+    let audit =
+        json!({"from": "backup", "cluster": source_cluster, "at": api::duration::rfc3339(clock::wall())});
     let mut transaction = plan.put(&format!("{AUDIT}0"), audit.to_string()).build();
     // The last operation on a key wins. A node of this name in the backup had a different pod address range,
     // and may have been drained.
-    transaction.ops.extend(join::joining_of(own, &own_node).ops);
+    transaction.ops.extend(join::joining_of(member, &member_node).ops);
     transaction
 }
 

@@ -1,4 +1,4 @@
-//! Background tasks that start when the store opens: greeting peers, opening this boot's session, and
+//! Background tasks that start when the store opens: connecting to peers, opening this boot's session, and
 //! following the stored member list.
 
 use control::features;
@@ -23,9 +23,9 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     }
 
     // The voters are known once the log on disk has been applied.
-    let votes = |view: &raft_store::View| view.members().voters.contains(&me);
+    let is_voter = |view: &raft_store::View| view.members().voters.contains(&me);
     let mut views = store.views();
-    let Ok(Ok(view)) = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), views.wait_for(votes)).await
+    let Ok(Ok(view)) = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), views.wait_for(is_voter)).await
     else {
         return;
     };
@@ -59,7 +59,8 @@ pub(super) async fn release_memory(store: Store) {
     let mut floor = store.view().floor();
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;
-        if std::mem::replace(&mut floor, store.view().floor()) != floor {
+        let previous = std::mem::replace(&mut floor, store.view().floor());
+        if previous != floor {
             let _ = blocking(runtime::trim_heap).await;
         }
     }
@@ -97,8 +98,8 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
         loop {
             let members = in_view(&changes.view());
             if !members.is_empty() && members != last {
-                let was_in = last.iter().any(|member| member.node_id() == mesh.me());
-                if was_in && members.iter().all(|member| member.node_id() != mesh.me()) {
+                let was_member = last.iter().any(|member| member.node_id() == mesh.me());
+                if was_member && members.iter().all(|member| member.node_id() != mesh.me()) {
                     error!(
                         "this node has been removed from the cluster: run 'skein node reset' before you join again"
                     );

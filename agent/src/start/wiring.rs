@@ -283,7 +283,8 @@ fn serve_clients(
     let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
     spawn(server::docker_api::socket::remount(server.clone()));
 
-    let (server, streams) = (server.clone(), server.clone());
+    let streams = server.clone();
+    let server = server.clone();
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
     let options = ListenerOptions::of_api(handler, streams);
@@ -319,14 +320,16 @@ fn open_store(
         return Err(store::StoreError::Untrusted(why).into());
     }
 
-    let alone = identity.known.iter().all(|member| member.node_id() == me);
-    if let Some((there, last)) = identity::store_is_older(&config.data).filter(|_| !alone) {
+    let is_alone = identity.known.iter().all(|member| member.node_id() == me);
+    if let Some((there, last)) = identity::store_is_older(&config.data)
+        && !is_alone
+    {
         return Err(store::StoreError::Older { there, last, mark: stores.boot() }.into());
     }
 
     let log = stores.log();
-    let distrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
-    let running = store::start(&log, replica, open_mode, raft_sender(mesh.clone()), distrusted, mesh)?;
+    let on_untrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
+    let running = store::start(&log, replica, open_mode, raft_sender(mesh.clone()), on_untrusted, mesh)?;
 
     // Recorded with the identity, because a member that has lost its store must not vote under its old ID.
     identity::record_store_opened(&config.data, boot, me)?;

@@ -89,9 +89,10 @@ impl Place {
             return Ok(vec![(spec.external_name().into(), port)]);
         }
 
-        let mut ports = spec.ports().filter(|one| one.protocol().or(Protocol::TCP) == Protocol::TCP);
+        let mut ports =
+            spec.ports().filter(|candidate| candidate.protocol().or(Protocol::TCP) == Protocol::TCP);
         let port_name = ports
-            .find(|one| one.port() == i64::from(port))
+            .find(|candidate| candidate.port() == i64::from(port))
             .ok_or_else(|| Unreachable::Port(id.clone(), port))?
             .name();
         let prefix = keys::prefix(EndpointSlice::KIND, Some(namespace));
@@ -103,10 +104,14 @@ impl Place {
         let mut avoided = Vec::new();
         for object in entries.filter_map(shared_object) {
             let slice = EndpointSlice::of(&object);
-            let is_own = object.label("kubernetes.io/service-name") == Some(name.as_str())
+            let belongs_to_service = object.label("kubernetes.io/service-name") == Some(name.as_str())
                 && slice.address_type() != AddressType::FQDN;
-            let target = slice.ports().find(|one| is_own && one.name().unwrap_or("") == port_name);
-            let Some(target) = target.and_then(|one| u16::try_from(one.port()?).ok()) else { continue };
+            let target = slice
+                .ports()
+                .find(|candidate| belongs_to_service && candidate.name().unwrap_or("") == port_name);
+            let Some(target) = target.and_then(|candidate| u16::try_from(candidate.port()?).ok()) else {
+                continue;
+            };
 
             let ready = slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
             for endpoint in ready {

@@ -23,19 +23,26 @@ pub type Sender = SendRequest<Full<Bytes>>;
 /// The address, the name that was verified and how, and whether a client certificate was offered.
 pub type Key = (Address, String, Trust, bool);
 
-/// Oldest first, each with the time when it became idle.
-fn idle() -> MutexGuard<'static, Vec<(Key, Sender, u64)>> {
-    static IDLE: Mutex<Vec<(Key, Sender, u64)>> = Mutex::new(Vec::new());
+struct IdleConnection {
+    key: Key,
+    sender: Sender,
+    since_ms: u64,
+}
+
+/// The idle connections that are still usable, oldest first.
+fn idle() -> MutexGuard<'static, Vec<IdleConnection>> {
+    static IDLE: Mutex<Vec<IdleConnection>> = Mutex::new(Vec::new());
+
     let mut idle = IDLE.lock();
     let now = clock::millis();
-    idle.retain(|(_, sender, since)| !sender.is_closed() && since + IDLE_MS > now);
+    idle.retain(|connection| !connection.sender.is_closed() && connection.since_ms + IDLE_MS > now);
     idle
 }
 
 pub fn take(key: &Key) -> Option<Sender> {
     let mut idle = idle();
-    let newest = idle.iter().rposition(|(other, ..)| other == key)?;
-    Some(idle.remove(newest).1)
+    let newest = idle.iter().rposition(|connection| connection.key == *key)?;
+    Some(idle.remove(newest).sender)
 }
 
 pub fn put(key: Key, sender: Sender) {
@@ -43,17 +50,17 @@ pub fn put(key: Key, sender: Sender) {
     if idle.len() >= MAX_IDLE {
         idle.remove(0);
     }
-    idle.push((key, sender, clock::millis()));
+    idle.push(IdleConnection { key, sender, since_ms: clock::millis() });
 }
 
 /// Waits until another request to this URL may start.
 pub async fn turn(url: String) -> Option<OwnedSemaphorePermit> {
-    static TURNS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+    static SEMAPHORES: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
 
     let semaphore = {
-        let mut turns = TURNS.lock();
-        turns.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
-        turns.entry(url).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT))).clone()
+        let mut semaphores = SEMAPHORES.lock();
+        semaphores.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+        semaphores.entry(url).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT))).clone()
     };
 
     semaphore.acquire_owned().await.ok()

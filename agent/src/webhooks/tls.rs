@@ -89,18 +89,18 @@ struct Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(own)?;
+        let parsed = ParsedCertificate::try_from(end_entity)?;
 
         // Many webhooks serve the self-signed certificate of their bundle. It is marked as a CA, which path building rejects.
-        if trusted.iter().any(|certificate| certificate.as_ref() == own.as_ref()) {
-            let (from, until) = pki::validity(own).map_err(|_| CertificateError::BadEncoding)?;
+        if trusted.iter().any(|certificate| certificate.as_ref() == end_entity.as_ref()) {
+            let (from, until) = pki::validity(end_entity).map_err(|_| CertificateError::BadEncoding)?;
             if !(from..=until).contains(&now.as_secs().cast_signed()) {
                 return Err(CertificateError::Expired.into());
             }
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_self_signed_authority_serves_only_its_own_name_and_only_from_its_bundle() {
-        let [own, other] = [(); 2].map(|()| {
+        let [served, other] = [(); 2].map(|()| {
             let mut params = rcgen::CertificateParams::new(["a.b.svc".to_string()]).unwrap();
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
@@ -160,15 +160,15 @@ mod tests {
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
             let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
             Verifier { trusted, algorithms }
-                .verify_server_cert(own.der(), &[], &name.try_into().unwrap(), &[], now)
+                .verify_server_cert(served.der(), &[], &name.try_into().unwrap(), &[], now)
                 .is_ok()
         };
 
-        assert!(accepts(&own, "a.b.svc", 1 << 31));
+        assert!(accepts(&served, "a.b.svc", 1 << 31));
         assert!(
-            !accepts(&own, "c.b.svc", 1 << 31)
+            !accepts(&served, "c.b.svc", 1 << 31)
                 && !accepts(&other, "a.b.svc", 1 << 31)
-                && !accepts(&own, "a.b.svc", 0)
+                && !accepts(&served, "a.b.svc", 0)
         );
     }
 }

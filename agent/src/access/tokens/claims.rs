@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::access::User;
-use crate::identity::pki;
 use crate::keyring::token_key::{ALGORITHM, PublicKey, TokenKey};
 
 /// The issuer of tokens, which is also the API's audience.
@@ -99,14 +98,15 @@ impl Claims {
     pub fn verified(token: &str, key: &PublicKey) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
         let is_signed = key.verifies(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?);
-        is_signed.then(|| Claims::unverified(token))?
+        if is_signed { Claims::unverified(token) } else { None }
     }
 
     /// The claims of a token in this module's format, whoever has signed it.
     pub fn unverified(token: &str) -> Option<Claims> {
         let mut parts = token.split('.').map(|part| URL_SAFE_NO_PAD.decode(part).ok());
         let header: Value = serde_json::from_slice(&parts.next()??).ok()?;
-        serde_json::from_slice(&parts.next()??).ok().filter(|_| header["alg"] == ALGORITHM)
+        let claims = serde_json::from_slice(&parts.next()??).ok()?;
+        (header["alg"] == ALGORITHM).then_some(claims)
     }
 
     /// The ID that audit logs show instead of the token.
@@ -141,5 +141,5 @@ impl Claims {
 }
 
 pub fn digest(token: &str) -> String {
-    pki::hex(&Sha256::digest(token))
+    hex::encode(Sha256::digest(token))
 }

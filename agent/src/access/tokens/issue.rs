@@ -70,8 +70,8 @@ impl TokenSpec {
         let namespace = self.namespace.clone();
         let serviceaccount = reference(&account);
         let mut subject = Subject { namespace, serviceaccount, ..Subject::default() };
-        if let Some((kind, wanted)) = &self.bound_to {
-            self.bind(view, *kind, wanted, &mut subject)?;
+        if let Some((kind, requested)) = &self.bound_to {
+            self.bind(view, *kind, requested, &mut subject)?;
         }
 
         let now_s = now.as_second();
@@ -111,16 +111,16 @@ impl TokenSpec {
         &self,
         view: &View,
         kind: BoundKind,
-        wanted: &Reference,
+        requested: &Reference,
         subject: &mut Subject,
     ) -> Result<(), ApiError> {
-        let object = self.find(view, kind.kind(), &wanted.name)?;
+        let object = self.find(view, kind.kind(), &requested.name)?;
         match kind {
             BoundKind::Pod if service_accounts::name_of(&object) != self.account => {
                 let pod = object.name();
-                let own = service_accounts::name_of(&object);
+                let pod_account = service_accounts::name_of(&object);
                 return Err(ApiError::BadRequest(format!(
-                    "cannot bind a token of the service account {:?} to the pod {pod:?}, which runs as {own:?}",
+                    "cannot bind a token of the service account {:?} to the pod {pod:?}, which runs as {pod_account:?}",
                     self.account
                 )));
             }
@@ -136,19 +136,19 @@ impl TokenSpec {
             BoundKind::Node => subject.node = Some(reference(&object)),
         }
 
-        if wanted.uid.is_empty() || wanted.uid == object.uid() {
+        if requested.uid.is_empty() || requested.uid == object.uid() {
             return Ok(());
         }
 
-        let why = format!("the object's uid is not {}: it was deleted and recreated", wanted.uid);
-        Err(ApiError::Conflict { resource: kind.kind().kind.into(), name: wanted.name.clone(), why })
+        let why = format!("the object's uid is not {}: it was deleted and recreated", requested.uid);
+        Err(ApiError::Conflict { resource: kind.kind().kind.into(), name: requested.name.clone(), why })
     }
 
     fn find(&self, view: &View, kind: &Kind, name: &str) -> Result<Object, ApiError> {
         let entry = view.get(keys::object(kind, &self.namespace, name).as_bytes());
-        decode_object(
-            entry.ok_or_else(|| ApiError::NotFound { resource: kind.resource(), name: name.into() })?,
-        )
+        let entry =
+            entry.ok_or_else(|| ApiError::NotFound { resource: kind.resource(), name: name.into() })?;
+        decode_object(entry)
     }
 }
 

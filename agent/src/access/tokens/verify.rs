@@ -99,10 +99,13 @@ impl Binding {
 
     fn holds(&self, view: &View, now_s: i64) -> bool {
         let Some(entry) = view.get(self.key.as_bytes()) else { return false };
-        let mut read = self.read.lock();
-        let known = read.filter(|(revision, _)| *revision == entry.mod_revision());
-        let (_, until_s) = *read
-            .insert(known.unwrap_or_else(|| (entry.mod_revision(), self.until_s(entry).unwrap_or(i64::MIN))));
+        let mut cached = self.read.lock();
+        let until_s = match *cached {
+            Some((revision, until_s)) if revision == entry.mod_revision() => until_s,
+            _ => self.until_s(entry).unwrap_or(i64::MIN),
+        };
+        *cached = Some((entry.mod_revision(), until_s));
+
         now_s - LEEWAY_S <= until_s
     }
 
@@ -125,7 +128,8 @@ impl Verified {
         match claims {
             Claims::Bound(claims) => {
                 let subject = *claims.subject;
-                let node = subject.node.filter(|_| subject.pod.is_none());
+                // A pod's token is not bound to the node that it names.
+                let node = if subject.pod.is_none() { subject.node } else { None };
                 let objects = [
                     (ServiceAccount::KIND, Some(subject.serviceaccount)),
                     (Pod::KIND, subject.pod),
@@ -140,16 +144,16 @@ impl Verified {
 
                 Verified { user, audiences: claims.aud, expires_s: claims.exp, bindings: bindings.collect() }
             }
-            Claims::Secret(own) => {
+            Claims::Secret(secret_claims) => {
                 let digest = Identity::Digest(claims::digest(token));
                 let bindings = vec![
                     Binding::new(
                         ServiceAccount::KIND,
-                        &own.namespace,
-                        &own.account,
-                        Identity::Uid(own.account_uid),
+                        &secret_claims.namespace,
+                        &secret_claims.account,
+                        Identity::Uid(secret_claims.account_uid),
                     ),
-                    Binding::new(Secret::KIND, &own.namespace, &own.secret, digest),
+                    Binding::new(Secret::KIND, &secret_claims.namespace, &secret_claims.secret, digest),
                 ];
 
                 Verified { user, audiences: vec![ISSUER.into()], expires_s: i64::MAX, bindings }
@@ -158,7 +162,7 @@ impl Verified {
     }
 
     pub fn is_for(&self, audience: &str) -> bool {
-        self.audiences.iter().any(|own| own == audience)
+        self.audiences.iter().any(|listed| listed == audience)
     }
 }
 
@@ -211,8 +215,10 @@ impl Verifier {
             return Err(Rejection::Expired);
         }
 
-        let gone = verified.bindings.iter().find(|binding| !binding.holds(view, now_s));
-        gone.map(|binding| Rejection::Gone(binding.kind)).map_or(Ok(verified), Err)
+        match verified.bindings.iter().find(|binding| !binding.holds(view, now_s)) {
+            Some(binding) => Err(Rejection::Gone(binding.kind)),
+            None => Ok(verified),
+        }
     }
 
     fn signed(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
@@ -227,8 +233,8 @@ impl Verifier {
         // Other requests do not wait for the signature check.
         drop(cache);
 
-        let verified =
-            Arc::new(Verified::new(token, Claims::verified(token, &key).ok_or(Rejection::Signature)?));
+        let claims = Claims::verified(token, &key).ok_or(Rejection::Signature)?;
+        let verified = Arc::new(Verified::new(token, claims));
 
         let mut cache = self.cache();
         if token.len() <= CACHED_LENGTH && cache.key == Some(key) {

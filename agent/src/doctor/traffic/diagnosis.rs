@@ -78,14 +78,18 @@ pub fn diagnose(
         Err(error) => return vec![Finding::of(TOPIC, Err(format!("cannot start a test pod: {error}")))],
     };
     let firewall =
-        |hook| known.firewall.then(|| "fix the firewall fault above".into()).or_else(|| suspects(hook));
+        |hook| if known.firewall { Some("fix the firewall fault above".into()) } else { suspects(hook) };
 
     let forward = || firewall(Hook::Forward).unwrap_or_else(|| "run 'skein net check'".into());
     let mut findings = vec![Finding::of(
         TOPIC,
         match (local, service) {
-            (Err(how), _) => Err(format!("pods on this node cannot reach each other ({how}): {}", forward())),
-            (_, Err(how)) => Err(format!("pods cannot reach Service addresses ({how}): {}", forward())),
+            (Err(failure), _) => {
+                Err(format!("pods on this node cannot reach each other ({failure}): {}", forward()))
+            }
+            (_, Err(failure)) => {
+                Err(format!("pods cannot reach Service addresses ({failure}): {}", forward()))
+            }
             _ => Ok("pods reach each other and a Service address on this node".into()),
         },
     )];
@@ -98,14 +102,14 @@ pub fn diagnose(
             Remote::Tested(Ok(())) => reached.push(name),
             Remote::TooOld => findings.push(unchecked("it runs an older version of skein".into())),
             Remote::NoServer(why) => findings.push(unchecked(why)),
-            Remote::Tested(Err(how)) => {
+            Remote::Tested(Err(failure)) => {
                 let advice = if *has_fault || local.is_err() {
                     "fix the faults above first".into()
                 } else {
-                    remote_advice(&name, how, layout, || firewall(Hook::Forward))
+                    remote_advice(&name, failure, layout, || firewall(Hook::Forward))
                 };
 
-                let text = format!("pods cannot reach pods on {name} ({how}): {advice}");
+                let text = format!("pods cannot reach pods on {name} ({failure}): {advice}");
                 findings.push(Finding::of(TOPIC, Err(text)));
             }
         }
@@ -124,31 +128,38 @@ fn dns_finding(
     firewall: impl Fn() -> Option<String>,
 ) -> Finding {
     let server = layout.dns();
-    let other = || {
+    let fallback_advice = || {
         "stop any other program that 'ss -lnup sport = :53' shows on 0.0.0.0, and see 'journalctl -u skein'"
             .into()
     };
 
-    let found = match result {
+    let outcome = match result {
         Ok(()) => Ok(format!("pods resolve names at {server}")),
         Err(DnsFailure::NoResponse) => {
-            Err(format!("pods get no response from {server}: {}", firewall().unwrap_or_else(other)))
+            Err(format!("pods get no response from {server}: {}", firewall().unwrap_or_else(fallback_advice)))
         }
-        Err(DnsFailure::NoAnswer) => Err(format!("{server} does not know the cluster's names: {}", other())),
+        Err(DnsFailure::NoAnswer) => {
+            Err(format!("{server} does not know the cluster's names: {}", fallback_advice()))
+        }
     };
 
-    Finding::of("dns", found)
+    Finding::of("dns", outcome)
 }
 
 /// For a node that this one reaches through the overlay, although its pods do not.
-fn remote_advice(name: &str, how: Failure, layout: &Layout, firewall: impl Fn() -> Option<String>) -> String {
+fn remote_advice(
+    name: &str,
+    failure: Failure,
+    layout: &Layout,
+    firewall: impl Fn() -> Option<String>,
+) -> String {
     let offload = offload_advice(layout.vxlan_port);
-    match how {
+    match failure {
         Failure::Rejected(_) | Failure::Dropped => {
-            let theirs = format!("a firewall blocks forwarded packets. Fix any faults of {name} first");
+            let remote = format!("a firewall blocks forwarded packets. Fix any faults of {name} first");
             match firewall() {
-                Some(own) => format!("{theirs}; on this node, {own}"),
-                None => format!("{theirs}, and allow forwarding from and to its skp* and skx* interfaces"),
+                Some(local) => format!("{remote}; on this node, {local}"),
+                None => format!("{remote}, and allow forwarding from and to its skp* and skx* interfaces"),
             }
         }
         Failure::OnlyPings => format!("unless a firewall on either node drops forwarded TCP, {offload}"),
@@ -176,13 +187,13 @@ mod tests {
 
     #[test]
     fn the_advice_depends_on_how_the_exchange_failed() {
-        for (how, has_fault, advice) in [
+        for (failure, has_fault, advice) in [
             (Failure::Dropped, true, "the faults above"),
             (Failure::Rejected(ErrorKind::HostUnreachable), false, "a firewall blocks"),
             (Failure::OnlyPings, false, "checksum offload"),
             (Failure::Stalled, false, "MTU"),
         ] {
-            let finding = about_peer(Remote::Tested(Err(how)), has_fault);
+            let finding = about_peer(Remote::Tested(Err(failure)), has_fault);
             assert!(finding.is_fault && finding.text.contains(advice), "{finding:?}");
         }
     }

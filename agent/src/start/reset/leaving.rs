@@ -98,7 +98,7 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
     let survey =
         Survey::take(&Stores { me: identity.member.node_id(), local: &local, mesh }, view, nodes).await;
     let mut warnings = LastCopies::of(&survey, name).warnings(name);
-    let is_cut_off = survey.inventory.0.keys().all(|answered| answered == name);
+    let is_cut_off = survey.inventory.0.keys().all(|responder| responder == name);
     if is_cut_off && survey.nodes.0.len() > 1 && !survey.records.is_empty() {
         warnings.push("could not check the copies on other nodes: none of them is reachable".into());
     }
@@ -124,7 +124,7 @@ async fn announce(mesh: &Mesh, identity: &Identity) -> bool {
     let transaction = TransactionBuilder::new().put_for(&key, &identity.member.name, MARKER_LIFETIME).build();
     let session = SessionId(clock::random_u64());
     let write = Command::Transact { session, sequence: 1, epoch: None, transaction };
-    let through = async |member: NodeId| {
+    let write_through = async |member: NodeId| {
         if !propose(mesh, member, &Command::OpenSession { session }).await {
             return false;
         }
@@ -134,7 +134,7 @@ async fn announce(mesh: &Mesh, identity: &Identity) -> bool {
         is_written
     };
 
-    join_all(others(identity).map(through)).await.contains(&true)
+    join_all(others(identity).map(write_through)).await.contains(&true)
 }
 
 async fn propose(mesh: &Mesh, member: NodeId, command: &Command) -> bool {

@@ -21,12 +21,12 @@ use crate::images;
 use crate::images::{ImageError, Images};
 use crate::objects::references::{self, Reference};
 use crate::objects::{Freshness, Objects, Target, holds, state_conflict, write_error};
-use crate::store::{TransactError, TransactionBuilder, all};
+use crate::store::{Attempts, TransactError, TransactionBuilder, all};
 
 /// How long to wait for an image's configuration, which another node may hold.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 /// A record changes whenever a node gets a copy of its image, so a write can conflict several times.
-const MAX_ATTEMPTS: u32 = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// The result of pruning images.
 #[derive(Serialize, Deserialize)]
@@ -290,20 +290,18 @@ async fn transact<T>(
     objects: &Objects,
     mut plan: impl FnMut(&View) -> Result<(TransactionBuilder, T), ApiError>,
 ) -> Result<T, ApiError> {
-    let mut attempt = 1;
+    let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
     loop {
+        attempts.next().await;
+
         let view = objects.view(Freshness::Linearizable).await?;
         let (transaction, result) = plan(&view)?;
 
         match objects.store.transact(transaction.build(), None).await {
             Ok(_) => return Ok(result),
-            Err(TransactError::CompareFailed { .. }) if attempt < MAX_ATTEMPTS => {}
+            Err(TransactError::CompareFailed { .. }) if attempts.has_next() => {}
             Err(error) => return Err(write_error(error)),
         }
-
-        // Random backoff spreads out competing writers.
-        tokio::time::sleep(Duration::from_millis(clock::random_u64() % (4 << attempt))).await;
-        attempt += 1;
     }
 }
 

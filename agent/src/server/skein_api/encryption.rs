@@ -13,7 +13,7 @@ use crate::members::encryption::{self, phases};
 use crate::network::{FabricHandle, draining};
 use crate::objects::{no_leader, write_error};
 use crate::server::http::{self, Reply};
-use crate::store::TransactError;
+use crate::store::{Attempts, TransactError};
 use crate::timing;
 
 pub async fn status(cluster: &Cluster) -> Reply {
@@ -27,7 +27,8 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest("a port can be chosen only when encryption is turned on".into()));
     }
 
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
         if view.version() < features::ENCRYPTION {
             return Err(ApiError::BadRequest(

@@ -16,7 +16,7 @@ use crate::members::join::{self, RemoveError};
 use crate::network::FabricHandle;
 use crate::objects::{Freshness, no_leader, write_error};
 use crate::server::http::{self, Reply};
-use crate::store::{Store, TransactError, TransactionBuilder};
+use crate::store::{Attempts, Store, TransactError, TransactionBuilder};
 
 /// The data that only this node has. Works from the local state, so also without a quorum.
 pub async fn last_copies(images: &Images, name: &str) -> Reply {
@@ -90,7 +90,8 @@ fn check_member(view: &View, name: &str) -> Result<(), ApiError> {
 
 /// Ends the eviction pause at an operator's request. Returns whether it was on.
 pub async fn confirm_dead(store: &Store) -> Result<bool, ApiError> {
-    for _ in 0..8 {
+    let mut attempts = Attempts::default();
+    while attempts.next().await.is_some() {
         let view = store.linearizable().await.ok_or_else(no_leader)?;
         let Some(entry) = view.get(eviction_pause::KEY.as_bytes()).filter(|_| eviction_pause::is_on(&view))
         else {

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api::network::ClusterNetwork;
-use parking_lot::RwLock;
-use raft_store::{NodeId, Supported, Version, View};
+use parking_lot::{Mutex, RwLock};
+use raft_store::{Entry, NodeId, Revision, Supported, Version, View};
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 /// Prefix of member records in the store; the name follows.
 pub const PREFIX: &str = "m/";
@@ -85,11 +86,29 @@ pub fn key(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-/// All members in the store, by name.
+/// All members in the store, by name. An undecodable record is logged and skipped.
 pub fn in_view(view: &View) -> Vec<Member> {
-    view.prefix(PREFIX.as_bytes(), None)
-        .filter_map(|entry| serde_json::from_slice(entry.value()).ok())
-        .collect()
+    view.prefix(PREFIX.as_bytes(), None).filter_map(read_member).collect()
+}
+
+fn read_member(entry: &Entry) -> Option<Member> {
+    serde_json::from_slice(entry.value()).inspect_err(|error| log_undecodable(entry, error)).ok()
+}
+
+/// Logs once for each revision of a record. The store's function for this is in a higher layer.
+fn log_undecodable(entry: &Entry, error: &serde_json::Error) {
+    static LOGGED: Mutex<BTreeMap<Vec<u8>, Revision>> = Mutex::new(BTreeMap::new());
+
+    let revision = entry.mod_revision();
+    let mut logged = LOGGED.lock();
+    if logged.get(entry.key()).is_some_and(|last| *last >= revision) {
+        return;
+    }
+    logged.insert(entry.key().to_vec(), revision);
+    drop(logged);
+
+    let key = String::from_utf8_lossy(entry.key());
+    warn!(%key, revision = revision.0, %error, "skipping a member record that cannot be decoded");
 }
 
 /// The current member list, shared by all drivers. Cheap to clone.

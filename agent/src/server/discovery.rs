@@ -15,7 +15,7 @@ use super::path::{self, Route};
 use crate::identity::credential::Credential;
 use crate::objects::catalog::{self, Definition};
 use crate::objects::{Freshness, Objects};
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// How long discovery waits for the newest definitions before it answers from the local state.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ async fn open_api(path: String, definitions: Vec<Arc<Definition>>) -> Reply {
     }
 
     catalog::compute(move || {
-        let custom = members.iter().filter_map(|(kind, entry)| Some((*kind, decode_object(entry).ok()?)));
+        let custom = members.iter().filter_map(|(kind, entry)| Some((*kind, read_object(entry)?)));
         Ok(http::text(200, "application/json", openapi::v3_with(&path, custom)))
     })
     .await

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 
 use super::User;
 use crate::clock;
-use crate::store::decode_object;
+use crate::store::read_object;
 
 /// Concurrent checks: each takes about 20 MB and tens of milliseconds.
 const MAX_CONCURRENT_CHECKS: usize = 2;
@@ -121,7 +121,7 @@ impl Passwords {
 
 fn find_user(view: &View, name: &str) -> Option<Object> {
     let kind = typed::User::KIND;
-    decode_object(view.get(keys::object(kind, "", name).as_bytes())?).ok()
+    read_object(view.get(keys::object(kind, "", name).as_bytes())?)
 }
 
 fn with_role(user: User, stored: Option<Object>) -> User {
@@ -182,7 +182,7 @@ fn is_allowed(
 pub fn allows(view: &View, user: Option<&User>, repository: &str, permission: Permission) -> bool {
     let kind = typed::Repository::KIND;
     let entry = view.get(keys::object(kind, "", &record_name(repository)).as_bytes());
-    is_allowed(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), permission)
+    is_allowed(user, repository, entry.and_then(read_object).as_ref(), permission)
 }
 
 #[cfg(test)]

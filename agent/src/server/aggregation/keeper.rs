@@ -14,7 +14,7 @@ use crate::clock;
 use crate::identity::credential::Credential;
 use crate::identity::roster::PREFIX as MEMBERS;
 use crate::objects::Objects;
-use crate::store::{TransactionBuilder, decode_object};
+use crate::store::{TransactionBuilder, read_object};
 use crate::webhooks::Unreachable;
 
 const NAMESPACE: &str = "kube-system";
@@ -39,7 +39,7 @@ pub async fn run(objects: &Objects, credential: &Credential) {
 
             let prefix = keys::prefix(APIService::KIND, None);
             let services: Vec<Object> =
-                view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
+                view.prefix(prefix.as_bytes(), None).filter_map(read_object).collect();
             let mut checks = Vec::new();
             for service in services {
                 checks.push(check_availability(objects, credential, &view, service));
@@ -77,7 +77,7 @@ async fn publish_authentication(objects: &Objects, view: &View, key: &str) -> Op
         return None;
     }
 
-    let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let stored = view.get(key.as_bytes()).and_then(read_object);
     let mut object = stored.unwrap_or_else(|| {
         let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())});
         Object(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))

@@ -21,7 +21,7 @@ use super::{ContainerLocation, PodAccess, choose_container, locate_pod};
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat, SessionMode};
 use crate::objects::guards::pod_security;
 use crate::pods::{claims, spec};
-use crate::store::decode_object;
+use crate::store::read_object;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// A copy ends if its client neither sends nor receives for this long.
@@ -171,7 +171,7 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     let no_files = || FileSystemError::NoFiles.to_string();
     let pod_spec = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
     let key = keys::object(Pod::KIND, &pod_spec.namespace, &pod_spec.name);
-    let stored = access.cluster.store.view().get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let stored = access.cluster.store.view().get(key.as_bytes()).and_then(read_object);
 
     let pod = stored.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
     let pod = claims::located(&access.objects, &access.runtime, &pod).await?;

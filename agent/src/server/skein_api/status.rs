@@ -21,7 +21,7 @@ use crate::members::{eviction_pause, removal, versions, voters};
 use crate::recovery::{self, survey};
 use crate::server::http::{self, Reply};
 use crate::store::own_disk::OwnDiskFault;
-use crate::store::{decode_object, full_disks};
+use crate::store::{full_disks, read_json, read_object};
 
 pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let replica =
@@ -64,7 +64,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         };
 
         let entry = view.get(keys::object(Node::KIND, "", &member.name).as_bytes());
-        let node = entry.and_then(|entry| decode_object(entry).ok());
+        let node = entry.and_then(read_object);
         MemberStatus {
             name: member.name.clone(),
             id: id.to_string(),
@@ -137,7 +137,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         keyring: keyring_status(&view, replica.leader, name_of),
         eviction_paused: eviction_pause::is_on(&view),
         epoch: recovery::number(cluster.identity.epoch),
-        recoveries: recoveries.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect(),
+        recoveries: recoveries.filter_map(read_json).collect(),
         backups: crate::backups::health(&view),
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
         access_control: crate::access::activation::status(&view, crate::clock::agreed()),

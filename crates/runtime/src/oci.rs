@@ -253,6 +253,7 @@ fn format_error(error: &dyn Error) -> String {
     message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, detail)| detail).to_owned()
 }
 
+/// The executor fails in the container's process, and libcontainer passes its error on only as text.
 fn exit_code(message: &str) -> u8 {
     if message.contains(executor::NOT_FOUND_TEXT) {
         NOT_FOUND

@@ -24,9 +24,9 @@ fn main() -> std::io::Result<()> {
     println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");
     println!("cargo::rerun-if-changed=build.rs");
 
-    let found = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
+    let sources = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
     let is_hash = |text: &String| text.len() >= 7 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if let Some(commit) = found.into_iter().find_map(|find| find().filter(is_hash)) {
+    if let Some(commit) = sources.into_iter().find_map(|find| find().filter(is_hash)) {
         println!("cargo::rustc-env=SKEIN_BUILD_COMMIT={commit:.7}");
     }
 

@@ -57,7 +57,7 @@ pub enum ClientError {
 }
 
 fn no_agent(path: &Path, cause: &std::io::Error) -> String {
-    let drill = path.parent().and_then(agent::drills::local::running).map(|own| own.current());
+    let drill = path.parent().and_then(agent::drills::local::running).map(|drill| drill.current());
     if let Some(drill) = drill.filter(|drill| drill.kind != api::skein_v1::DrillKind::Isolate) {
         return format!(
             "a drill has stopped the agent on this node for another {}s: use another node, or run 'skein chaos stop'",
@@ -213,7 +213,7 @@ impl Client {
         let response = match &self.transport {
             Transport::Socket(path) => send_to_socket(path, request).await?,
             Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
-            Transport::Unusable(why) => return Err(ClientError::Unreachable(why.clone())),
+            Transport::Unusable(reason) => return Err(ClientError::Unreachable(reason.clone())),
         };
 
         let code = response.status().as_u16();
@@ -242,21 +242,21 @@ impl Client {
     /// Sends a request, and retries while the agent is starting.
     pub async fn send_patiently(
         &self,
-        make: impl Fn() -> Result<Request<Body>, hyper::http::Error>,
+        make_request: impl Fn() -> Result<Request<Body>, hyper::http::Error>,
     ) -> Result<Response<Incoming>, ClientError> {
-        let mut tried = 0;
+        let mut retries = 0;
         loop {
-            let request = make().map_err(|error| ClientError::Broken(error.to_string()))?;
+            let request = make_request().map_err(|error| ClientError::Broken(error.to_string()))?;
             match self.send(request).await {
-                Err(ClientError::Starting(_)) if tried < TRIES => {}
+                Err(ClientError::Starting(_)) if retries < TRIES => {}
                 other => return other,
             }
 
-            if tried == 0 {
+            if retries == 0 {
                 crate::output::warn("the agent on this node is starting: waiting for it");
             }
 
-            tried += 1;
+            retries += 1;
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -268,11 +268,11 @@ impl Client {
 
     /// Upgrades a connection to another protocol.
     pub async fn upgrade(&self, path: &str, protocol: &str) -> Result<TokioIo<Upgraded>, ClientError> {
-        let make = || {
+        let make_request = || {
             let request = build(Method::POST, path).header(CONNECTION, "upgrade");
             request.header(UPGRADE, protocol).body(full(Vec::new()))
         };
-        let response = self.send_patiently(make).await?;
+        let response = self.send_patiently(make_request).await?;
         let upgraded = hyper::upgrade::on(response).await;
 
         Ok(TokioIo::new(upgraded.map_err(|error| ClientError::Broken(error.to_string()))?))
@@ -298,11 +298,11 @@ impl Client {
         accept: &str,
     ) -> Result<ApiResponse, ClientError> {
         let body = Bytes::from(body);
-        let make = || {
+        let make_request = || {
             let request = build(method.clone(), path).header(CONTENT_TYPE, content_type);
             request.header(ACCEPT, accept).body(full(body.clone()))
         };
-        let response = self.send_patiently(make).await?;
+        let response = self.send_patiently(make_request).await?;
         let warnings = response.headers().get_all("warning").iter().filter_map(|value| value.to_str().ok());
         let warnings = warnings.map(warning_text).collect();
 
@@ -366,8 +366,8 @@ impl Client {
 
     /// A streamed response body.
     pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming, ClientError> {
-        let make = || build(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
-        Ok(self.send_patiently(make).await?.into_body())
+        let make_request = || build(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
+        Ok(self.send_patiently(make_request).await?.into_body())
     }
 }
 
@@ -376,17 +376,17 @@ impl Client {
 pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
     read: impl Fn() -> F,
 ) -> Result<T, ClientError> {
-    let began = agent::clock::monotonic();
+    let started = agent::clock::monotonic();
     loop {
         match read().await {
             Err(error)
                 if (error.is_unreachable()
                     || matches!(error, ClientError::Broken(_) | ClientError::Starting(_)))
-                    && agent::clock::monotonic().duration_since(began) < RESTART =>
+                    && agent::clock::monotonic().duration_since(started) < RESTART =>
             {
                 tokio::time::sleep(PAUSE).await
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -425,8 +425,8 @@ impl Lines {
 
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(at) = self.rest.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.rest.drain(..=at).collect();
+            if let Some(newline) = self.rest.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.rest.drain(..=newline).collect();
                 return serde_json::from_slice(&line).ok();
             }
 

@@ -261,11 +261,11 @@ pub fn run(skein: Skein, client: Client) -> Result<ExitCode, CommandError> {
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(ask(client, skein.command));
+    let result = runtime.block_on(ask(client, skein.command));
 
     // A read of standard input may block forever.
     runtime.shutdown_background();
-    ended
+    result
 }
 
 async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError> {
@@ -304,8 +304,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Scale(scale) => scale.run(&client).await?,
         Command::Rebalance(rebalance) => rebalance.run(&client).await?,
         Command::Rollout(rollout) => rollout.run(&client).await?,
-        Command::Label(mark) => mark.label(&client).await?,
-        Command::Annotate(mark) => mark.annotate(&client).await?,
+        Command::Label(edit) => edit.label(&client).await?,
+        Command::Annotate(edit) => edit.annotate(&client).await?,
         Command::Patch(patch) => patch.run(&client).await?,
         Command::Edit(edit) => edit.run(&client).await?,
         Command::Set(set) => set.run(&client).await?,

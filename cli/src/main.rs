@@ -55,8 +55,10 @@ fn main() -> ExitCode {
     };
 
     // The same arguments are valid with any default.
-    let command =
-        client.namespace().and_then(|own| parser::parse_in(own, arguments()).ok()).unwrap_or(command);
+    let command = client
+        .namespace()
+        .and_then(|namespace| parser::parse_in(namespace, arguments()).ok())
+        .unwrap_or(command);
     match (commands::run(command, client), output::failure()) {
         (Err(error), _) => failed(&error),
         (Ok(_), Some(failure)) => failed(&failure),

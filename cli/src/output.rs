@@ -81,11 +81,11 @@ pub fn one_line(text: &str) -> String {
     escaped(text, &[])
 }
 
-fn escaped(text: &str, kept: &[char]) -> String {
+fn escaped(text: &str, allowed: &[char]) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
-            _ if !character.is_control() || kept.contains(&character) => safe.push(character),
+            _ if !character.is_control() || allowed.contains(&character) => safe.push(character),
             '\n' | '\r' | '\t' => safe.extend(character.escape_default()),
             _ => safe.push_str(&format!("\\x{:02x}", u32::from(character))),
         }
@@ -118,9 +118,13 @@ pub fn error(error: &dyn std::fmt::Display) {
 }
 
 /// Colors the word on a terminal, unless the user has disabled color (<https://no-color.org>).
-fn marked(word: &str, colour: &str) -> String {
-    let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    if std::io::stderr().is_terminal() && !refused { format!("{colour}{word}\x1b[0m") } else { word.into() }
+fn marked(word: &str, color: &str) -> String {
+    let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    if std::io::stderr().is_terminal() && !is_disabled {
+        format!("{color}{word}\x1b[0m")
+    } else {
+        word.into()
+    }
 }
 
 /// Pads text with spaces to `width` characters. `format!` panics on a width above 65,535.

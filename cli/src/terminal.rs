@@ -28,7 +28,7 @@ pub fn read_hidden() -> io::Result<String> {
     let raw = Raw::begin()?;
     let mut typed = Vec::new();
     let mut keys = io::stdin().lock().bytes();
-    let ended = loop {
+    let result = loop {
         match keys.next().transpose()? {
             None | Some(b'\r' | b'\n') => break Ok(()),
             // Ctrl-C and Ctrl-D
@@ -42,7 +42,7 @@ pub fn read_hidden() -> io::Result<String> {
 
     drop(raw);
     println!();
-    ended?;
+    result?;
 
     String::from_utf8(typed)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the input is not valid UTF-8"))

@@ -49,13 +49,13 @@ pub struct Context {
 
 /// The files that kubectl reads by default, which need not exist.
 pub fn default_paths() -> Vec<PathBuf> {
-    let named = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    let named: Vec<PathBuf> =
-        std::env::split_paths(&named).filter(|path| !path.as_os_str().is_empty()).collect();
-    if named.is_empty() {
+    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let listed: Vec<PathBuf> =
+        std::env::split_paths(&listed).filter(|path| !path.as_os_str().is_empty()).collect();
+    if listed.is_empty() {
         std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect()
     } else {
-        named
+        listed
     }
 }
 
@@ -93,11 +93,11 @@ impl<'a> Entry<'a> {
             let value = &self.fields[**field];
             !(value.is_null() || *value == false || *value == "")
         };
-        let found = UNSUPPORTED.iter().find(is_set);
 
-        found.map_or(Ok(()), |field| {
-            Err(format!("skein does not support '{field}': remove it, or use kubectl"))
-        })
+        match UNSUPPORTED.iter().find(is_set) {
+            Some(field) => Err(format!("skein does not support '{field}': remove it, or use kubectl")),
+            None => Ok(()),
+        }
     }
 }
 
@@ -107,7 +107,7 @@ fn invalid(field: &str, error: impl std::fmt::Display) -> String {
 
 fn parse(path: &Path) -> Result<Value, String> {
     let failed =
-        |why: &dyn std::fmt::Display| format!("cannot read the kubeconfig {}: {why}", path.display());
+        |reason: &dyn std::fmt::Display| format!("cannot read the kubeconfig {}: {reason}", path.display());
     let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
     match api::document::yaml::read(&text).into_iter().next() {
         None => Ok(Value::Null),
@@ -124,7 +124,7 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     let documents = paths.iter().map(|path| parse(path)).collect::<Result<Vec<Value>, String>>()?;
     let files = || paths.iter().zip(&documents).map(|(path, fields)| Entry { path, fields });
 
-    let shown = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+    let file_names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
     let find = |kind: &str, name: &str| {
         let found = files().find_map(|file| {
             let entry =
@@ -133,16 +133,17 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
         });
 
         found.ok_or_else(|| {
-            format!("{shown} has no {kind} {name:?}: select another context with --context, or {REMEDY}")
+            format!("{file_names} has no {kind} {name:?}: select another context with --context, or {REMEDY}")
         })
     };
 
     let name = context.or_else(|| files().find_map(|file| file.text("current-context")));
-    let name = name
-        .ok_or_else(|| format!("{shown} has no current context: select one with --context, or {REMEDY}"))?;
+    let name = name.ok_or_else(|| {
+        format!("{file_names} has no current context: select one with --context, or {REMEDY}")
+    })?;
     let context = find("context", name)?;
     let title = format!("context {name:?} of {}", context.path.display());
-    let failed = |why: String| format!("{title}: {why}");
+    let failed = |reason: String| format!("{title}: {reason}");
     let cluster = find("cluster", context.text("cluster").unwrap_or(""))?;
     let roots = roots(cluster).map_err(failed)?;
 

@@ -100,7 +100,9 @@ impl Remote {
     }
 
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
-        request.headers_mut().extend(self.context.authorization.clone().map(|value| (AUTHORIZATION, value)));
+        if let Some(authorization) = &self.context.authorization {
+            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+        }
 
         // A GET that upgrades the connection may run a command.
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
@@ -130,7 +132,10 @@ impl Remote {
 
     /// A connection to the current server without a readiness check, if that server is working.
     async fn reuse(&self) -> Option<Link> {
-        self.is_working.load(Relaxed).then_some(())?;
+        if !self.is_working.load(Relaxed) {
+            return None;
+        }
+
         let server = self.current.load(Relaxed);
         match self.take_idle(server) {
             Some(link) => Some(link),
@@ -154,16 +159,18 @@ impl Remote {
         let mut fallback = None;
         let mut failures = Vec::new();
         let chosen = loop {
-            probes.extend(untried.next().map(|server| async move {
-                let silent = |_| Err("no response".into());
-                (server, timeout(SELECTION, self.probe(server)).await.unwrap_or_else(silent))
-            }));
+            if let Some(server) = untried.next() {
+                probes.push(async move {
+                    let silent = |_| Err("no response".into());
+                    (server, timeout(SELECTION, self.probe(server)).await.unwrap_or_else(silent))
+                });
+            }
 
             match timeout(HEAD_START, probes.next()).await {
                 Ok(Some((_, Ok((link, Health::Healthy))))) => break Some(link),
                 Ok(Some((_, Ok((link, Health::NotReady))))) => fallback = fallback.or(Some(link)),
-                Ok(Some((server, Ok((_, Health::Removed(why))) | Err(why)))) => {
-                    failures.push(format!("\n  {}: {why}", servers[server]))
+                Ok(Some((server, Ok((_, Health::Removed(reason))) | Err(reason)))) => {
+                    failures.push(format!("\n  {}: {reason}", servers[server]))
                 }
                 Ok(None) => break fallback,
                 Err(_) => {}
@@ -231,9 +238,9 @@ impl Remote {
         };
         self.is_working.store(response.is_ok(), Relaxed);
 
-        let response = response.map_err(|why| {
+        let response = response.map_err(|reason| {
             self.current.store((server + 1) % self.context.servers.len(), Relaxed);
-            ClientError::Broken(format!("{}: {why}", self.context.servers[server]))
+            ClientError::Broken(format!("{}: {reason}", self.context.servers[server]))
         })?;
 
         // After a 401, only a new connection presents the certificate again.
@@ -258,13 +265,13 @@ impl Remote {
 
     /// Returns once a node has answered no check for this long. TCP alone would miss a frozen agent.
     async fn until_silent(&self, server: usize, silence: Duration) {
-        let mut kept: Option<Link> = None;
+        let mut checked: Option<Link> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
 
             let check = async {
                 loop {
-                    let link = match kept.take() {
+                    let link = match checked.take() {
                         Some(link) => Ok(link),
                         None => self.connect(server).await,
                     };
@@ -279,7 +286,7 @@ impl Remote {
             };
 
             let Ok(link) = timeout(silence, check).await else { return };
-            kept = Some(link);
+            checked = Some(link);
         }
     }
 }

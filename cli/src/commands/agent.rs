@@ -121,9 +121,9 @@ impl Agent {
         }
 
         // A panic in one task would leave a partly working agent, so exit and let the supervisor restart it.
-        let tell = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            tell(panic);
+            default_hook(panic);
             std::process::abort();
         }));
 
@@ -167,8 +167,8 @@ impl Agent {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
         if self.stand_in {
-            let ended = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
-            ended.map_err(|error| CommandError::Failed(error.to_string()))?;
+            let result = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
+            result.map_err(|error| CommandError::Failed(error.to_string()))?;
         } else {
             runtime.block_on(::agent::run(config))?;
         }
@@ -179,12 +179,12 @@ impl Agent {
 
 /// Adds a directive that suppresses per-query DNS logs, unless the filter names that crate or already
 /// excludes warnings.
-fn filter(wanted: &str) -> String {
-    let is_stricter = wanted.split(',').any(|part| ["error", "off"].contains(&part.trim()));
-    if is_stricter || wanted.contains(TALKATIVE) {
-        wanted.to_owned()
+fn filter(requested: &str) -> String {
+    let is_stricter = requested.split(',').any(|part| ["error", "off"].contains(&part.trim()));
+    if is_stricter || requested.contains(TALKATIVE) {
+        requested.to_owned()
     } else {
-        format!("{TALKATIVE}=warn,{wanted}")
+        format!("{TALKATIVE}=warn,{requested}")
     }
 }
 

@@ -84,24 +84,18 @@ impl Init {
             require_new_agent(client, "--advertise-address and --timeout-factor").await?;
         }
 
-        print_created(
-            &client
-                .post(
-                    &Endpoint::Init.path(),
-                    &InitRequest {
-                        name,
-                        pod_cidr,
-                        service_cidr,
-                        vxlan_port,
-                        advertise_address,
-                        timeout_factor,
-                        encrypt,
-                    },
-                )
-                .await?,
-        );
+        let request = InitRequest {
+            name,
+            pod_cidr,
+            service_cidr,
+            vxlan_port,
+            advertise_address,
+            timeout_factor,
+            encrypt,
+        };
+        print_created(&client.post(&Endpoint::Init.path(), &request).await?);
 
-        super::cluster::doctor::after_joining(client).await;
+        doctor::after_joining(client).await;
         println!("{NEXT}");
         Ok(())
     }
@@ -182,7 +176,7 @@ impl Join {
         }
 
         println!("Joined cluster {cluster} as \"{name}\".");
-        super::cluster::doctor::after_joining(client).await;
+        doctor::after_joining(client).await;
         println!("\n{NEXT}");
 
         Ok(())
@@ -192,17 +186,17 @@ impl Join {
 /// Resolves a node's mesh address. A URL names the API, so only its host is used.
 pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
     let url = text.parse::<hyper::Uri>().ok().filter(|url| url.scheme().is_some());
-    let place = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
+    let authority = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
 
     // A static binary cannot load the host's NSS modules.
     let resolved = || {
-        let (host, port) = place.split_at(place.find(':').unwrap_or(place.len()));
+        let (host, port) = authority.split_at(authority.find(':').unwrap_or(authority.len()));
         let found = std::process::Command::new("getent").args(["ahostsv4", "--", host]).output().ok()?;
         parse_address(&format!("{}{port}", String::from_utf8_lossy(&found.stdout).split_whitespace().next()?))
     };
 
-    let is_name = place.contains(char::is_alphabetic);
-    parse_address(place).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
+    let is_name = authority.contains(char::is_alphabetic);
+    parse_address(authority).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
         CommandError::Failed(format!(
             "\"{text}\" is not an IP address or a resolvable hostname: use IP or IP:PORT"
         ))
@@ -290,19 +284,18 @@ pub enum Cluster {
     #[command(subcommand)]
     Encryption(encryption::Encryption),
     /// Show or change whether pods move to returned and new nodes automatically.
-    Rebalancing(super::cluster::rebalance::Rebalancing),
+    Rebalancing(rebalance::Rebalancing),
 }
 
 impl Cluster {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        let done = match self {
+        let result = match self {
             Cluster::CheckFailover(check) => return check.run(client).await,
             Cluster::Status { output } => status(client, &output).await,
             Cluster::History { output } => history(client, &output).await,
             Cluster::Voters { count } => {
-                client
-                    .put::<Value>(&Endpoint::SetVoters.path(), &VoterCount { count: count.as_str().into() })
-                    .await?;
+                let request = VoterCount { count: count.as_str().into() };
+                client.put::<Value>(&Endpoint::SetVoters.path(), &request).await?;
                 println!("Voters: {count}. 'skein cluster status' shows which nodes are voters.");
                 Ok(())
             }
@@ -342,7 +335,7 @@ impl Cluster {
             }
         };
 
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -353,8 +346,10 @@ async fn history(client: &Client, output: &super::Output) -> Result<(), CommandE
         Some(output::Format::Json) => output::raw(&output::json(&entries)),
         _ => {
             let entries: Vec<api::skein_v1::HistoryEntry> = decode(entries)?;
-            let rows: Vec<_> =
-                entries.into_iter().map(|one| vec![one.time, one.event, one.node, one.detail]).collect();
+            let rows: Vec<_> = entries
+                .into_iter()
+                .map(|entry| vec![entry.time, entry.event, entry.node, entry.detail])
+                .collect();
             output::print(&output::layout(&["TIME", "EVENT", "NODE", "DETAIL"].map(String::from), &rows));
         }
     }
@@ -406,7 +401,16 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         "Version:   {} (this binary supports {} to {})",
         version.cluster, version.oldest, version.newest
     );
+    print_notes(&status);
 
+    println!();
+    output::print(&members(&status, None));
+    Ok(())
+}
+
+/// Prints what needs the operator's attention, and the cluster's past recoveries.
+fn print_notes(status: &ClusterStatus) {
+    let version = &status.version;
     if !version.waits_for.is_empty() {
         println!(
             "Note:      the cluster version rises to {} once these nodes are upgraded: {}",
@@ -472,16 +476,14 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
             "Note:      eviction is paused because too many nodes failed at once: pods are not replaced until nodes return or you run 'skein node confirm-dead'"
         );
     }
-
-    println!();
-    output::print(&members(&status, None));
-    Ok(())
 }
 
 /// The table of members. With the list of Nodes, it also shows the build that each one runs.
 fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
     let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
-    headers.extend(nodes.into_iter().flat_map(|_| ["VERSION", "COMMIT"].map(String::from)));
+    if nodes.is_some() {
+        headers.extend(["VERSION", "COMMIT"].map(String::from));
+    }
 
     let rows = status.members.iter().map(|member| {
         let mut state =
@@ -493,7 +495,9 @@ fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
         let mut row = [member.name.as_str(), &state, member.role.as_str(), &member.address, &member.pod_cidr]
             .map(String::from)
             .to_vec();
-        row.extend(nodes.into_iter().flat_map(|nodes| node::build_of(nodes, &member.name)));
+        if let Some(nodes) = nodes {
+            row.extend(node::build_of(nodes, &member.name));
+        }
 
         row
     });

@@ -8,9 +8,8 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use api::kinds::{KINDS, Kind};
-use clap::FromArgMatches;
 use clap::parser::ValueSource;
-use clap::{Arg, Args, Command, CommandFactory, ValueHint};
+use clap::{Arg, Args, Command, CommandFactory, FromArgMatches, ValueHint};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
 use http_body_util::BodyExt;
@@ -18,8 +17,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::docker::images;
-use super::kubernetes::discovery;
-use super::kubernetes::discovery::Discovered;
+use super::kubernetes::discovery::{self, Discovered};
 use super::kubernetes::explain;
 use super::kubernetes::explain::custom::Document;
 use super::target::Target;
@@ -129,11 +127,13 @@ fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
     let command = command.mut_args(|arg| {
         let arg = if wants_flags || arg.is_positional() { arg } else { arg.hide(true) };
         match meaning(group, &verb, arg.get_id().as_str()) {
-            Some(meaning) => arg.add(ArgValueCompleter::new(move |begun: &OsStr| {
-                let begun = begun.to_string_lossy();
-                let all = PartialLine::read().map(|typed| typed.offers(meaning, &begun)).unwrap_or_default();
-                all.into_iter()
-                    .filter(|word| word.starts_with(&*begun))
+            Some(meaning) => arg.add(ArgValueCompleter::new(move |prefix: &OsStr| {
+                let prefix = prefix.to_string_lossy();
+                let words =
+                    PartialLine::read().map(|typed| typed.offers(meaning, &prefix)).unwrap_or_default();
+                words
+                    .into_iter()
+                    .filter(|word| word.starts_with(&*prefix))
                     .map(CompletionCandidate::new)
                     .collect()
             })),
@@ -142,7 +142,7 @@ fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
         }
     });
 
-    command.mut_subcommands(|below| with_names(below, &verb, wants_flags))
+    command.mut_subcommands(|subcommand| with_names(subcommand, &verb, wants_flags))
 }
 
 /// The command line typed so far.
@@ -183,19 +183,19 @@ impl PartialLine {
         Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
     }
 
-    fn offers(&self, meaning: Candidates, begun: &str) -> Vec<String> {
+    fn offers(&self, candidates: Candidates, prefix: &str) -> Vec<String> {
         // An image's name also has slashes.
-        let is_kind = |word: &&str| match meaning {
+        let is_kind = |word: &&str| match candidates {
             Candidates::Names(_) => Kind::by_user_word(word).is_some(),
             _ => self.kind(word).is_some(),
         };
-        let before_slash = begun.split_once('/').map(|(word, _)| word).filter(is_kind);
+        let before_slash = prefix.split_once('/').map(|(word, _)| word).filter(is_kind);
 
-        match (meaning, before_slash, self.first.as_deref().filter(is_kind)) {
+        match (candidates, before_slash, self.first.as_deref().filter(is_kind)) {
             (Candidates::Fields, ..) => {
-                let fields = begun.rsplit_once('.').map(|(path, _)| self.fields(path));
+                let fields = prefix.rsplit_once('.').map(|(path, _)| self.fields(path));
                 fields
-                    .filter(|fields| fields.iter().any(|field| field.starts_with(begun)))
+                    .filter(|fields| fields.iter().any(|field| field.starts_with(prefix)))
                     .unwrap_or_else(|| self.kinds())
             }
             (_, Some(word), _) => self.names(&[word]).iter().map(|name| format!("{word}/{name}")).collect(),

@@ -6,9 +6,9 @@ pub fn seconds(text: &str) -> Result<u64, String> {
         return Ok(number);
     }
 
-    let wrong = || "expected a duration such as 30s, 5m or 1h30m".to_string();
-    let span = api::duration::parse(text).ok_or_else(wrong)?;
-    let whole = u64::try_from(span.as_secs()).map_err(|_| wrong())?;
+    let invalid = || "expected a duration such as 30s, 5m or 1h30m".to_string();
+    let span = api::duration::parse(text).ok_or_else(invalid)?;
+    let whole = u64::try_from(span.as_secs()).map_err(|_| invalid())?;
 
     Ok(whole + u64::from(span.subsec_nanos() > 0))
 }

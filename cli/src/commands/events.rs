@@ -72,9 +72,8 @@ impl Events {
             }
         }
 
-        let mut table = client
-            .table(&format!("{path}{}includeObject=Object", if path.contains('?') { "&" } else { "?" }))
-            .await?;
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut table = client.table(&format!("{path}{separator}includeObject=Object")).await?;
         if let (Some(kind), Some(rows)) = (subject, table.get_mut("rows").and_then(Value::as_array_mut)) {
             // The selector also matches a kind of the same name in another group.
             rows.retain(|row| OwnerReference::new(&row["object"]["involvedObject"]).is(kind));
@@ -106,9 +105,10 @@ impl Docker {
         let template = format.map(Template::parse).transpose()?;
         let filters = self.filter.iter().map(|text| ("filter", text.clone()));
         let times = [("since", self.since), ("until", self.until)].into_iter();
-        let all = filters.chain(times.filter_map(|(name, time)| Some((name, time?.to_string()))));
+        let parameters = filters.chain(times.filter_map(|(name, time)| Some((name, time?.to_string()))));
 
-        let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
+        let query: Vec<String> =
+            parameters.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
         let endpoint = namespace.map_or(Endpoint::AllContainerEvents, Endpoint::ContainerEvents);
         let path = endpoint.with_query(&query.join("&"));
         let mut events = Lines::new(client.stream(&path, "application/json").await.map_err(needs_new_agent)?);

@@ -93,21 +93,29 @@ impl Exec {
             self.options.tty = false;
         }
 
-        let words = self.command.iter().map(|word| format!("&command={}", escape(word)));
-        let variables = self.env.iter().filter_map(|line| {
-            if line.contains('=') {
-                Some(line.clone())
-            } else {
-                Some(format!("{line}={}", std::env::var(line).ok()?))
+        let mut query = String::new();
+        let mut add = |name: &str, value: &str| query.push_str(&format!("&{name}={}", escape(value)));
+        for word in &self.command {
+            add("command", word);
+        }
+        for variable in &self.env {
+            if variable.contains('=') {
+                add("env", variable);
+            } else if let Ok(value) = std::env::var(variable) {
+                add("env", &format!("{variable}={value}"));
             }
-        });
+        }
+        if let Some(workdir) = &self.workdir {
+            add("workdir", workdir);
+        }
+        if let Some(user) = &self.user {
+            add("user", user);
+        }
+        if self.detach {
+            add("detach", "true");
+        }
 
-        let more =
-            variables.map(|line| ("env", Some(line))).chain([("workdir", self.workdir), ("user", self.user)]);
-        let more = more.chain([("detach", self.detach.then(|| "true".into()))]);
-        let more = more.filter_map(|(name, value)| Some(format!("&{name}={}", escape(&value?))));
-
-        self.options.run(client, Mode::Exec, &self.pod, &words.chain(more).collect::<String>()).await
+        self.options.run(client, Mode::Exec, &self.pod, &query).await
     }
 }
 
@@ -162,7 +170,7 @@ impl StreamOptions {
         client: &Client,
         mode: Mode,
         pod: &str,
-        more: &str,
+        extra_query: &str,
     ) -> Result<ExitCode, CommandError> {
         check_terminal(self.tty && self.stdin)?;
         let pod = pods::named(client, &self.scope.namespace, pod).await?;
@@ -176,7 +184,7 @@ impl StreamOptions {
             }
         }
 
-        Ok(self.carry(client, mode, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
+        Ok(self.carry(client, mode, [&pod, &container], extra_query).await?.unwrap_or(ExitCode::SUCCESS))
     }
 
     /// Relays I/O until the process exits or the user detaches.
@@ -185,24 +193,25 @@ impl StreamOptions {
         client: &Client,
         mode: Mode,
         [pod, container]: [&str; 2],
-        more: &str,
+        extra_query: &str,
     ) -> Result<Option<ExitCode>, CommandError> {
         let endpoint = match mode {
             Mode::Exec => Endpoint::Exec(&self.scope.namespace, pod),
             Mode::Attach => Endpoint::Attach(&self.scope.namespace, pod),
         };
-        let query = format!("container={}&stdin={}&tty={}{more}", escape(container), self.stdin, self.tty);
+        let query =
+            format!("container={}&stdin={}&tty={}{extra_query}", escape(container), self.stdin, self.tty);
         let path = endpoint.with_query(&query);
 
         let stream = client.upgrade(&path, "skein-exec").await?;
         let (reader, mut writer) = tokio::io::split(stream);
         let (frames, mut to_send) = mpsc::channel(4);
 
-        let (leave, left) = oneshot::channel();
+        let (detach, detached) = oneshot::channel();
         start(async move {
             while let Some(next) = to_send.recv().await {
                 let Outgoing::Frame(frame) = next else {
-                    let _ = leave.send(());
+                    let _ = detach.send(());
                     break;
                 };
                 if write_frame(&mut writer, &frame).await.is_err() {
@@ -226,7 +235,7 @@ impl StreamOptions {
 
         tokio::select! {
             code = show_output(reader, self) => code.map(Some),
-            Ok(()) = left => Ok(None),
+            Ok(()) = detached => Ok(None),
         }
     }
 }
@@ -246,9 +255,11 @@ async fn show_output(
                 written => written?,
             },
             // Standard output may still be read after standard error is closed.
-            ExecFrame::Stderr(bytes) => drop(write(&mut err, &bytes).await),
+            ExecFrame::Stderr(bytes) => {
+                let _ = write(&mut err, &bytes).await;
+            }
             ExecFrame::Exit(code) => return Ok(ExitCode::from(u8::try_from(code).unwrap_or(255))),
-            ExecFrame::Failed(why) => return Err(CommandError::Failed(why)),
+            ExecFrame::Failed(reason) => return Err(CommandError::Failed(reason)),
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {}
         }
     }

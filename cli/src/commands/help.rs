@@ -159,7 +159,8 @@ mod tests {
     fn every_example_is_shown_and_parses() {
         let root = command();
         for (path, examples) in EXAMPLES {
-            let command = path.split(' ').fold(&root, |at, name| at.find_subcommand(name).expect(path));
+            let command =
+                path.split(' ').fold(&root, |parent, name| parent.find_subcommand(name).expect(path));
             let shown = command.get_after_help().expect(path).to_string();
             assert_eq!(shown.lines().count(), 1 + examples.len(), "{shown}");
 

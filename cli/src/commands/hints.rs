@@ -218,11 +218,11 @@ const TABLE: &[(&str, Hint)] = &[
 
 /// The hint for a command line that starts with a row of the table.
 pub fn find(typed: &[String]) -> Option<String> {
-    let fits = |row: &&(&str, Hint)| {
+    let is_prefix = |row: &&(&str, Hint)| {
         let mut typed = typed.iter();
         row.0.split(' ').all(|word| typed.next().is_some_and(|other| other == word))
     };
-    let (words, hint) = TABLE.iter().filter(fits).max_by_key(|(words, _)| words.split(' ').count())?;
+    let (words, hint) = TABLE.iter().filter(is_prefix).max_by_key(|(words, _)| words.split(' ').count())?;
 
     Some(match hint {
         Instead(text) => format!("skein has no '{words}': {text}"),
@@ -271,8 +271,8 @@ mod tests {
     fn rows_are_unique() {
         let mut words: Vec<&str> = TABLE.iter().map(|(words, _)| *words).collect();
         words.sort_unstable();
-        let all = words.len();
+        let count = words.len();
         words.dedup();
-        assert_eq!(words.len(), all);
+        assert_eq!(words.len(), count);
     }
 }

@@ -143,12 +143,13 @@ impl Logs {
         let pod = pods::named(client, &self.scope.namespace, self.pod.as_deref().unwrap_or("")).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
-        let place = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
-        let before = if self.follow { pods::running(client, &place, &container).await } else { None };
+        let pod_path = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
+        let container_id =
+            if self.follow { pods::running(client, &pod_path, &container).await } else { None };
 
         // A user may be allowed to read a pod's log, but not the pod.
         let named = || serde_json::json!({"metadata": {"name": pod}});
-        let object = Object(client.get(&place).await.unwrap_or_else(|_| named()));
+        let object = Object(client.get(&pod_path).await.unwrap_or_else(|_| named()));
         let mut source = Source::open(self, client, &object, &container, self.tail).await?;
         while let Some(chunk) = source.next().await
             && !output::has_ended()
@@ -157,21 +158,21 @@ impl Logs {
         }
 
         // For a running container, the pod's status below gives a more precise result.
-        let asks_pod = before.is_some() && matches!(source, Source::Merged { .. });
-        if source.was_interrupted() && !asks_pod && !output::has_ended() {
+        let checks_pod = container_id.is_some() && matches!(source, Source::Merged { .. });
+        if source.was_interrupted() && !checks_pod && !output::has_ended() {
             return Err(interrupted("the log stream"));
         }
 
-        let before = before.filter(|_| self.until.is_none());
-        if before.is_some() && !output::has_ended() {
+        let container_id = container_id.filter(|_| self.until.is_none());
+        if container_id.is_some() && !output::has_ended() {
             client.wait_for_agent().await?;
         }
 
         // The log ends when the container does, which its pod reports a moment later.
         for _ in 0..ENDING {
-            if before.is_none()
+            if container_id.is_none()
                 || output::has_ended()
-                || pods::running(client, &place, &container).await != before
+                || pods::running(client, &pod_path, &container).await != container_id
             {
                 return Ok(());
             }
@@ -206,7 +207,10 @@ impl Logs {
             Moment::At(time) => time,
         });
 
-        query.extend(until.map(|time| format!("&untilTime={}", escape(&time.to_string()))));
+        if let Some(time) = until {
+            query.push_str(&format!("&untilTime={}", escape(&time.to_string())));
+        }
+
         query
     }
 
@@ -219,8 +223,8 @@ impl Logs {
                 let path = format!("{}?labelSelector={}", kind.path(Some(namespace)), escape(selector));
                 let found = client.get(&path).await?["items"].as_array().cloned().unwrap_or_default();
                 if found.is_empty() {
-                    let why = format!("no pods match the selector {selector} in namespace {namespace}");
-                    return Err(CommandError::NotFound(why));
+                    let message = format!("no pods match the selector {selector} in namespace {namespace}");
+                    return Err(CommandError::NotFound(message));
                 }
 
                 found
@@ -232,7 +236,7 @@ impl Logs {
         };
 
         let tail = self.tail.or(self.selector.is_some().then_some(FEW));
-        let (lines, shown) = mpsc::channel(16);
+        let (lines, receiver) = mpsc::channel(16);
 
         let mut failure = None;
         let mut outcome = Ok(());
@@ -258,7 +262,7 @@ impl Logs {
         }
 
         drop(lines);
-        let outcome = outcome.and(print_all(shown).await);
+        let outcome = outcome.and(print_all(receiver).await);
         match failure {
             Some(error) if pods.len() == 1 => Err(error),
             _ => outcome,
@@ -276,18 +280,18 @@ fn interrupted(what: &str) -> CommandError {
 }
 
 async fn print_lines(body: Source, label: String, prefix: String) -> Result<(), CommandError> {
-    let (lines, shown) = mpsc::channel(16);
+    let (lines, receiver) = mpsc::channel(16);
     start(pass(body, label, prefix, lines));
-    print_all(shown).await
+    print_all(receiver).await
 }
 
 /// Prints until all logs have ended, and then fails if one of them was cut off.
-async fn print_all(mut shown: mpsc::Receiver<Piece>) -> Result<(), CommandError> {
+async fn print_all(mut receiver: mpsc::Receiver<Piece>) -> Result<(), CommandError> {
     let mut outcome = Ok(());
-    while let Some(piece) = shown.recv().await
+    while let Some(message) = receiver.recv().await
         && !output::has_ended()
     {
-        match piece {
+        match message {
             Ok(lines) => lines.print(),
             Err(label) => {
                 output::warn(&format!("{label}: the log stream was interrupted"));
@@ -301,20 +305,20 @@ async fn print_all(mut shown: mpsc::Receiver<Piece>) -> Result<(), CommandError>
 
 /// Forwards complete lines, so that several logs can be interleaved.
 async fn pass(mut source: Source, label: String, prefix: String, lines: mpsc::Sender<Piece>) {
-    let mut rests = [Vec::new(), Vec::new()];
+    let mut partial_lines = [Vec::new(), Vec::new()];
     while let Some(Chunk { is_stderr, bytes }) = source.next().await {
-        let rest = &mut rests[usize::from(is_stderr)];
-        rest.extend(bytes);
+        let partial = &mut partial_lines[usize::from(is_stderr)];
+        partial.extend(bytes);
 
-        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let bytes = with_prefix(rest.drain(..whole).as_slice(), &prefix);
+        let complete = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let bytes = with_prefix(partial.drain(..complete).as_slice(), &prefix);
         if lines.send(Ok(Chunk { is_stderr, bytes })).await.is_err() {
             return;
         }
     }
 
-    for (rest, is_stderr) in rests.iter().zip([false, true]) {
-        let _ = lines.send(Ok(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) })).await;
+    for (partial, is_stderr) in partial_lines.iter().zip([false, true]) {
+        let _ = lines.send(Ok(Chunk { is_stderr, bytes: with_prefix(partial, &prefix) })).await;
     }
 
     if source.was_interrupted() {

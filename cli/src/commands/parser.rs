@@ -35,12 +35,12 @@ fn with_namespace(command: Command, namespace: &'static str) -> Command {
         Some("namespace") => arg.default_value(namespace),
         _ => arg,
     });
-    command.mut_subcommands(|below| with_namespace(below, namespace))
+    command.mut_subcommands(|subcommand| with_namespace(subcommand, namespace))
 }
 
 fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseError> {
     let (mut arguments, words) = reorder(docker_syntax::expand(arguments, &command), &command);
-    let leaf = words.iter().fold(&command, |at, word| at.find_subcommand(word).unwrap_or(at));
+    let leaf = words.iter().fold(&command, |current, word| current.find_subcommand(word).unwrap_or(current));
     let parsed = loop {
         match command.clone().try_get_matches_from([OsString::from("skein")].iter().chain(&arguments)) {
             Err(error)
@@ -74,9 +74,9 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
 
         if error.get(ContextKind::SuggestedSubcommand).is_none()
             && let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand)
-            && let Some(near) = nearest(typed, command.get_subcommands().map(Command::get_name))
+            && let Some(suggestion) = nearest(typed, command.get_subcommands().map(Command::get_name))
         {
-            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![near.into()]));
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion.into()]));
         }
 
         ParseError::Clap(error)
@@ -104,11 +104,11 @@ fn drop_misleading_tips(error: &mut clap::Error) {
 /// Moves namespace flags from before the command to after it. Also returns the arguments up to the first flag.
 pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<String>) {
     let mut rest = arguments.into_iter().peekable();
-    let mut at = command;
+    let mut current = command;
     let mut before = Vec::new();
     let mut scope = Vec::new();
     let mut words = Vec::new();
-    while at.has_subcommands()
+    while current.has_subcommands()
         && let Some(argument) = rest.peek()
     {
         let text = argument.to_string_lossy().into_owned();
@@ -123,10 +123,10 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
         if text.starts_with('-') {
             let to = if is_scope { &mut scope } else { &mut before };
             to.extend(rest.by_ref().take(1 + values));
-        } else if let Some(found) = at.find_subcommand(&text) {
+        } else if let Some(found) = current.find_subcommand(&text) {
             before.extend(rest.next());
             words.push(text);
-            at = found;
+            current = found;
         } else {
             break;
         }
@@ -137,12 +137,12 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
     words.extend(more.take_while(|word| !word.starts_with('-')));
 
     // As in kubectl, commands without a namespace ignore the flag: shell aliases add it to every command.
-    if !at.has_subcommands() && !at.get_arguments().any(|arg| arg.get_long() == Some("namespace")) {
+    if !current.has_subcommands() && !current.get_arguments().any(|arg| arg.get_long() == Some("namespace")) {
         scope.retain(|flag| flag == "-A" || flag == "--all-namespaces");
     }
 
     // Before an unknown command, the flag would hide the real error.
-    let (first, last) = if at.has_subcommands() { (rest, scope) } else { (scope, rest) };
+    let (first, last) = if current.has_subcommands() { (rest, scope) } else { (scope, rest) };
     (before.into_iter().chain(first).chain(last).collect(), words)
 }
 
@@ -221,10 +221,11 @@ mod tests {
 
     #[test]
     fn a_command_is_suggested_only_for_a_typo() {
-        for (typed, meant) in [("gte pods", "'get'"), ("descirbe pod a", "'describe'"), ("node lss", "'ls'")]
+        for (typed, expected) in
+            [("gte pods", "'get'"), ("descirbe pod a", "'describe'"), ("node lss", "'ls'")]
         {
             assert!(
-                read(typed).contains(&format!("a similar subcommand exists: {meant}")),
+                read(typed).contains(&format!("a similar subcommand exists: {expected}")),
                 "{}",
                 read(typed)
             );

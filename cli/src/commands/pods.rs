@@ -77,14 +77,15 @@ pub async fn of(
 /// Why a pod cannot run, unless it is simply still starting.
 pub fn trouble(pod: &Value) -> Option<String> {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-    let mut unplaced = conditions.filter(|one| one["type"] == "PodScheduled" && one["status"] == "False");
-    if let Some(condition) = unplaced.next() {
+    let mut unscheduled =
+        conditions.filter(|condition| condition["type"] == "PodScheduled" && condition["status"] == "False");
+    if let Some(condition) = unscheduled.next() {
         return condition["message"].as_str().map(String::from);
     }
 
     let lists = ["initContainerStatuses", "containerStatuses"];
     let all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
-    let mut told = all.filter_map(|status| {
+    let mut problems = all.filter_map(|status| {
         let name = status["name"].as_str()?;
         let waiting = &status["state"]["waiting"];
         let reason = waiting["reason"].as_str().unwrap_or("");
@@ -93,7 +94,7 @@ pub fn trouble(pod: &Value) -> Option<String> {
         let last = &status["lastState"]["terminated"];
         let cause = match last["message"].as_str().filter(|_| last["startedAt"].is_null()) {
             _ if reason != "CrashLoopBackOff" || last.is_null() => String::new(),
-            Some(why) => format!(" ({why})"),
+            Some(detail) => format!(" ({detail})"),
             None => format!(" (exit code {})", last["exitCode"]),
         };
 
@@ -101,7 +102,7 @@ pub fn trouble(pod: &Value) -> Option<String> {
             .then(|| format!("{name}: {message}{cause}"))
     });
 
-    told.next()
+    problems.next()
 }
 
 /// Whether the pod is annotated as a Docker-style container.
@@ -133,9 +134,9 @@ pub async fn container(
     client: &Client,
     namespace: &str,
     pod: &str,
-    asked: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<String, CommandError> {
-    if let Some(name) = asked {
+    if let Some(name) = requested {
         return Ok(name.into());
     }
 
@@ -149,8 +150,8 @@ pub async fn container(
 }
 
 /// The selected containers of a pod: the named one, all, or the default.
-pub fn containers(pod: &Value, asked: Option<&str>, all: bool) -> Vec<String> {
-    if let Some(name) = asked {
+pub fn containers(pod: &Value, requested: Option<&str>, all: bool) -> Vec<String> {
+    if let Some(name) = requested {
         return vec![name.into()];
     }
     if !all {
@@ -216,8 +217,8 @@ fn told_most(pods: &[Value]) -> Option<&Value> {
     };
 
     // Timestamps are UTC and have one format, so they sort as strings.
-    let made = |pod: &Value| pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
-    pods.iter().max_by_key(|pod| (rank(pod), made(pod)))
+    let created = |pod: &Value| pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
+    pods.iter().max_by_key(|pod| (rank(pod), created(pod)))
 }
 
 #[cfg(test)]
@@ -251,8 +252,8 @@ mod tests {
     #[test]
     fn of_several_pods_the_running_then_the_newest_is_shown() {
         let pod = |name: &str, phase: &str, minute: u32| {
-            let made = format!("2026-01-01T00:{minute:02}:00Z");
-            json!({"metadata": {"name": name, "creationTimestamp": made}, "status": {"phase": phase}})
+            let created = format!("2026-01-01T00:{minute:02}:00Z");
+            json!({"metadata": {"name": name, "creationTimestamp": created}, "status": {"phase": phase}})
         };
         let mut pods = vec![
             pod("first", "Failed", 1),

@@ -61,7 +61,7 @@ enum Choice {
 impl Target {
     /// Adds what only the parser knows.
     pub fn complete(&mut self, matches: &ArgMatches) {
-        let path = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
+        let path = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
         self.command = path.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
         self.socket_source = matches.value_source("socket");
     }
@@ -148,7 +148,10 @@ mod tests {
     fn every_node_only_command_exists() {
         let root = help::command();
         for path in NODE_ONLY {
-            assert!(path.split(' ').try_fold(&root, |at, name| at.find_subcommand(name)).is_some(), "{path}");
+            assert!(
+                path.split(' ').try_fold(&root, |parent, name| parent.find_subcommand(name)).is_some(),
+                "{path}"
+            );
         }
     }
 }

@@ -108,10 +108,10 @@ impl Top {
         });
 
         let rows: Vec<Vec<String>> = measured.into_iter().map(|(used, row)| cells(row, used)).collect();
-        output::layout(&headers, &rows)
-            .split_inclusive('\n')
-            .skip(usize::from(self.no_headers))
-            .for_each(output::print);
+        let text = output::layout(&headers, &rows);
+        for line in text.split_inclusive('\n').skip(usize::from(self.no_headers)) {
+            output::print(line);
+        }
 
         Ok(())
     }
@@ -155,9 +155,9 @@ impl Top {
         let path = |container: &&str| {
             Endpoint::ContainerUsage(namespace, name).with_query(&format!("container={container}"))
         };
-        let row = |together: &[&str]| Row {
-            names: self.names(namespace, name, &together.concat()),
-            paths: together.iter().map(path).collect(),
+        let row = |group: &[&str]| Row {
+            names: self.names(namespace, name, &group.concat()),
+            paths: group.iter().map(path).collect(),
             whole: None,
         };
 
@@ -172,11 +172,11 @@ pub fn capacity(node: &Value, resource: &str) -> Quantity {
 
 fn of_node(node: &Value) -> Row {
     let name = node["metadata"]["name"].as_str().unwrap_or("");
-    let whole = Usage {
+    let total = Usage {
         cpu_millis: capacity(node, "cpu").millis().unsigned_abs(),
         memory_bytes: capacity(node, "memory").units().unsigned_abs(),
     };
-    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], whole: Some(whole) }
+    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], whole: Some(total) }
 }
 
 /// `None` if the node does not respond.
@@ -193,27 +193,27 @@ async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
         Some((::agent::clock::monotonic(), cpu_ns, memory_bytes))
     };
 
-    let (began, before_ns, _) = sample().await?;
+    let (started, before_ns, _) = sample().await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
 
     let (ended, after_ns, memory_bytes) = sample().await?;
-    let between_us = u64::try_from(ended.duration_since(began).as_micros()).ok()?;
-    Some(Usage { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(between_us)?, memory_bytes })
+    let elapsed_us = u64::try_from(ended.duration_since(started).as_micros()).ok()?;
+    Some(Usage { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(elapsed_us)?, memory_bytes })
 }
 
 fn cells(row: Row, used: Option<Usage>) -> Vec<String> {
     let cell = |number: Option<u64>, unit: &str| {
         number.map_or("<unknown>".into(), |number| format!("{number}{unit}"))
     };
-    let share =
-        |part: Option<u64>, whole: u64| cell(part.and_then(|part| (part * 100).checked_div(whole)), "%");
+    let percent =
+        |part: Option<u64>, total: u64| cell(part.and_then(|part| (part * 100).checked_div(total)), "%");
 
     let (cpu, memory) = used.map(|used| (used.cpu_millis, used.memory_bytes)).unzip();
     let mut cells = row.names;
     cells.push(cell(cpu, "m"));
-    cells.extend(row.whole.map(|whole| share(cpu, whole.cpu_millis)));
+    cells.extend(row.whole.map(|total| percent(cpu, total.cpu_millis)));
     cells.push(cell(memory.map(|bytes| bytes.div_ceil(1 << 20)), "Mi"));
-    cells.extend(row.whole.map(|whole| share(memory, whole.memory_bytes)));
+    cells.extend(row.whole.map(|total| percent(memory, total.memory_bytes)));
 
     cells
 }

@@ -42,7 +42,7 @@ enum Expectation {
 
 impl Expectation {
     fn parse(text: &str) -> Result<Expectation, String> {
-        let wrong =
+        let invalid =
             || "use condition=Ready, delete, create or jsonpath='{.status.phase}'=Running".to_string();
         match text.split_once('=') {
             None if text == "delete" => Ok(Expectation::Deleted),
@@ -58,7 +58,7 @@ impl Expectation {
                 let wanted = value.strip_prefix('=').map(String::from);
                 Ok(Expectation::Value { path: Path::parse(path)?, text: path.into(), wanted })
             }
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 
@@ -73,19 +73,20 @@ impl Expectation {
         match self {
             Expectation::Created | Expectation::Deleted => None,
             Expectation::Condition { name, status } => {
-                let mut all = object["status"]["conditions"].as_array().into_iter().flatten();
-                let is_meant =
-                    |one: &&Value| one["type"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(name));
-                let Some(found) = all.find(is_meant) else {
+                let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+                let has_type = |condition: &&Value| {
+                    condition["type"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(name))
+                };
+                let Some(found) = conditions.find(has_type) else {
                     return Some(format!("the resource has no condition {name} yet"));
                 };
 
                 let text = |field: &str| found[field].as_str().unwrap_or("");
-                let is_so = text("status").eq_ignore_ascii_case(status);
-                let trouble = pods::trouble(object).unwrap_or_else(|| text("message").into());
+                let has_status = text("status").eq_ignore_ascii_case(status);
+                let problem = pods::trouble(object).unwrap_or_else(|| text("message").into());
 
-                (!is_so)
-                    .then(|| format!("{name} is {}: {trouble}", text("status")).trim_end_matches(": ").into())
+                (!has_status)
+                    .then(|| format!("{name} is {}: {problem}", text("status")).trim_end_matches(": ").into())
             }
             Expectation::Value { path, text, wanted } => match (path.text(object, " "), wanted) {
                 (None, _) => Some(format!("{text} has no value")),
@@ -98,27 +99,28 @@ impl Expectation {
 
 impl Wait {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Some(wanted) = &self.wanted else { return self.named.wait(client).await };
+        let Some(expectation) = &self.wanted else { return self.named.wait(client).await };
         let namespace = &self.named.namespace;
 
         let typed = &self.named.containers;
-        let targets = self.targets(client, wanted, namespace, typed).await?;
+        let targets = self.targets(client, expectation, namespace, typed).await?;
         let mut state = String::new();
-        let all = async {
+        let wait_for_all = async {
             for (kind, name) in &targets {
-                while let Some(missing) = wanted.missing(look(client, kind, namespace, name).await?.as_ref())
+                while let Some(missing) =
+                    expectation.missing(look(client, kind, namespace, name).await?.as_ref())
                 {
                     state = format!("{}: {missing}", resources::title(kind, name));
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                println!("{} {}", resources::title(kind, name), wanted.done());
+                println!("{} {}", resources::title(kind, name), expectation.done());
             }
 
             Ok(())
         };
 
-        match tokio::time::timeout(Duration::from_secs(self.timeout), all).await {
-            Ok(ended) => ended,
+        match tokio::time::timeout(Duration::from_secs(self.timeout), wait_for_all).await {
+            Ok(result) => result,
             Err(_) => Err(CommandError::Timeout(format!("timed out after {} s: {state}", self.timeout))),
         }
     }

@@ -86,7 +86,8 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
             }
 
             while let Ok((stream, _)) = listener.accept().await {
-                let (Ok(stream), log) = (acceptor.accept(stream).await, log.clone()) else { continue };
+                let Ok(stream) = acceptor.accept(stream).await else { continue };
+                let log = log.clone();
                 let service = service_fn(move |request| respond(node, index, log.clone(), request));
                 let serving = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service);

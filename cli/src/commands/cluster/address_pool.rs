@@ -45,9 +45,9 @@ impl AddressPool {
             AddressPool::Ls => list(client).await,
             AddressPool::Rm { names } => {
                 let pools = resources::all(client, "addresspools").await?;
-                for word in &names {
-                    let added = pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(word)]);
-                    resources::remove(client, "addresspools", added.map_or(word, |pool| pool.name())).await?;
+                for name in &names {
+                    let added = pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(name)]);
+                    resources::remove(client, "addresspools", added.map_or(name, |pool| pool.name())).await?;
                 }
                 Ok(())
             }
@@ -56,8 +56,9 @@ impl AddressPool {
 }
 
 async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Result<(), CommandError> {
-    let firsts: Vec<_> = addresses.iter().filter_map(|text| Some(*balancer::range(text)?.start())).collect();
-    let name = name.or(firsts.first().map(ToString::to_string)).unwrap_or("pool".into());
+    let first_addresses: Vec<_> =
+        addresses.iter().filter_map(|text| Some(*balancer::range(text)?.start())).collect();
+    let name = name.or(first_addresses.first().map(ToString::to_string)).unwrap_or("pool".into());
     let body = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}}).to_string();
     let kind = resources::kind("addresspools")?;
     client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
@@ -65,7 +66,8 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
 
     let subnets: Vec<String> = client.fetch(&Endpoint::Subnets.path()).await?;
     let subnets: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
-    for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
+    for first in first_addresses.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first)))
+    {
         output::warn(&format!(
             "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
         ));
@@ -81,17 +83,17 @@ async fn list(client: &Client) -> Result<(), CommandError> {
     for pool in &pools {
         let mut used = services.iter().filter_map(|service| {
             let (address, holder) = balancer::given(service)?;
-            let is_its = balancer::ranges(pool).any(|range| range.contains(&address));
-            is_its.then(|| {
+            let is_in_pool = balancer::ranges(pool).any(|range| range.contains(&address));
+            is_in_pool.then(|| {
                 [address.to_string(), format!("{}/{}", service.namespace(), service.name()), holder.into()]
             })
         });
 
         let addresses: Vec<&str> =
-            pool.list("/spec/addresses").iter().filter_map(|one| one.as_str()).collect();
-        let own = [pool.name().to_string(), addresses.join(",")];
-        rows.push([&own[..], &used.next().unwrap_or_default()].concat());
-        rows.extend(used.map(|used| [&own[..], &used].concat()));
+            pool.list("/spec/addresses").iter().filter_map(|range| range.as_str()).collect();
+        let pool_columns = [pool.name().to_string(), addresses.join(",")];
+        rows.push([&pool_columns[..], &used.next().unwrap_or_default()].concat());
+        rows.extend(used.map(|used| [&pool_columns[..], &used].concat()));
     }
 
     output::print(&output::layout(

@@ -71,17 +71,20 @@ pub enum TlsSan {
 
 impl TlsSan {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let none = ApiAddressChange::default();
+        let unchanged = ApiAddressChange::default();
         let status: skein_v1::ApiAddress = match self {
             TlsSan::Ls => client.fetch(&Endpoint::GetApiAddress.path()).await?,
             TlsSan::Add { names } => {
                 client
-                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..none })
+                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { add_names: names, ..unchanged })
                     .await?
             }
             TlsSan::Rm { names } => {
                 client
-                    .put(&Endpoint::SetApiAddress.path(), &ApiAddressChange { remove_names: names, ..none })
+                    .put(
+                        &Endpoint::SetApiAddress.path(),
+                        &ApiAddressChange { remove_names: names, ..unchanged },
+                    )
                     .await?
             }
         };

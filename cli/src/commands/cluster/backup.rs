@@ -31,6 +31,7 @@ pub async fn repository_warning(client: &Client, name: &str) -> Option<String> {
         "the backup repository {path} is on \"{name}\": before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
     ))
 }
+
 const POLL: Duration = Duration::from_millis(300);
 /// How long the cluster may be unavailable before a command stops waiting.
 const PATIENCE_MS: u64 = 60_000;
@@ -126,11 +127,11 @@ impl Backup {
             }
             Backup::Create { detach } => return create(client, detach).await,
             Backup::Ls { repository, output } => {
-                let all: Vec<BackupSummary> = match repository.read()? {
+                let backups: Vec<BackupSummary> = match repository.read()? {
                     Some(repository) => client.post(&Endpoint::SearchBackups.path(), &repository).await?,
                     None => client.fetch(&Endpoint::ListBackups.path()).await?,
                 };
-                show(&all, &output, |all| print_list(all));
+                show(&backups, &output, |backups| print_list(backups));
             }
             Backup::Inspect { id, output } => {
                 show(&client.fetch(&Endpoint::InspectBackup(&id).path()).await?, &output, print_contents)
@@ -211,12 +212,12 @@ fn print_status(status: &BackupStatus) {
     }
 }
 
-fn print_list(all: &[BackupSummary]) {
+fn print_list(backups: &[BackupSummary]) {
     let row = |BackupSummary { id, cluster, time, result, bytes }: &BackupSummary| {
         vec![id.clone(), format!("{time:.0}"), result.as_str().into(), size(*bytes), format!("{cluster:.8}")]
     };
     let headers = ["ID", "FINISHED", "RESULT", "SIZE", "CLUSTER"].map(String::from);
-    output::print(&output::layout(&headers, &all.iter().map(row).collect::<Vec<_>>()));
+    output::print(&output::layout(&headers, &backups.iter().map(row).collect::<Vec<_>>()));
 }
 
 fn print_contents(contents: &BackupContents) {
@@ -250,13 +251,13 @@ async fn wait_for(
     client: &Client,
     is_done: impl Fn(&BackupStatus) -> bool,
 ) -> Result<BackupStatus, CommandError> {
-    let mut answered_at = clock::millis();
+    let mut last_response_ms = clock::millis();
     let is_transient = |error: &ClientError| error.code().is_none_or(|code| code >= 500);
     loop {
         match client.poll(&Endpoint::BackupStatus.path()).await.and_then(client::decode) {
             Ok(status) if is_done(&status) => return Ok(status),
-            Ok(_) => answered_at = clock::millis(),
-            Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
+            Ok(_) => last_response_ms = clock::millis(),
+            Err(error) if is_transient(&error) && clock::millis() - last_response_ms < PATIENCE_MS => {}
             Err(error) => {
                 return Err(CommandError::Failed(format!("{error}. See 'skein backup status'")));
             }

@@ -76,12 +76,16 @@ pub struct Start {
 
 fn duration(text: &str) -> Result<u64, String> {
     let seconds = durations::seconds(text)?;
-    (1..=MAX_DRILL_SECONDS).contains(&seconds).then_some(seconds).ok_or("a drill lasts from 1s to 1h".into())
+    if !(1..=MAX_DRILL_SECONDS).contains(&seconds) {
+        return Err("a drill lasts from 1s to 1h".into());
+    }
+
+    Ok(seconds)
 }
 
 impl Chaos {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        let done = match self {
+        let result = match self {
             Chaos::Run(run) => return Ok(run.run(client).await),
             Chaos::Enable => set_enabled(client, true).await,
             Chaos::Disable => set_enabled(client, false).await,
@@ -106,7 +110,7 @@ impl Chaos {
             }
         };
 
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -187,8 +191,9 @@ fn explain(error: ClientError) -> CommandError {
 
 /// Ends the drill on a node, or all drills, and returns those that were running.
 pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
-    let own = drill_without_agent(client).await;
-    let Some((run, drill)) = own.filter(|(_, drill)| node.is_none_or(|node| node == drill.node)) else {
+    let local_drill = drill_without_agent(client).await;
+    let Some((run, drill)) = local_drill.filter(|(_, drill)| node.is_none_or(|node| node == drill.node))
+    else {
         return stop_through_agent(client, node).await;
     };
 

@@ -55,12 +55,14 @@ impl Credential {
                         list(client, &Endpoint::ListCredentials.with_query("expired=true"), Some(&user))
                             .await?;
                     ids.extend(list.items.into_iter().map(|credential| credential.id));
-                    ids.extend(list.accepts_legacy.then(|| LEGACY_CREDENTIALS.into()));
+                    if list.accepts_legacy {
+                        ids.push(LEGACY_CREDENTIALS.into());
+                    }
 
                     if ids.is_empty() {
-                        let why =
+                        let message =
                             format!("user {user} has no credentials: list them with 'skein credential ls'");
-                        return Err(CommandError::NotFound(why));
+                        return Err(CommandError::NotFound(message));
                     }
                 }
 
@@ -107,11 +109,13 @@ fn table(list: &CredentialList) -> String {
         let groups = if groups.is_empty() { "<none>".into() } else { groups.join(",") };
         vec![id.clone(), user.clone(), groups, issued_by.clone(), time(*created), time(*expires)]
     };
-    let legacy = [LEGACY_CREDENTIALS, ADMIN, "system:masters", "root", "<unknown>", "<unknown>"]
-        .map(String::from)
-        .into();
-    let rows: Vec<Vec<String>> =
-        list.accepts_legacy.then_some(legacy).into_iter().chain(list.items.iter().map(row)).collect();
+
+    let mut rows: Vec<Vec<String>> = Vec::new();
+    if list.accepts_legacy {
+        let legacy = [LEGACY_CREDENTIALS, ADMIN, "system:masters", "root", "<unknown>", "<unknown>"];
+        rows.push(legacy.map(String::from).into());
+    }
+    rows.extend(list.items.iter().map(row));
 
     output::layout(&["ID", "USER", "GROUPS", "ISSUED BY", "CREATED", "EXPIRES"].map(String::from), &rows)
 }

@@ -29,8 +29,8 @@ pub struct Doctor {
 impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if client.is_remote() && self.address.is_some() {
-            let why = "an address is checked from this machine: omit --kubeconfig and --context";
-            return Err(CommandError::Failed(why.into()));
+            let message = "an address is checked from this machine: omit --kubeconfig and --context";
+            return Err(CommandError::Failed(message.into()));
         }
 
         if !client.is_remote() && !nix::unistd::geteuid().is_root() {
@@ -47,10 +47,10 @@ impl Doctor {
             return Ok(ExitCode::SUCCESS);
         }
 
-        let machines = Self::check(client, member).await?;
-        output::print(&report(&machines));
+        let nodes = Self::check(client, member).await?;
+        output::print(&report(&nodes));
 
-        let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
+        let has_faults = nodes.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
         Ok(u8::from(has_faults).into())
     }
 
@@ -59,20 +59,20 @@ impl Doctor {
         member: Option<SocketAddr>,
     ) -> Result<Vec<(String, Vec<Finding>)>, CommandError> {
         let config = agent::Config::default();
-        let mut machines = match of_members(client, false).await {
-            Ok(machines) => machines,
+        let mut nodes = match of_members(client, false).await {
+            Ok(nodes) => nodes,
             Err(error) if client.is_remote() => return Err(error.into()),
             Err(error) if error.code() == Some(404) => {
                 let old = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
-                let mut machines = doctor::check_unjoined(&config, Err(old.into())).await;
+                let mut nodes = doctor::check_unjoined(&config, Err(old.into())).await;
                 // The running agent holds the ports.
-                machines[0].1.retain(|finding| finding.topic != "ports");
-                machines
+                nodes[0].1.retain(|finding| finding.topic != "ports");
+                nodes
             }
             Err(error) => doctor::check_unjoined(&config, Err(error.to_string().replace("\n ", ";"))).await,
         };
 
-        machines.sort_by(|one, other| one.0.cmp(&other.0));
+        nodes.sort_by(|a, b| a.0.cmp(&b.0));
 
         if let Some(mesh) = member {
             let peer = doctor::Peer {
@@ -82,16 +82,16 @@ impl Doctor {
                 overlay: None,
                 has_ingress: false,
             };
-            machines.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
+            nodes.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
         }
 
-        Ok(machines)
+        Ok(nodes)
     }
 }
 
-fn report(machines: &[(String, Vec<Finding>)]) -> String {
+fn report(nodes: &[(String, Vec<Finding>)]) -> String {
     let mut report = String::new();
-    for (name, findings) in machines {
+    for (name, findings) in nodes {
         report += &format!("{name}\n");
 
         for Finding { topic, is_fault, is_note, text } in findings {

@@ -104,9 +104,11 @@ pub(super) async fn mark(client: &Client, name: &str, drained: bool) -> Result<(
 pub(super) async fn pods_of(client: &Client, name: &str) -> Result<Vec<Value>, CommandError> {
     let list = client.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}")).await?;
     let mut pods = list["items"].as_array().cloned().unwrap_or_default();
-    let belongs =
+    let is_daemon_set =
         |owner: &Value| owner["controller"] == true && OwnerReference::new(owner).is(DaemonSet::KIND);
-    pods.retain(|pod| !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(belongs));
+    pods.retain(|pod| {
+        !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(is_daemon_set)
+    });
     Ok(pods)
 }
 
@@ -124,16 +126,16 @@ const RETRY_MS: u64 = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Result<(), CommandError> {
-    let began = clock::millis();
+    let started_ms = clock::millis();
     let timed_out = |seconds: u64, what: &str| {
         CommandError::Timeout(format!(
             "draining \"{name}\" timed out after {seconds} s: {what}. The node stays cordoned: run the command again, with a longer --timeout if needed"
         ))
     };
 
-    let left = |seconds: u64| match seconds {
+    let remaining = |seconds: u64| match seconds {
         0 => Duration::MAX,
-        _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - began)),
+        _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - started_ms)),
     };
 
     let seconds = options.timeout.unwrap_or(0);
@@ -144,8 +146,8 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
             moves::move_all(client, planned).await
         };
 
-        let all = tokio::time::timeout(left(seconds), moving).await;
-        all.map_err(|_| {
+        let result = tokio::time::timeout(remaining(seconds), moving).await;
+        result.map_err(|_| {
             CommandError::Timeout(format!(
                 "draining \"{name}\" timed out after {seconds} s: a volume is still being moved. Run the command again to continue"
             ))
@@ -157,8 +159,8 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         move_volumes(options.force).await?;
     }
 
-    let evicted = tokio::time::timeout(left(seconds), evict_pods(client, name, options.force)).await;
-    let moved = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
+    let evicted = tokio::time::timeout(remaining(seconds), evict_pods(client, name, options.force)).await;
+    let evicted_count = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
 
     // New volumes, and those of the pods that --force has deleted.
     if options.move_volumes {
@@ -166,13 +168,13 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     }
 
     moves::warn_about_remaining(client, name).await;
-    crate::commands::cluster::backup::repository_warning(client, name)
-        .await
-        .inspect(|warning| output::warn(warning));
+    if let Some(warning) = super::backup::repository_warning(client, name).await {
+        output::warn(&warning);
+    }
 
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
-            Some(seconds) => (seconds, left(seconds)),
+            Some(seconds) => (seconds, remaining(seconds)),
             None => (IMAGE_TIMEOUT, Duration::from_secs(IMAGE_TIMEOUT)),
         };
         let copied = tokio::time::timeout(time, copy_images(client, name)).await;
@@ -180,7 +182,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     }
 
     println!(
-        "\"{name}\" is drained: {moved} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
+        "\"{name}\" is drained: {evicted_count} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
     );
 
     Ok(())
@@ -227,7 +229,8 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
             return Ok(());
         }
 
-        if std::mem::replace(&mut shown, progress.remaining) != progress.remaining {
+        if shown != progress.remaining {
+            shown = progress.remaining;
             let size = api::tables::bytes(i64::try_from(progress.remaining_bytes).unwrap_or(i64::MAX));
             println!("Copying images to other nodes: {} left ({size})...", progress.remaining);
         }
@@ -305,33 +308,34 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
     mark(client, name, true).await?;
 
     // The pods are listed after cordoning, so the list includes every pod bound before that.
-    let mut moved = 0;
-    let mut waits = false;
+    let mut evicted = 0;
+    let mut has_reported_wait = false;
     for pod in pods_of(client, name).await?.iter().filter(|pod| !ended(pod)) {
         let path = format!("/api/v1/namespaces/{}/pods/{}", text(pod, "namespace"), text(pod, "name"));
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"}).to_string().into_bytes();
 
-        let place = format!("{path}/eviction");
-        let evict = || client.ask(Method::POST, &place, "application/json", eviction.clone());
-        let mut answer = evict().await;
-        while let Err(error) = &answer
+        let eviction_path = format!("{path}/eviction");
+        let evict = || client.ask(Method::POST, &eviction_path, "application/json", eviction.clone());
+        let mut response = evict().await;
+        while let Err(error) = &response
             && error.code() == Some(429)
         {
-            if !std::mem::replace(&mut waits, true) {
+            if !has_reported_wait {
+                has_reported_wait = true;
                 println!("Waiting for disruption budgets ('skein get poddisruptionbudgets -A'): {error}");
             }
 
             tokio::time::sleep(BUDGET_PAUSE).await;
-            answer = evict().await;
+            response = evict().await;
         }
 
         // An older agent without the eviction API also returns 404.
-        if answer.as_ref().is_err_and(|error| error.code() == Some(404)) {
-            answer = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+        if response.as_ref().is_err_and(|error| error.code() == Some(404)) {
+            response = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
         }
 
-        match answer {
-            Ok(_) => moved += 1,
+        match response {
+            Ok(_) => evicted += 1,
             // The pod is already gone.
             Err(error) if error.code() == Some(404) => {}
             Err(error) => return Err(error.into()),
@@ -339,20 +343,22 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
     }
 
     wait_until_left(client, name).await?;
-    Ok(moved)
+    Ok(evicted)
 }
 
 /// Waits for the pods to terminate, each for its grace period plus a margin.
 async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError> {
-    let mut told = false;
+    let mut has_reported_wait = false;
     loop {
-        let mut left = pods_of(client, name).await?;
-        left.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
+        let mut terminating = pods_of(client, name).await?;
+        terminating.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
 
-        let ends = left.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
+        let ends =
+            terminating.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
         let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
 
-        let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+        let names: Vec<&str> =
+            terminating.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
         let advice = format!("If the node is powered off, run 'skein node confirm-dead {name}'");
 
         if clock::wall().as_second() > last + STALL_SECONDS {
@@ -362,8 +368,9 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
             )));
         }
 
-        if !std::mem::replace(&mut told, true) {
-            println!("Waiting for {} pods to terminate...", left.len());
+        if !has_reported_wait {
+            has_reported_wait = true;
+            println!("Waiting for {} pods to terminate...", terminating.len());
             let node = client.get(&format!("/api/v1/nodes/{name}")).await.unwrap_or_default();
             let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
             if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {

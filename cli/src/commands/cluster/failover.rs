@@ -32,8 +32,8 @@ impl CheckFailover {
         let query: Vec<String> = self.nodes.iter().map(|node| format!("node={}", escape(node))).collect();
         let response = match client.get(&Endpoint::Failover.with_query(&query.join("&"))).await {
             Err(ClientError::Api { code: 404, .. }) => {
-                let why = "the agent is older than this command: run 'skein upgrade FILE'";
-                return Err(CommandError::Failed(why.into()));
+                let message = "the agent is older than this command: run 'skein upgrade FILE'";
+                return Err(CommandError::Failed(message.into()));
             }
             response => response?,
         };
@@ -92,8 +92,8 @@ fn details(node: &NodeForecast) -> Vec<String> {
         |pod: &&PodForecast| node.workloads.iter().any(|workload| workload.reason == pod.reason);
     let mut waiting = BTreeMap::<_, usize>::new();
     for pod in &node.unschedulable {
-        let reason = Some(pod).filter(|pod| !is_explained(pod)).map(|pod| format!(": {}", pod.reason));
-        *waiting.entry((owner(pod), reason.unwrap_or_default())).or_default() += 1;
+        let reason = if is_explained(&pod) { String::new() } else { format!(": {}", pod.reason) };
+        *waiting.entry((owner(pod), reason)).or_default() += 1;
     }
 
     for ((owner, reason), count) in waiting {

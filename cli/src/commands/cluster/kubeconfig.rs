@@ -40,7 +40,7 @@ pub struct Kubeconfig {
 
 fn namespace(name: &str) -> Result<String, String> {
     let problem = api::names::problem(api::names::NameForm::Label, name);
-    problem.map_or(Ok(name.into()), |why| Err(why.to_string()))
+    problem.map_or(Ok(name.into()), |reason| Err(reason.to_string()))
 }
 
 impl Kubeconfig {
@@ -62,7 +62,7 @@ impl Kubeconfig {
             )
         })?;
 
-        let refused = |why: String| CommandError::Failed(format!("{}: {why}", path.display()));
+        let refused = |reason: String| CommandError::Failed(format!("{}: {reason}", path.display()));
         let old = match std::fs::read_to_string(&path) {
             Ok(text) => read(&text).map_err(refused)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Value::Null,
@@ -81,16 +81,16 @@ impl Kubeconfig {
         let endpoint = match &self.user {
             Some(user) => Endpoint::CreateUserCredential(user),
             None if client.is_remote() => {
-                let why = "only root on a node can issue an administrator's kubeconfig: run the command there, or add --user";
-                return Err(CommandError::Failed(why.into()));
+                let reason = "only root on a node can issue an administrator's kubeconfig: run the command there, or add --user";
+                return Err(CommandError::Failed(reason.into()));
             }
             // Older agents have only this route.
             None if self.ttl.is_none() => return Ok(client.get(&Endpoint::Kubeconfig.path()).await?),
             None => Endpoint::CreateAdminCredential,
         };
 
-        let wanted = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
-        client.post(&endpoint.path(), &wanted).await.map_err(credentials::explained)
+        let request = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
+        client.post(&endpoint.path(), &request).await.map_err(credentials::explained)
     }
 }
 
@@ -142,10 +142,10 @@ fn merge(old: Value, new: Value) -> Result<Value, String> {
     }
 
     for list in ["clusters", "users", "contexts"] {
-        let mut all = fields.get(list).and_then(Value::as_array).cloned().unwrap_or_default();
-        all.retain(|entry| entry["name"] != new[list][0]["name"]);
-        all.push(new[list][0].clone());
-        fields.insert(list.into(), json!(all));
+        let mut entries = fields.get(list).and_then(Value::as_array).cloned().unwrap_or_default();
+        entries.retain(|entry| entry["name"] != new[list][0]["name"]);
+        entries.push(new[list][0].clone());
+        fields.insert(list.into(), json!(entries));
     }
 
     for field in ["apiVersion", "kind", "current-context"] {
@@ -160,18 +160,19 @@ fn write(path: &Path, text: &str) -> std::io::Result<()> {
     // Preserve a symlink by writing to its target.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
 
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    if !folder.exists() {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        if let Some(above) = folder.parent() {
-            let owner = above.metadata()?;
-            chown(folder, Some(owner.uid()), Some(owner.gid()))?;
+    let directory =
+        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if !directory.exists() {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        if let Some(parent) = directory.parent() {
+            let owner = parent.metadata()?;
+            chown(directory, Some(owner.uid()), Some(owner.gid()))?;
         }
     }
 
-    let owner = path.metadata().or_else(|_| folder.metadata())?;
+    let owner = path.metadata().or_else(|_| directory.metadata())?;
     // Created with owner-only permissions.
-    let file = tempfile::NamedTempFile::new_in(folder)?;
+    let file = tempfile::NamedTempFile::new_in(directory)?;
     std::fs::write(file.path(), text)?;
     chown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
     file.as_file().sync_all()?;

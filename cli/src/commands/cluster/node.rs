@@ -1,5 +1,7 @@
 //! `skein node`: listing, removing, draining and resetting nodes.
 
+use std::net::{IpAddr, SocketAddr};
+
 use agent::copies::LastCopies;
 use agent::start::reset::{self, ResetError};
 use api::skein_v1::{Endpoint, EvictionResumed, LocatedNode, NodeData, RemovedNode};
@@ -7,7 +9,6 @@ use api::typed::{Job, OwnerReference, StatefulSet};
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
-use std::net::{IpAddr, SocketAddr};
 
 use super::drain::{Options, drain, mark, pods_of};
 use super::{ClusterStatus, members};
@@ -163,7 +164,7 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
 
     let mut warnings = data.last_copies.warnings(name);
     if data.is_current {
-        warnings.extend(crate::commands::cluster::backup::repository_warning(client, name).await);
+        warnings.extend(super::backup::repository_warning(client, name).await);
     } else {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }
@@ -171,8 +172,8 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
     warnings
 }
 
-fn unchecked(why: &dyn std::fmt::Display) -> String {
-    format!("could not check for the last copies of images and volumes: {why}")
+fn unchecked(reason: &dyn std::fmt::Display) -> String {
+    format!("could not check for the last copies of images and volumes: {reason}")
 }
 
 async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
@@ -203,13 +204,8 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
         );
     }
 
-    for (note, _) in client
-        .fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path())
-        .await
-        .unwrap_or_default()
-        .images
-        .notes()
-    {
+    let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await.unwrap_or_default();
+    for (note, _) in status.images.notes() {
         println!("Note: {note}");
     }
 
@@ -237,7 +233,7 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
         match client.post(&Endpoint::Locate(address).path(), &()).await {
             Ok(LocatedNode { name }) => println!("Found {name} at {address}."),
             Err(error) => {
-                for earlier in failure.replace(error).iter() {
+                if let Some(earlier) = failure.replace(error) {
                     output::warn(&earlier.to_string());
                 }
             }

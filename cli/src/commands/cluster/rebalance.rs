@@ -62,10 +62,10 @@ impl Rebalance {
 
             for (is_failure, text) in new_events(client, &mut seen).await? {
                 failures += usize::from(is_failure);
-                match is_failure {
-                    true => output::warn(&text),
-                    false if self.output.is_none() => println!("{text}"),
-                    false => {}
+                if is_failure {
+                    output::warn(&text);
+                } else if self.output.is_none() {
+                    println!("{text}");
                 }
             }
 
@@ -79,7 +79,9 @@ impl Rebalance {
             if_allowed(fetch_patiently::<ClusterStatus>(client, &Endpoint::ClusterStatus.path()).await)?
         {
             let mut failed = status.members.iter().filter(|member| member.state == MemberState::Dead);
-            if let Some(member) = failed.find(|member| plan.moves.iter().any(|one| one.to == member.name)) {
+            if let Some(member) =
+                failed.find(|member| plan.moves.iter().any(|pod_move| pod_move.to == member.name))
+            {
                 return Err(CommandError::Failed(format!(
                     "{} failed while pods were moving to it",
                     member.name
@@ -116,14 +118,10 @@ async fn new_events(
     client: &Client,
     seen: &mut BTreeSet<String>,
 ) -> Result<Vec<(bool, String)>, ClientError> {
-    let mut found = Vec::new();
+    let mut events = Vec::new();
     for (reason, is_failure) in [("Rebalanced", false), ("RebalanceFailed", true)] {
-        let list = match fetch_patiently::<Value>(
-            client,
-            &format!("/api/v1/events?fieldSelector=reason%3D{reason}"),
-        )
-        .await
-        {
+        let path = format!("/api/v1/events?fieldSelector=reason%3D{reason}");
+        let list = match fetch_patiently::<Value>(client, &path).await {
             // Progress is optional.
             Err(error) if error.code() == Some(403) => continue,
             list => list?,
@@ -133,17 +131,19 @@ async fn new_events(
             let [namespace, message] = [&event["metadata"]["namespace"], &event["message"]]
                 .map(|text| output::one_line(text.as_str().unwrap_or("")));
             if seen.insert(format!("{} {}", event["metadata"]["uid"], event["count"])) {
-                found.push((is_failure, format!("{namespace}: {message}")));
+                events.push((is_failure, format!("{namespace}: {message}")));
             }
         }
     }
 
-    Ok(found)
+    Ok(events)
 }
 
 fn print_plan(plan: &RebalancePlan) {
     let headers = ["NAMESPACE", "DEPLOYMENT", "POD", "FROM", "TO"].map(String::from);
-    let rows = plan.moves.iter().map(|one| [&one.namespace, &one.deployment, &one.pod, &one.from, &one.to]);
+    let rows = plan.moves.iter().map(|pod_move| {
+        [&pod_move.namespace, &pod_move.deployment, &pod_move.pod, &pod_move.from, &pod_move.to]
+    });
     let rows: Vec<Vec<String>> = rows.map(|row| row.map(String::clone).into()).collect();
     if rows.is_empty() {
         println!("Nothing to move.");

@@ -33,8 +33,8 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
     println!();
 
     for Survivor { name, failed, .. } in &survivors {
-        if let Some(why) = failed {
-            println!("Last attempt:    {name} could not start the recovery: {why}");
+        if let Some(reason) = failed {
+            println!("Last attempt:    {name} could not start the recovery: {reason}");
         }
     }
 
@@ -100,16 +100,16 @@ pub fn interval(seconds: u64) -> Option<String> {
 /// Downloads a snapshot to a temporary file, syncs it, and renames it to `file`.
 pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandError> {
     // In the same directory, under a unique name.
-    let mut aside = file.as_os_str().to_owned();
-    aside.push(format!(".{}.part", std::process::id()));
+    let mut temporary = file.as_os_str().to_owned();
+    temporary.push(format!(".{}.part", std::process::id()));
 
-    let aside = std::path::PathBuf::from(aside);
-    let downloaded = download(client, &aside).await;
-    let written = downloaded.and_then(|bytes| Ok(std::fs::rename(&aside, file).map(|()| bytes)?));
+    let temporary = std::path::PathBuf::from(temporary);
+    let downloaded = download(client, &temporary).await;
+    let written = downloaded.and_then(|bytes| Ok(std::fs::rename(&temporary, file).map(|()| bytes)?));
     let bytes = match written {
         Ok(bytes) => bytes,
         Err(error) => {
-            let _ = std::fs::remove_file(&aside);
+            let _ = std::fs::remove_file(&temporary);
             return Err(match error {
                 CommandError::Io(error) => {
                     CommandError::Failed(format!("cannot write {}: {error}", file.display()))
@@ -121,7 +121,8 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
 
     // Otherwise a power loss could undo the rename.
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let synced = std::fs::File::open(directory.unwrap_or(Path::new("."))).and_then(|found| found.sync_all());
+    let synced =
+        std::fs::File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all());
     if let Err(error) = synced {
         output::warn(&format!(
             "{} could be lost in a power failure in the next few seconds: cannot sync its directory ({error})",
@@ -133,19 +134,19 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
     Ok(())
 }
 
-async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
+async fn download(client: &Client, temporary: &Path) -> Result<u64, CommandError> {
     let mut body = client.stream(&Endpoint::DownloadSnapshot.path(), "application/octet-stream").await?;
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
 
-    let mut out = options.create_new(true).write(true).open(aside)?;
+    let mut out = options.create_new(true).write(true).open(temporary)?;
     let mut bytes = 0;
     let mut synced = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| client::ClientError::Broken(error.to_string()))?;
-        if let Some(piece) = frame.data_ref() {
-            out.write_all(piece)?;
-            bytes += piece.len() as u64;
+        if let Some(chunk) = frame.data_ref() {
+            out.write_all(chunk)?;
+            bytes += chunk.len() as u64;
         }
 
         // Sync periodically, because the node's store may be on the same disk.
@@ -201,7 +202,7 @@ pub async fn restore(
     let query = name.map_or_else(String::new, |name| format!("name={}", client::escape(&name)));
     let bytes = Bytes::from(bytes);
     let key = recovery_key.map(read_recovery_key).transpose()?;
-    let make = || {
+    let make_request = || {
         let mut request = client::build(Method::POST, &Endpoint::RestoreSnapshot.with_query(&query));
         if let Some(key) = &key {
             request = request.header(agent::start::RECOVERY_KEY_HEADER, key);
@@ -209,7 +210,7 @@ pub async fn restore(
         request.body(full(bytes.clone()))
     };
 
-    let body = client.send_patiently(make).await?.into_body();
+    let body = client.send_patiently(make_request).await?.into_body();
     let restored: SetupResponse<ImageHealth> = client::decode(client::read_json(body).await?)?;
     println!("{} objects of cluster {} restored.", restored.objects.unwrap_or(0), restored.from);
 

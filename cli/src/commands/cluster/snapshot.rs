@@ -58,12 +58,8 @@ impl Schedule {
         let schedule = if self.every.is_none() && self.keep.is_none() {
             client.fetch(&Endpoint::GetSnapshotSchedule.path()).await?
         } else {
-            client
-                .put(
-                    &Endpoint::SetSnapshotSchedule.path(),
-                    &ScheduleChange { every: self.every, keep: self.keep },
-                )
-                .await?
+            let change = ScheduleChange { every: self.every, keep: self.keep };
+            client.put(&Endpoint::SetSnapshotSchedule.path(), &change).await?
         };
 
         println!("{}", recovery::schedule(schedule));

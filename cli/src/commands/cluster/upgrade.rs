@@ -18,8 +18,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::ClusterStatus;
-use super::recovery;
+use super::{ClusterStatus, recovery};
 use crate::client::{Client, decode, escape};
 use crate::commands::{CommandError, pods};
 
@@ -48,7 +47,7 @@ pub struct Upgrade {
 impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let binaries = self.files.iter().map(|file| image::binary(file)).collect::<Result<Vec<_>, _>>()?;
-        let refused = |why| CommandError::Failed(format!("nothing was upgraded: {why}"));
+        let refused = |reason| CommandError::Failed(format!("nothing was upgraded: {reason}"));
         make_way(client).await.map_err(refused)?;
 
         let status = within(10, async || healthy_status(client).await).await.map_err(refused)?;
@@ -57,12 +56,13 @@ impl Upgrade {
         let mut archives = BTreeMap::new();
         for (architecture, binary) in self.assign(&architectures, &binaries).map_err(refused)? {
             // The stand-in is this command's own binary, which is known to work.
-            let own = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
-            let own =
-                own.filter(|own| own != binary && image::fits(own, architecture)).map(|own| ("own", own));
+            let stand_in = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
+            let stand_in = stand_in
+                .filter(|stand_in| stand_in != binary && image::fits(stand_in, architecture))
+                .map(|stand_in| ("own", stand_in));
             let mut programs =
                 vec![("skein", binary.to_vec()), ("step.sh", include_bytes!("upgrade/step.sh").into())];
-            programs.extend(own);
+            programs.extend(stand_in);
             archives.insert(architecture, image::of(architecture, &programs)?);
         }
 
@@ -84,11 +84,11 @@ impl Upgrade {
             let architecture = architectures[node].as_str();
             self.pod(client, (node, architecture), &images[architecture], needs_stand_in(&status))
         };
-        let rolled = tokio::select! {
-            rolled = self.roll(client, &status, pod) => rolled,
+        let result = tokio::select! {
+            result = self.roll(client, &status, pod) => result,
             Ok(()) = tokio::signal::ctrl_c() => {
-                let why = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
-                return Err(CommandError::Failed(why.into()));
+                let reason = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
+                return Err(CommandError::Failed(reason.into()));
             }
         };
 
@@ -97,7 +97,7 @@ impl Upgrade {
             remove_images(client).await;
         }
 
-        rolled
+        result
     }
 
     /// The binary for each architecture of these nodes.
@@ -108,9 +108,9 @@ impl Upgrade {
     ) -> Result<BTreeMap<&'a str, &'a [u8]>, String> {
         let mut assigned = BTreeMap::new();
         for (node, architecture) in nodes {
-            let fitting: Vec<_> =
+            let matching: Vec<_> =
                 binaries.iter().filter(|binary| image::fits(binary, architecture)).collect();
-            match fitting[..] {
+            match matching[..] {
                 [binary] => assigned.insert(architecture.as_str(), binary.as_slice()),
                 [] => {
                     return Err(format!(
@@ -132,10 +132,10 @@ impl Upgrade {
 
     async fn back_up(&self, client: &Client, id: &str) -> Result<(), CommandError> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
-        let end = format!("-{id:.12}");
+        let suffix = format!("-{id:.12}");
         let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
-        let first = earlier.filter(|path| path.to_string_lossy().ends_with(&end)).min();
-        let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
+        let first = earlier.filter(|path| path.to_string_lossy().ends_with(&suffix)).min();
+        let name = format!("before-upgrade-{}{suffix}", clock::wall().strftime("%Y%m%d-%H%M%S"));
         recovery::save_snapshot(client, &self.backups.join(name)).await?;
 
         if let Some(first) = first {
@@ -156,10 +156,10 @@ impl Upgrade {
         names.sort_by_key(|name| (status.leader.as_deref() == Some(*name), *name));
 
         for (done, name) in names.iter().enumerate() {
-            let back = if done > 0 { ", or run it with the old file to roll back" } else { "" };
-            let stopped = |why| {
+            let rollback_hint = if done > 0 { ", or run it with the old file to roll back" } else { "" };
+            let stopped = |reason| {
                 CommandError::Failed(format!(
-                    "{name}: {why}\nStopped after {done} of {} nodes. Run the same command again to resume{back}",
+                    "{name}: {reason}\nStopped after {done} of {} nodes. Run the same command again to resume{rollback_hint}",
                     names.len()
                 ))
             };
@@ -207,12 +207,12 @@ impl Upgrade {
         let path = &format!("{PODS}/{POD}");
         make_way(client).await?;
 
-        let made: Value = match client.post(PODS, pod).await {
-            Ok(made) => made,
+        let created: Value = match client.post(PODS, pod).await {
+            Ok(created) => created,
             Err(error) => return make_way(client).await.and(Err(error.to_string())),
         };
         let ended = within(self.step_timeout(), async || match client.poll(path).await {
-            Ok(pod) if pod["metadata"]["uid"] != made["metadata"]["uid"] => Ok(None),
+            Ok(pod) if pod["metadata"]["uid"] != created["metadata"]["uid"] => Ok(None),
             Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
             Ok(pod) => Err(pods::trouble(&pod)
                 .unwrap_or("timed out waiting for the node: check 'journalctl -u skein' on it".into())),
@@ -223,16 +223,16 @@ impl Upgrade {
         let pod = ended.await?.ok_or(
             "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
-        let said = within(10, async || {
+        let log = within(10, async || {
             client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
         })
         .await;
-        let said = said.map_or_else(|why| why, |said| String::from_utf8_lossy(&said).trim().into());
+        let log = log.map_or_else(|reason| reason, |log| String::from_utf8_lossy(&log).trim().into());
         let _ = make_way(client).await;
 
         match pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str() {
-            _ if pod["status"]["phase"] == "Succeeded" => Ok(said),
-            message => Err(said + message.unwrap_or("")),
+            _ if pod["status"]["phase"] == "Succeeded" => Ok(log),
+            message => Err(log + message.unwrap_or("")),
         }
     }
 
@@ -271,18 +271,18 @@ async fn architectures(
     client: &Client,
     status: &ClusterStatus,
 ) -> Result<BTreeMap<String, String>, CommandError> {
-    let mut all = BTreeMap::new();
+    let mut architectures = BTreeMap::new();
     for name in status.members.iter().map(|member| &member.name) {
         let node = client.get(&format!("/api/v1/nodes/{}", escape(name))).await?;
         let unknown =
             || CommandError::Failed(format!("nothing was upgraded: {name} is still joining; try again"));
-        all.insert(
+        architectures.insert(
             name.clone(),
             node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(unknown)?.into(),
         );
     }
 
-    Ok(all)
+    Ok(architectures)
 }
 
 /// Removes the mark, unless an upgrade pod is still running and may need it.
@@ -378,12 +378,12 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
 }
 
 /// Retries until the timeout. Returns the first success, or else the last failure.
-async fn within<T>(seconds: u64, look: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-    let end = clock::millis() + seconds * 1000;
+async fn within<T>(seconds: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+    let deadline_ms = clock::millis() + seconds * 1000;
     loop {
-        match look().await {
-            Err(_) if clock::millis() < end => tokio::time::sleep(POLL_INTERVAL).await,
-            found => return found,
+        match attempt().await {
+            Err(_) if clock::millis() < deadline_ms => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
         }
     }
 }

@@ -123,9 +123,12 @@ fn password(from_stdin: bool) -> Result<String, CommandError> {
 
 async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
     let mut table = client.table(&resources::kind(kind)?.path(None)).await?;
+
     // A Repository's object name has `:` in place of `/`.
-    for row in table["rows"].as_array_mut().into_iter().flatten().filter(|_| kind == "repositories") {
-        row["cells"][0] = row["cells"][0].as_str().unwrap_or("").replace(':', "/").into();
+    if kind == "repositories" {
+        for row in table["rows"].as_array_mut().into_iter().flatten() {
+            row["cells"][0] = row["cells"][0].as_str().unwrap_or("").replace(':', "/").into();
+        }
     }
 
     output::print(&output::table(&table, false, false));
@@ -224,8 +227,8 @@ impl Registry {
             return Ok(());
         }
 
-        for folder in TRUSTED {
-            let path = Path::new(folder).join(OWN_REGISTRY).join("ca.crt");
+        for directory in TRUSTED {
+            let path = Path::new(directory).join(OWN_REGISTRY).join("ca.crt");
             write(&path, &ca)?;
             println!("wrote {}", path.display());
         }
@@ -269,8 +272,8 @@ fn with_host(before: &str, host: &str, addresses: &[String]) -> Option<String> {
         (others.len() > 1).then(|| format!("{} {comment}", others.join(" ")).trim_end().into())
     });
 
-    let own = addresses.iter().map(|address| format!("{address} {host}"));
-    let after: String = lines.chain(own).map(|line| line + "\n").collect();
+    let new_lines = addresses.iter().map(|address| format!("{address} {host}"));
+    let after: String = lines.chain(new_lines).map(|line| line + "\n").collect();
     (after != before).then_some(after)
 }
 
@@ -283,8 +286,8 @@ mod tests {
         let addresses = ["10.43.0.10", "10.43.0.11"].map(String::from);
         let before = "127.0.0.1 localhost\n# registry.skein is below\n10.0.0.9 old registry.skein # ours";
         let after = with_host(before, "registry.skein", &addresses).unwrap();
-        let wanted = "127.0.0.1 localhost\n# registry.skein is below\n10.0.0.9 old # ours\n10.43.0.10 registry.skein\n10.43.0.11 registry.skein\n";
-        assert_eq!(after, wanted);
+        let expected = "127.0.0.1 localhost\n# registry.skein is below\n10.0.0.9 old # ours\n10.43.0.10 registry.skein\n10.43.0.11 registry.skein\n";
+        assert_eq!(after, expected);
         assert_eq!(with_host(&after, "registry.skein", &addresses), None);
     }
 }

@@ -67,13 +67,13 @@ pub fn check_origin(headers: &HeaderMap, is_get: bool) -> Result<(), &'static st
     };
     let host = header(headers, HOST).filter(is_loopback);
     let host = host.ok_or("the console is served only as 127.0.0.1 or localhost")?;
-    let is_own = match headers.get(ORIGIN) {
+    let is_same_origin = match headers.get(ORIGIN) {
         Some(origin) => origin.as_bytes() == format!("http://{host}").as_bytes(),
         // Browsers omit it only from a plain GET.
         None => is_get && !headers.contains_key(UPGRADE),
     };
 
-    is_own.then_some(()).ok_or("the request does not come from the console's page")
+    if is_same_origin { Ok(()) } else { Err("the request does not come from the console's page") }
 }
 
 #[cfg(test)]

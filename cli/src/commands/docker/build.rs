@@ -118,11 +118,11 @@ pub enum Builder {
 }
 
 fn own_platform(platform: &str) -> Result<String, String> {
-    let own = format!("linux/{}", api::ARCHITECTURE);
-    if platform.trim_end_matches("/v8") == own {
-        Ok(own)
+    let native = format!("linux/{}", api::ARCHITECTURE);
+    if platform.trim_end_matches("/v8") == native {
+        Ok(native)
     } else {
-        Err(format!("this node builds only {own}: run the build on a node of the other platform"))
+        Err(format!("this node builds only {native}: run the build on a node of the other platform"))
     }
 }
 
@@ -187,7 +187,9 @@ impl Build {
 
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let ImageId { id } = dockerfile.check(follow(client, &request, style).await?)?;
-        files.map(|file| kind.deliver(file.into_file())).transpose()?;
+        if let Some(file) = files {
+            kind.deliver(file.into_file())?;
+        }
 
         if let Kind::Archive(path) = &kind {
             let names = if self.tag.is_empty() { vec![id.clone()] } else { self.tag.clone() };
@@ -204,28 +206,26 @@ impl Build {
             std::fs::write(&path, id).map_err(|cause| CommandError::File { path, cause })?;
         }
 
-        for tag in self.tag.into_iter().filter(|_| self.push || push) {
-            images::Push::of(tag, self.quiet).run(client).await?;
+        if self.push || push {
+            for tag in self.tag {
+                images::Push::of(tag, self.quiet).run(client).await?;
+            }
         }
 
         Ok(())
     }
 
     fn warn_about_ignored_flags(&self) {
-        let flags = [
-            (self.rm.contains(&false), "--rm, --force-rm, --load and --layers cannot be switched off"),
-            (
-                self.provenance.iter().any(|value| value != "false"),
-                "--provenance and --sbom have no effect: images get no attestations",
-            ),
-            (
-                !self.cache_from.is_empty(),
+        if self.rm.contains(&false) {
+            output::warn("--rm, --force-rm, --load and --layers cannot be switched off");
+        }
+        if self.provenance.iter().any(|value| value != "false") {
+            output::warn("--provenance and --sbom have no effect: images get no attestations");
+        }
+        if !self.cache_from.is_empty() {
+            output::warn(
                 "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache",
-            ),
-        ];
-
-        for (_, warning) in flags.into_iter().filter(|(is_given, _)| *is_given) {
-            output::warn(warning);
+            );
         }
     }
 
@@ -237,7 +237,7 @@ impl Build {
     ) -> Result<Vec<Context>, CommandError> {
         let mut contexts = Vec::new();
         for text in &self.build_context {
-            let wrong = || {
+            let invalid = || {
                 CommandError::Failed(format!(
                     "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
                 ))
@@ -246,15 +246,17 @@ impl Build {
             let (name, source) = text
                 .split_once('=')
                 .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
-                .ok_or_else(wrong)?;
+                .ok_or_else(invalid)?;
             if source.starts_with("docker-image://") {
                 named.insert(name.into(), source.into());
                 continue;
             }
 
-            let context = Some(Context::of(source, keeps_git).await?)
-                .filter(|context| context.dockerfile.is_none())
-                .ok_or_else(wrong)?;
+            let context = Context::of(source, keeps_git).await?;
+            if context.dockerfile.is_some() {
+                return Err(invalid());
+            }
+
             named.insert(name.into(), context.directory.to_string_lossy().into());
             contexts.push(context);
         }
@@ -264,7 +266,7 @@ impl Build {
 
     /// With a fetched context, `--file` is a path in it.
     fn dockerfile(&self, context: &Context) -> Result<Dockerfile, CommandError> {
-        let usual = || {
+        let default_name = || {
             ["Dockerfile", "dockerfile", "Containerfile"]
                 .into_iter()
                 .find(|name| context.directory.join(name).exists())
@@ -293,13 +295,17 @@ impl Build {
                 (file.clone(), file)
             }
             (file, _) => {
-                let name = file.or_else(|| usual().map(PathBuf::from)).ok_or_else(missing)?;
-                let own = Path::new(&self.context).join(&name);
-                if context.is_fetched() { (context.inner(&name)?, name) } else { (own.clone(), own) }
+                let name = file.or_else(|| default_name().map(PathBuf::from)).ok_or_else(missing)?;
+                let local_path = Path::new(&self.context).join(&name);
+                if context.is_fetched() {
+                    (context.inner(&name)?, name)
+                } else {
+                    (local_path.clone(), local_path)
+                }
             }
         };
 
-        Ok(Dockerfile { text: text(&path)?, path, name })
+        Ok(Dockerfile { text: read_text(&path)?, path, name })
     }
 
     fn request(&self, context: &Context, dockerfile: &Dockerfile) -> Result<BuildRequest, CommandError> {
@@ -311,7 +317,7 @@ impl Build {
 
         let is_usable =
             |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
-        let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| text(path))?;
+        let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| read_text(path))?;
         let args = self.build_arg.iter().filter_map(|text| match text.split_once('=') {
             Some((name, value)) => Some((name.into(), value.into())),
             None => Some((text.clone(), std::env::var(text).ok()?)),
@@ -324,7 +330,7 @@ impl Build {
             ignore,
             args: args.collect(),
             labels: labels.map(|(key, value)| (key.into(), value.into())).collect(),
-            secrets: self.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?,
+            secrets: self.secret.iter().map(|text| read_secret(text)).collect::<Result<_, _>>()?,
             target: self.target.clone(),
             no_cache: self.no_cache,
             ..BuildOptions::default()
@@ -345,10 +351,10 @@ async fn follow(
     request: &BuildRequest,
     style: Style,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
-    let make = || {
+    let make_request = || {
         client::build(Method::POST, &Endpoint::Build.path()).body(client::full(json!(request).to_string()))
     };
-    let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
+    let mut lines = Lines::new(client.send_patiently(make_request).await?.into_body());
     let mut progress = Progress::new(style);
     let mut tick = tokio::time::interval(TICK);
 
@@ -377,10 +383,10 @@ async fn follow(
     Ok(outcome)
 }
 
-fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
-    let wrong = |why: &str| CommandError::Failed(format!("--secret {text}: {why}"));
+fn read_secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
+    let invalid = |reason: &str| CommandError::Failed(format!("--secret {text}: {reason}"));
     let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
-    let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
+    let id = *parts.get("id").ok_or_else(|| invalid("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
 
     let source = parts.get("src").or(parts.get("source"));
     let value = match source.filter(|_| parts.get("type") != Some(&"env")) {
@@ -389,7 +395,7 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
             let name = parts.get("env").or(source).unwrap_or(&id);
             std::env::var_os(name)
                 .ok_or_else(|| {
-                    wrong(&format!("environment variable {name} is not set; use 'sudo -E' to preserve it"))
+                    invalid(&format!("environment variable {name} is not set; use 'sudo -E' to preserve it"))
                 })?
                 .into_encoded_bytes()
         }
@@ -413,7 +419,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     }
 }
 
-fn text(path: &Path) -> Result<String, CommandError> {
+fn read_text(path: &Path) -> Result<String, CommandError> {
     let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.ok_or_else(|| {
@@ -437,11 +443,11 @@ impl Dockerfile {
     }
 
     /// An error with the file and line in the format that editors recognize, and that line's text.
-    fn error_at(&self, line: usize, why: &str) -> CommandError {
+    fn error_at(&self, line: usize, reason: &str) -> CommandError {
         let name = self.name.strip_prefix(".").unwrap_or(&self.name).display();
         CommandError::Failed(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
-            Some((number, text)) => format!("{name}:{number}: {why}\n{number:>5} | {text}"),
-            None => format!("{name}: {why}"),
+            Some((number, text)) => format!("{name}:{number}: {reason}\n{number:>5} | {text}"),
+            None => format!("{name}: {reason}"),
         })
     }
 }

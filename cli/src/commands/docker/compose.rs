@@ -51,7 +51,7 @@ pub fn program() -> Result<Command, CommandError> {
 impl Compose {
     /// Replaces this process, so it returns only an error.
     pub fn run(self, client: &Client) -> Result<(), CommandError> {
-        let socket = client.socket().map(|own| Path::new(own).with_file_name("docker.sock")).ok_or_else(|| {
+        let socket = client.socket().map(|socket| Path::new(socket).with_file_name("docker.sock")).ok_or_else(|| {
             CommandError::Failed("a Compose project runs on the node that has its files: run 'skein compose' there, as root".into())
         })?;
         let mut command = program()?;

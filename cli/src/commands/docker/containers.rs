@@ -92,18 +92,18 @@ pub struct Kill {
 async fn each(
     client: &Client,
     named: &Named,
-    at_once: usize,
+    concurrency: usize,
     act: impl AsyncFn(Value) -> Result<(), CommandError>,
 ) -> Vec<CommandError> {
-    let one = async |word: &String| {
-        act(pods::found(client, &named.namespace, word).await?).await.map(|()| word.clone())
+    let apply = async |name_or_id: &String| {
+        act(pods::found(client, &named.namespace, name_or_id).await?).await.map(|()| name_or_id.clone())
     };
-    let mut all = stream::iter(&named.containers).map(&one).buffered(at_once);
+    let mut results = stream::iter(&named.containers).map(&apply).buffered(concurrency);
     let mut failures = Vec::new();
 
-    while let Some(done) = all.next().await {
-        match done {
-            Ok(word) => println!("{word}"),
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(name_or_id) => println!("{name_or_id}"),
             Err(error) => failures.push(error),
         }
     }
@@ -168,10 +168,10 @@ pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result
     let path = action.path(namespace, name);
     match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
         // The message begins with the pod, which a user of containers does not know.
-        Err(ClientError::Api { code: 409, message, .. }) => {
-            Err(CommandError::Failed(message.split_once("\": ").map_or(&*message, |(_, why)| why).into()))
-        }
-        answer => Ok(answer.map_err(needs_new_agent)?.value),
+        Err(ClientError::Api { code: 409, message, .. }) => Err(CommandError::Failed(
+            message.split_once("\": ").map_or(&*message, |(_, reason)| reason).into(),
+        )),
+        response => Ok(response.map_err(needs_new_agent)?.value),
     }
 }
 
@@ -234,12 +234,8 @@ fn is_up(pod: &Value) -> bool {
 
 impl Stop {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        outcome(
-            each(client, &self.named, AT_ONCE, async |pod| {
-                end(client, &pod, Action::Stop { seconds: self.time }).await
-            })
-            .await,
-        )
+        let stop = async |pod| end(client, &pod, Action::Stop { seconds: self.time }).await;
+        outcome(each(client, &self.named, AT_ONCE, stop).await)
     }
 
     pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
@@ -255,11 +251,11 @@ impl Start {
             return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
         }
 
-        let [word] = self.named.containers.as_slice() else {
+        let [name_or_id] = self.named.containers.as_slice() else {
             return Err(CommandError::Failed("-a and -i can only be used with a single container".into()));
         };
 
-        let pod = pods::found(client, &self.named.namespace, word).await?;
+        let pod = pods::found(client, &self.named.namespace, name_or_id).await?;
         begin(client, &pod, Action::Start { attach: true })
             .await?
             .attach(exec::Streams::all(self.interactive))
@@ -299,16 +295,16 @@ impl Named {
 
     /// Waits for each container to exit and prints its exit code.
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
-        for word in &self.containers {
-            let pod = pods::found(client, &self.namespace, word).await?;
+        for name_or_id in &self.containers {
+            let pod = pods::found(client, &self.namespace, name_or_id).await?;
             let mut watch = StatusWatch::of(client, &pod).await?;
             let code = loop {
                 match watch.next().await? {
                     Status::Ended(code) => break code,
                     Status::Created => break 0,
-                    Status::Blocked(why) => return Err(CommandError::Failed(why)),
+                    Status::Blocked(reason) => return Err(CommandError::Failed(reason)),
                     Status::Removed => {
-                        return Err(CommandError::NotFound(format!("container {word} was removed")));
+                        return Err(CommandError::NotFound(format!("container {name_or_id} was removed")));
                     }
                     _ => {}
                 }
@@ -322,10 +318,9 @@ impl Named {
 
     pub async fn port(self, client: &Client) -> Result<(), CommandError> {
         // `port NAME 80`: the second word is a port.
-        let word = &self.containers[0];
+        let name_or_id = &self.containers[0];
         let wanted = self.containers.get(1);
-
-        let pod = pods::found(client, &self.namespace, word).await?;
+        let pod = pods::found(client, &self.namespace, name_or_id).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
         let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
         let mappings = containers.flat_map(|container| ports::each(container, nodes.for_pod(&pod)));
@@ -340,9 +335,11 @@ impl Named {
         });
 
         let text: String = lines.collect();
-        if let Some(wanted) = wanted.filter(|_| text.is_empty()) {
+        if let Some(wanted) = wanted
+            && text.is_empty()
+        {
             return Err(CommandError::NotFound(format!(
-                "port {wanted} is not published: 'skein port {word}' lists the published ports"
+                "port {wanted} is not published: 'skein port {name_or_id}' lists the published ports"
             )));
         }
 

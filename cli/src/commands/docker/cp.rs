@@ -100,8 +100,8 @@ impl Remote<'_> {
     /// Resolves the pod and the container.
     async fn settled(mut self) -> Result<Self, CommandError> {
         self.pod = pods::named(self.client, self.namespace, &self.pod).await?;
-        let asked = self.container.as_deref();
-        self.container = Some(pods::container(self.client, self.namespace, &self.pod, asked).await?);
+        let requested = self.container.as_deref();
+        self.container = Some(pods::container(self.client, self.namespace, &self.pod, requested).await?);
         Ok(self)
     }
 }
@@ -112,7 +112,7 @@ fn tokio_end(pipe: Pipe) -> std::io::Result<UnixStream> {
 }
 
 /// Archives are read and written on blocking threads.
-#[expect(clippy::disallowed_methods, reason = "awaited by whoever began it")]
+#[expect(clippy::disallowed_methods, reason = "awaited by its caller")]
 fn beside(work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> JoinHandle<std::io::Result<()>> {
     tokio::task::spawn_blocking(work)
 }

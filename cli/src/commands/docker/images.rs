@@ -48,26 +48,29 @@ pub struct Rmi {
 }
 
 fn full(name: &str) -> Result<Reference, CommandError> {
-    Reference::parse(name).map_err(|why| CommandError::Failed(format!("invalid image name {name:?}: {why}")))
+    Reference::parse(name)
+        .map_err(|reason| CommandError::Failed(format!("invalid image name {name:?}: {reason}")))
 }
 
 impl Tag {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         full(&self.target)?;
-        let path = Endpoint::TagImage.with_query(&format!(
-            "from={}&name={}",
-            escape(&self.source),
-            escape(&self.target)
-        ));
-        let asked = client.ask(Method::POST, &path, "application/json", Vec::new()).await;
-        asked.map_err(missing)?;
+
+        let query = format!("from={}&name={}", escape(&self.source), escape(&self.target));
+        let path = Endpoint::TagImage.with_query(&query);
+        client.ask(Method::POST, &path, "application/json", Vec::new()).await.map_err(missing)?;
         Ok(())
     }
 }
 
 /// Ensures that the cluster has an image before a container needs it, using the caller's credentials. Returns
 /// the reference for the pod, which differs from `name` only for an image ID.
-pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Result<String, CommandError> {
+pub async fn ready(
+    client: &Client,
+    name: &str,
+    pull_policy: &str,
+    quiet: bool,
+) -> Result<String, CommandError> {
     let list = client.get(&resources::kind("images")?.path(None)).await?;
     let mut images = list["items"].as_array().into_iter().flatten();
     let id = format!("sha256:{}", name.trim_start_matches("sha256:"));
@@ -85,7 +88,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
             || reference.digest().is_some_and(|digest| known.contains(&digest))
     });
 
-    match when {
+    match pull_policy {
         "always" => {}
         _ if known.is_some() => {
             if let Some(image) = known {
@@ -130,8 +133,8 @@ impl Rmi {
     /// Prints Docker's output.
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let pods = client.get(&resources::kind("pods")?.path(None)).await?;
-        self.each(client, |name, gone| {
-            for reference in &gone.untagged {
+        self.each(client, |name, removed| {
+            for reference in &removed.untagged {
                 println!("Untagged: {}", familiar_name(reference));
                 let users = users(&pods, reference);
                 if !users.is_empty() {
@@ -142,7 +145,7 @@ impl Rmi {
                 }
             }
 
-            if let Some(digest) = &gone.deleted {
+            if let Some(digest) = &removed.deleted {
                 println!("Deleted: {digest}");
             }
         })
@@ -161,10 +164,10 @@ impl Rmi {
             let path =
                 Endpoint::RemoveImage.with_query(&format!("name={}&force={}", escape(name), self.force));
             match client.delete(&path).await {
-                Ok(gone) => print(name, &gone),
+                Ok(removed) => print(name, &removed),
                 Err(error) => {
-                    if let Some(before) = failed.replace(missing(error)) {
-                        output::error(&before);
+                    if let Some(earlier) = failed.replace(missing(error)) {
+                        output::error(&earlier);
                     }
                 }
             }

@@ -14,8 +14,8 @@ use crate::output;
 
 /// `skein version --format`. The agent is asked only if the template may need it.
 pub async fn print_versions(client: &Client, format: &str) -> Result<(), CommandError> {
-    let own = json!({"Version": env!("CARGO_PKG_VERSION"), "GitCommit": crate::commands::COMMIT.unwrap_or(""), "Os": "linux", "Arch": api::ARCHITECTURE});
-    let mut versions = json!({"Client": own});
+    let client_version = json!({"Version": env!("CARGO_PKG_VERSION"), "GitCommit": crate::commands::COMMIT.unwrap_or(""), "Os": "linux", "Arch": api::ARCHITECTURE});
+    let mut versions = json!({"Client": client_version});
     if format.contains("Server") || !format.contains("Client") {
         let server = client.get("/version").await?;
         let text = |field: &str| server[field].as_str().unwrap_or("");
@@ -30,15 +30,16 @@ pub async fn print_versions(client: &Client, format: &str) -> Result<(), Command
 }
 
 pub async fn run(client: &Client) -> Result<(), CommandError> {
-    let all = async |word: &str| Ok::<_, CommandError>(client.get(&resources::kind(word)?.path(None)).await?);
-    let nodes = all("nodes").await?;
-    let pods = all("pods").await?;
-    let images = all("images").await?;
+    let fetch_list =
+        async |word: &str| Ok::<_, CommandError>(client.get(&resources::kind(word)?.path(None)).await?);
+    let nodes = fetch_list("nodes").await?;
+    let pods = fetch_list("pods").await?;
+    let images = fetch_list("images").await?;
     let nodes = list(&nodes["items"]);
     let pods = list(&pods["items"]);
     let images = list(&images["items"]);
-    let cpus = nodes.iter().map(|node| capacity(node, "cpu").units()).fold(0, i64::saturating_add);
 
+    let cpus = nodes.iter().map(|node| capacity(node, "cpu").units()).fold(0, i64::saturating_add);
     let memory = nodes.iter().map(|node| capacity(node, "memory").units()).fold(0, i64::saturating_add);
     let containers: usize = pods.iter().map(|pod| list(&pod["spec"]["containers"]).len()).sum();
     let statuses = pods.iter().flat_map(|pod| list(&pod["status"]["containerStatuses"]));

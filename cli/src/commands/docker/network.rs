@@ -131,8 +131,8 @@ impl Network {
         match self {
             Network::Create(create) => create.run(client).await?,
             Network::Connect { member, alias, ip } => {
-                rewire(client, member, Some(json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}})))
-                    .await?
+                let settings = json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}});
+                rewire(client, member, Some(settings)).await?
             }
             Network::Disconnect { member, force: _ } => rewire(client, member, None).await?,
             Network::Ls { quiet, filter, format } => {
@@ -184,26 +184,27 @@ impl Create {
             "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
             "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
         });
-        let made = Object(call(client, Endpoint::CreateNetwork, "", Some(request)).await?);
+        let created = Object(call(client, Endpoint::CreateNetwork, "", Some(request)).await?);
 
-        if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
-            let machines = range.machines();
-            let each = (1 << (32 - range.block_size)) - 3;
+        if let Some(range) = Range::of(&created).filter(|range| range.block_size > 24) {
+            let nodes = range.machines();
+            let per_node = (1 << (32 - range.block_size)) - 3;
             output::warn(&format!(
-                "{} has addresses for {machines} nodes with {each} containers each",
+                "{} has addresses for {nodes} nodes with {per_node} containers each",
                 range.cidr
             ));
         }
-        println!("{}", pods::id(&made.0));
+
+        println!("{}", pods::id(&created.0));
         Ok(())
     }
 }
 
 /// Sends a request about the network with this name or ID.
-async fn request(client: &Client, endpoint: Endpoint<'_>, word: &str) -> Result<Value, CommandError> {
-    match call(client, endpoint, &format!("name={}", escape(word)), None).await {
+async fn request(client: &Client, endpoint: Endpoint<'_>, name_or_id: &str) -> Result<Value, CommandError> {
+    match call(client, endpoint, &format!("name={}", escape(name_or_id)), None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => {
-            Err(CommandError::NotFound(docker_compat::network::not_found(word)))
+            Err(CommandError::NotFound(docker_compat::network::not_found(name_or_id)))
         }
         response => response,
     }
@@ -217,8 +218,12 @@ async fn rewire(client: &Client, member: Member, settings: Option<Value>) -> Res
         None => Endpoint::DisconnectContainer(pod.namespace(), pod.name()).path(),
     };
     let body = json!({"Network": member.network, "EndpointConfig": settings}).to_string();
-    let answer = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
-    answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
+    let response = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
+
+    for warning in response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        output::warn(warning);
+    }
+
     Ok(())
 }
 
@@ -235,25 +240,31 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
 
         row
     });
+
     let Some(format) = format else {
         let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "VNI"].map(String::from);
         output::print(&output::layout(&titles, &rows.collect::<Vec<_>>()));
         return Ok(());
     };
+
     let fields = ["ID", "Name", "Driver", "Scope", "Subnet", "VNI"];
     fill(&format, &rows.map(|row| fields.into_iter().zip(row).collect()).collect::<Vec<Value>>())
 }
 
-fn fill(format: &str, all: &[Value]) -> Result<(), CommandError> {
+fn fill(format: &str, networks: &[Value]) -> Result<(), CommandError> {
     let template = Template::parse(if format == "json" { "{{json .}}" } else { format })?;
-    all.iter().try_for_each(|one| template.fill(one).map(|line| println!("{line}")))
+    for network in networks {
+        println!("{}", template.fill(network)?);
+    }
+
+    Ok(())
 }
 
 async fn check(client: &Client) -> Result<ExitCode, CommandError> {
+    let NetworkCheck { nodes, .. } = client.fetch(&Endpoint::CheckNetwork.path()).await?;
+
     let mut code = ExitCode::SUCCESS;
-    for NodeDifferences { name, differences } in
-        client.fetch::<NetworkCheck>(&Endpoint::CheckNetwork.path()).await?.nodes
-    {
+    for NodeDifferences { name, differences } in nodes {
         if differences.is_empty() {
             println!("{name}: matches the cluster state");
         } else {

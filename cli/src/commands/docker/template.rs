@@ -11,27 +11,27 @@ use serde_json::{Value, json};
 use crate::commands::CommandError;
 use syntax::{Part, Term};
 
-/// A template, read.
+/// A parsed template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(Vec<Part>);
 
 type Variables<'a> = BTreeMap<&'a str, &'a Value>;
 
 impl Template {
-    /// `\t` and `\n` stand for what they mean, as people type them in quotes.
+    /// `\t` and `\n` are unescaped, because a shell passes them literally in quotes.
     pub fn parse(text: &str) -> Result<Template, CommandError> {
         syntax::parse(text)
             .map(Template)
-            .map_err(|why| CommandError::Failed(format!("--format {text:?}: {why}")))
+            .map_err(|reason| CommandError::Failed(format!("--format {text:?}: {reason}")))
     }
 
-    /// Fields that are not there are refused with those that are.
+    /// The error for an unknown field lists the available ones.
     pub fn fill(&self, value: &Value) -> Result<String, CommandError> {
         filled(&self.0, &[("", value), ("$", value)].into())
-            .map_err(|why| CommandError::Failed(format!("--format: {why}")))
+            .map_err(|reason| CommandError::Failed(format!("--format: {reason}")))
     }
 
-    /// The names of the fields in their places: the first line of a table.
+    /// The header line of a table, derived from the field names.
     pub fn titles(&self) -> String {
         let title = |part: &Part| match part {
             Part::Text(text) => text.clone(),
@@ -68,22 +68,24 @@ fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
         Part::Text(text) => Ok(text.clone()),
         Part::Shown(term) => Ok(shown(&value(term, variables)?)),
         Part::Block { word, names, term, body, other } => {
-            let round = |key: Value, item: &Value| {
+            let render_body = |key: Value, item: &Value| {
                 let mut inner = variables.clone();
                 inner.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
-                inner.extend((word != "if").then_some(("", item)));
+                if word != "if" {
+                    inner.insert("", item);
+                }
                 filled(body, &inner)
             };
 
             match (word.as_str(), value(term, variables)?) {
                 (_, value) if !is_true(&value) => filled(other, variables),
                 ("range", Value::Array(items)) => {
-                    items.iter().enumerate().map(|(at, item)| round(json!(at), item)).collect()
+                    items.iter().enumerate().map(|(index, item)| render_body(json!(index), item)).collect()
                 }
                 ("range", Value::Object(fields)) => {
-                    fields.iter().map(|(key, item)| round(json!(key), item)).collect()
+                    fields.iter().map(|(key, item)| render_body(json!(key), item)).collect()
                 }
-                (_, value) => round(Value::Null, &value),
+                (_, value) => render_body(Value::Null, &value),
             }
         }
     });
@@ -101,7 +103,7 @@ fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
         Term::Variable(name) => {
             variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("undefined variable {name}"))
         }
-        Term::Field(of, name) => find(&value(of, variables)?, name).cloned(),
+        Term::Field(parent, name) => find(&value(parent, variables)?, name).cloned(),
         Term::Call(name, terms) => {
             call(name, &terms.iter().map(|term| value(term, variables)).collect::<Result<Vec<_>, _>>()?)
         }
@@ -109,17 +111,18 @@ fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
 }
 
 fn call(name: &str, values: &[Value]) -> Result<Value, String> {
-    let joined = |values: &[Value], between: &str| values.iter().map(shown).collect::<Vec<_>>().join(between);
+    let joined =
+        |values: &[Value], separator: &str| values.iter().map(shown).collect::<Vec<_>>().join(separator);
     Ok(match (name, values) {
         ("json", [value]) => json!(value.to_string()),
-        // A label that is not there is empty.
+        // A missing label is empty.
         ("index", [Value::Object(fields), Value::String(key)]) => {
             fields.get(key).cloned().unwrap_or(json!(""))
         }
         ("index", [value, keys @ ..]) => {
             keys.iter().try_fold(value, |at, key| find(at, &shown(key)))?.clone()
         }
-        ("join", [Value::Array(items), Value::String(between)]) => json!(joined(items, between)),
+        ("join", [Value::Array(items), Value::String(separator)]) => json!(joined(items, separator)),
         ("split", [Value::String(text), Value::String(at)]) => text.split(at.as_str()).collect(),
         ("println", values) => json!(joined(values, " ") + "\n"),
         ("lower", [Value::String(text)]) => json!(text.to_lowercase()),
@@ -139,7 +142,7 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
 
 fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
     let found = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
-    // Docker takes both.
+    // Docker accepts both spellings.
     found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
         let known: Vec<&str> =
             value.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
@@ -148,13 +151,13 @@ fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
     })
 }
 
-/// As Go prints it, but without what would command a terminal.
+/// Formats a value as Go does, but escapes control characters.
 fn shown(value: &Value) -> String {
-    let harmless = |c: char| {
+    let escape = |c: char| {
         if c.is_control() && c != '\n' && c != '\t' { c.escape_default().to_string() } else { c.to_string() }
     };
     match value {
-        Value::String(text) => text.chars().map(harmless).collect(),
+        Value::String(text) => text.chars().map(escape).collect(),
         Value::Null => "<no value>".into(),
         Value::Array(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
         Value::Object(fields) => {
@@ -197,8 +200,8 @@ mod tests {
             ("{{pad .Id 1 1}}", "unknown function"),
             ("{{.Nope}}", "available fields: Config, Id"),
         ] {
-            let said = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
-            assert!(said.contains(words), "{said}");
+            let message = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
+            assert!(message.contains(words), "{message}");
         }
 
         assert_eq!(

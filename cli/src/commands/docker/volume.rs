@@ -116,6 +116,10 @@ async fn request(
     }
 }
 
+async fn remove(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
+    request(client, |namespace, claim| Endpoint::RemoveVolume(namespace, claim), namespace, name).await
+}
+
 /// Fetches a volume, in Docker's format.
 pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
     request(client, |namespace, claim| Endpoint::InspectVolume(namespace, claim), namespace, name).await
@@ -124,9 +128,7 @@ pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Resul
 /// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
 pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) -> Result<(), CommandError> {
     for name in containers::anonymous_claims(pod) {
-        match request(client, |namespace, claim| Endpoint::RemoveVolume(namespace, claim), namespace, name)
-            .await
-        {
+        match remove(client, namespace, name).await {
             Ok(_) | Err(CommandError::NotFound(_)) => {}
             Err(CommandError::Client(error)) if error.code() == Some(409) => {}
             // The exit code of `run --rm` must stay that of the container.
@@ -162,6 +164,7 @@ impl Volume {
                     // The agent would take an empty name for none.
                     names::of_object(name).map_err(CommandError::Failed)?;
                 }
+
                 let labels = docker_compat::labels::parse(&label);
                 let body =
                     json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
@@ -180,6 +183,7 @@ impl Volume {
                             format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
                     }
                 }
+
                 let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
                 output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
             }
@@ -192,14 +196,7 @@ impl Volume {
             Volume::Rm { names, force, namespace } => {
                 let mut failures = Vec::new();
                 for name in names {
-                    match request(
-                        client,
-                        |namespace, claim| Endpoint::RemoveVolume(namespace, claim),
-                        &namespace,
-                        &name,
-                    )
-                    .await
-                    {
+                    match remove(client, &namespace, &name).await {
                         Err(CommandError::NotFound(_)) if force => {}
                         Err(error) => failures.push(error),
                         Ok(_) => println!("{name}"),
@@ -210,11 +207,9 @@ impl Volume {
             }
             Volume::Prune { force, all, filter, namespace } => {
                 let which = if all { "" } else { " (anonymous ones only)" };
-                if force
-                    || output::is_confirmed(&format!(
-                        "This will remove unused volumes{which}, with their data, on all nodes."
-                    ))?
-                {
+                let warning =
+                    format!("This will remove unused volumes{which}, with their data, on all nodes.");
+                if force || output::is_confirmed(&warning)? {
                     prune(client, &namespace, all, &filter).await?;
                 }
             }

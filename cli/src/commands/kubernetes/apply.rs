@@ -58,45 +58,46 @@ enum Validate {
 /// The document to record: with its namespace, and without any last-applied annotation that the input
 /// carries.
 fn plain(object: &Object) -> Value {
-    let mut plain = object.value.clone();
-    api::decode::fill_empty_texts(object.kind.type_name, &mut plain);
-    api::managed::replace(&mut plain, None);
+    let mut document = object.value.clone();
+    api::decode::fill_empty_texts(object.kind.type_name, &mut document);
+    api::managed::replace(&mut document, None);
 
     if object.kind.namespaced {
-        plain["metadata"]["namespace"] = json!(object.namespace);
+        document["metadata"]["namespace"] = json!(object.namespace);
     }
 
     // Byte for byte as kubectl writes it, so that alternating between the two changes nothing.
-    match plain["metadata"]["annotations"].as_object_mut() {
-        Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
-        None => plain["metadata"]["annotations"] = json!({}),
+    if let Some(annotations) = document["metadata"]["annotations"].as_object_mut() {
+        annotations.remove(LAST_APPLIED);
+    } else {
+        document["metadata"]["annotations"] = json!({});
     }
 
-    plain
+    document
 }
 
 /// A null in a patch deletes its field, so the patch leaves out the nulls that the object should keep.
-fn keep_nulls(patch: &mut Value, wanted: &Value, live: &Value) {
+fn keep_nulls(patch: &mut Value, desired: &Value, live: &Value) {
     let Some(fields) = patch.as_object_mut() else { return };
     fields.retain(|key, value| {
-        keep_nulls(value, &wanted[key], &live[key]);
-        [wanted, live].iter().any(|object| object.get(key) != Some(&Value::Null))
+        keep_nulls(value, &desired[key], &live[key]);
+        [desired, live].iter().any(|object| object.get(key) != Some(&Value::Null))
     });
 }
 
 /// The patch from the last applied document to the new one. The patch also records the new one.
-fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
+fn patch(kind: &Kind, last: &Value, document: &Value) -> Value {
     // If all annotations are omitted, delete them individually: the map must remain to hold the last-applied
     // annotation.
-    let mut wanted = plain.clone();
-    if wanted["metadata"]["annotations"].is_null() {
-        wanted["metadata"]["annotations"] = json!({});
+    let mut desired = document.clone();
+    if desired["metadata"]["annotations"].is_null() {
+        desired["metadata"]["annotations"] = json!({});
     }
 
     // Without a type, the result is a JSON merge patch.
     let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
-    let mut patch = three_way::create(type_name, last, &wanted);
-    patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, plain);
+    let mut patch = three_way::create(type_name, last, &desired);
+    patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, document);
 
     patch
 }
@@ -111,10 +112,10 @@ fn patch_media_type(kind: &Kind) -> &'static str {
 
 /// The value of the last-applied annotation. A definition that is too large for it is recorded without its versions,
 /// which every patch replaces as a whole.
-fn record(kind: &Kind, plain: &Value) -> Value {
-    let mut text = plain.to_string();
+fn record(kind: &Kind, document: &Value) -> Value {
+    let mut text = document.to_string();
     if kind == api::typed::CustomResourceDefinition::KIND && text.len() > MAX_RECORD_BYTES {
-        let mut short = api::Object(plain.clone());
+        let mut short = api::Object(document.clone());
         short.set(&["spec", "versions"], json!([]));
         text = short.0.to_string();
     }
@@ -130,13 +131,17 @@ impl Apply {
             ));
         }
 
-        let is_dry = self.dry_run != "none";
-        let mut applier =
-            Applier { validate: self.validate, is_dry, ownership: self.ownership, namespaces: Vec::new() };
-        let note = if is_dry { " (dry run)" } else { "" };
-        let mut all = true;
+        let is_dry_run = self.dry_run != "none";
+        let mut applier = Applier {
+            validate: self.validate,
+            is_dry: is_dry_run,
+            ownership: self.ownership,
+            namespaces: Vec::new(),
+        };
+        let note = if is_dry_run { " (dry run)" } else { "" };
+        let mut all_applied = true;
         let mut guarded = Vec::new();
-        let mut resolver = Resolver::new(client, &self.scope, is_dry);
+        let mut resolver = Resolver::new(client, &self.scope, is_dry_run);
 
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
@@ -144,7 +149,7 @@ impl Apply {
                 Ok(object) => object,
                 Err(refused) => {
                     output::error(&refused);
-                    all = false;
+                    all_applied = false;
                     continue;
                 }
             };
@@ -157,29 +162,33 @@ impl Apply {
             match applier.apply(client, &object).await {
                 Ok(applied) => {
                     println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word());
-                    guarded.extend(is_guarded.then_some(applied.after));
+                    if is_guarded {
+                        guarded.push(applied.after);
+                    }
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
                     output::error(&format!("{}: {error}", object.source));
-                    all = false;
+                    all_applied = false;
                 }
             }
         }
 
-        if self.rollback_on_failure && all && guarded.is_empty() {
+        if self.rollback_on_failure && all_applied && guarded.is_empty() {
             output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
         }
 
         let mut rolled_out = true;
-        for deployment in guarded.into_iter().filter(|_| !is_dry) {
-            if let Err(error) = rollout::await_outcome(client, deployment).await {
-                output::error(&error);
-                rolled_out = false;
+        if !is_dry_run {
+            for deployment in guarded {
+                if let Err(error) = rollout::await_outcome(client, deployment).await {
+                    output::error(&error);
+                    rolled_out = false;
+                }
             }
         }
 
-        match (all, rolled_out) {
+        match (all_applied, rolled_out) {
             (true, true) => Ok(()),
             (true, false) => Err(CommandError::Failed("some rollouts did not succeed".into())),
             (false, _) => Err(CommandError::Failed("some resources could not be applied".into())),
@@ -227,7 +236,7 @@ pub struct Applied {
 impl Applied {
     pub fn word(&self) -> &'static str {
         // Controllers may update the status in between, and a dry run creates no new resource version.
-        let wanted = |object: &Value| {
+        let desired = |object: &Value| {
             let mut object = object.clone();
             object["status"] = Value::Null;
             object["metadata"]["resourceVersion"] = Value::Null;
@@ -237,7 +246,7 @@ impl Applied {
 
         match &self.before {
             None => "created",
-            Some(before) if wanted(before) == wanted(&self.after) => "unchanged",
+            Some(before) if desired(before) == desired(&self.after) => "unchanged",
             Some(_) => "configured",
         }
     }
@@ -260,7 +269,7 @@ impl Applier {
     pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
         let kind = object.kind;
         let namespace = &object.namespace;
-        let plain = plain(object);
+        let document = plain(object);
         let path = resources::path(kind, namespace, &object.name);
 
         // The server cannot validate objects of a kind, or in a namespace, that does not exist.
@@ -272,7 +281,7 @@ impl Applier {
                 ));
             }
 
-            return Ok(Applied { before: None, after: plain });
+            return Ok(Applied { before: None, after: document });
         }
 
         let before = match client.get(&path).await {
@@ -287,23 +296,23 @@ impl Applier {
 
         let dry = if self.is_dry { "&dryRun=All" } else { "" };
         let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
-        let answer = if self.ownership.server_side {
+        let response = if self.ownership.server_side {
             self.ownership
                 .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry)
                 .await?
         } else {
             let (method, path, media, body) = match &before {
                 None => {
-                    let mut new = plain.clone();
-                    new["metadata"]["annotations"][LAST_APPLIED] = record(kind, &plain);
+                    let mut new = document.clone();
+                    new["metadata"]["annotations"][LAST_APPLIED] = record(kind, &document);
                     (Method::POST, kind.path(Some(namespace)), "application/json", new)
                 }
                 Some(live) => {
                     let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
                     let last =
                         last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                    let mut patch = patch(kind, &last, &plain);
-                    keep_nulls(&mut patch, &plain, live);
+                    let mut patch = patch(kind, &last, &document);
+                    keep_nulls(&mut patch, &document, live);
                     (Method::PATCH, path, patch_media_type(kind), patch)
                 }
             };
@@ -311,7 +320,7 @@ impl Applier {
             client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
         };
 
-        for text in answer.warnings.iter() {
+        for text in response.warnings.iter() {
             output::warn(text);
         }
 
@@ -319,7 +328,7 @@ impl Applier {
             self.namespaces.push(object.name.clone());
         }
 
-        Ok(Applied { before, after: answer.value })
+        Ok(Applied { before, after: response.value })
     }
 }
 
@@ -329,10 +338,10 @@ mod tests {
 
     #[test]
     fn an_unchanged_null_is_not_deleted() {
-        let wanted = json!({"spec": {"kept": null, "cleared": null}});
+        let desired = json!({"spec": {"kept": null, "cleared": null}});
         let live = json!({"spec": {"kept": null, "cleared": 1, "removed": null}});
         let mut patch = json!({"spec": {"kept": null, "cleared": null, "removed": null}});
-        keep_nulls(&mut patch, &wanted, &live);
+        keep_nulls(&mut patch, &desired, &live);
         assert_eq!(patch, json!({"spec": {"cleared": null, "removed": null}}));
     }
 

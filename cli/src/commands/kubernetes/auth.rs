@@ -51,8 +51,8 @@ impl Auth {
                 println!("Username:  {}", user["username"].as_str().unwrap_or(""));
                 println!("Groups:    {}", joined(&user["groups"]));
             }
-            Auth::CanI(question) if question.list => {
-                let spec = json!({"namespace": question.scope.namespace});
+            Auth::CanI(can_i) if can_i.list => {
+                let spec = json!({"namespace": can_i.scope.namespace});
                 let status = review(client, "authorization", "SelfSubjectRulesReview", spec).await?;
                 let rules = ["resourceRules", "nonResourceRules"]
                     .into_iter()
@@ -64,14 +64,14 @@ impl Auth {
                 let headers = ["RESOURCES", "GROUPS", "NAMES", "PATHS", "VERBS"].map(String::from);
                 output::print(&output::layout(&headers, &rows));
             }
-            Auth::CanI(question) => {
+            Auth::CanI(can_i) => {
                 let status =
-                    review(client, "authorization", "SelfSubjectAccessReview", question.spec(client).await?)
+                    review(client, "authorization", "SelfSubjectAccessReview", can_i.spec(client).await?)
                         .await?;
                 let is_allowed = status["allowed"] == true;
 
                 match status["reason"].as_str() {
-                    _ if question.quiet => {}
+                    _ if can_i.quiet => {}
                     _ if is_allowed => println!("yes"),
                     Some(reason) => println!("no - {reason}"),
                     None => println!("no"),

@@ -41,23 +41,26 @@ impl MetadataEdit {
         self.run(client, "annotations", "annotated").await
     }
 
-    async fn run(self, client: &Client, field: &str, done: &str) -> Result<(), CommandError> {
-        let (typed, pairs) = pairs(&self.words);
+    async fn run(self, client: &Client, field: &str, past_tense: &str) -> Result<(), CommandError> {
+        let (arguments, pairs) = pairs(&self.words);
         if pairs.is_empty() {
             return Err(CommandError::Failed(
                 "no changes specified: use NAME=VALUE to set, or NAME- to remove".into(),
             ));
         }
 
-        for (kind, object) in self.selection.objects(client, &self.scope.namespace, &typed).await? {
+        for (kind, object) in self.selection.objects(client, &self.scope.namespace, &arguments).await? {
             let name = object["metadata"]["name"].as_str().unwrap_or("");
-            let own = &object["metadata"][field];
+            let current = &object["metadata"][field];
 
-            let other =
-                |(key, value): &&Pair| value.is_some() && own[key].is_string() && own[key] != json!(value);
-            if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
+            let conflicts = |(key, value): &&Pair| {
+                value.is_some() && current[key].is_string() && current[key] != json!(value)
+            };
+            if !self.overwrite
+                && let Some((key, _)) = pairs.iter().find(conflicts)
+            {
                 let title = resources::title(kind, name);
-                let old = own[key].as_str().unwrap_or("");
+                let old = current[key].as_str().unwrap_or("");
                 return Err(CommandError::Failed(format!(
                     "{title} already has {key}={old}: use --overwrite to change it"
                 )));
@@ -69,8 +72,8 @@ impl MetadataEdit {
             send(client, (kind, &object), "merge-patch", &patch).await?;
 
             // The resource version also changes when a controller writes in the meantime.
-            let changed = fields.iter().any(|(key, value)| own[key] != *value);
-            println!("{} {}", resources::title(kind, name), if changed { done } else { "unchanged" });
+            let changed = fields.iter().any(|(key, value)| current[key] != *value);
+            println!("{} {}", resources::title(kind, name), if changed { past_tense } else { "unchanged" });
         }
 
         Ok(())
@@ -78,9 +81,9 @@ impl MetadataEdit {
 }
 
 /// Splits the arguments into object names and pairs. An object name never contains `=` or ends with `-`.
-pub fn pairs(typed: &[String]) -> (Vec<String>, Vec<Pair>) {
+pub fn pairs(arguments: &[String]) -> (Vec<String>, Vec<Pair>) {
     let is_pair = |word: &&String| word.contains('=') || (word.ends_with('-') && word.len() > 1);
-    let (pairs, objects): (Vec<&String>, Vec<&String>) = typed.iter().partition(is_pair);
+    let (pairs, objects): (Vec<&String>, Vec<&String>) = arguments.iter().partition(is_pair);
     let pair = |word: &String| match word.split_once('=') {
         Some((key, value)) => (key.into(), Some(value.into())),
         None => (word.trim_end_matches('-').into(), None),
@@ -116,13 +119,13 @@ async fn send_to(
     }
 
     let media = format!("application/{format}+json");
-    let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
-    for warning in answer.warnings.iter() {
+    let response = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
+    for warning in response.warnings.iter() {
         output::warn(warning);
     }
 
     let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
-    Ok(content(&answer.value, ignores_status) != content(object, ignores_status))
+    Ok(content(&response.value, ignores_status) != content(object, ignores_status))
 }
 
 /// An object without the fields that a controller's concurrent write changes. Items of a list have no type.
@@ -184,18 +187,19 @@ impl Patch {
             (None, None) => String::new(),
         };
 
-        let wrong = |why: String| CommandError::Failed(format!("invalid patch: {why}"));
+        let invalid = |reason: String| CommandError::Failed(format!("invalid patch: {reason}"));
         let document = api::document::yaml::read(&text).into_iter().next();
-        let (_, document) =
-            document.ok_or_else(|| wrong("it is empty".into()))?.map_err(|error| wrong(error.to_string()))?;
+        let (_, document) = document
+            .ok_or_else(|| invalid("it is empty".into()))?
+            .map_err(|error| invalid(error.to_string()))?;
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
             let format = match self.form {
                 Some(Form::Strategic) if kind.is_custom() => {
-                    let why = format!(
+                    let reason = format!(
                         "{} have no strategic merge patch: use --type merge or json",
                         kind.resource()
                     );
-                    return Err(CommandError::Failed(why));
+                    return Err(CommandError::Failed(reason));
                 }
                 None if discovery::may_be_custom(kind) => "merge-patch",
                 None | Some(Form::Strategic) => "strategic-merge-patch",
@@ -292,8 +296,8 @@ async fn replace(
     let path =
         format!("{}?fieldValidation=Strict", resources::path(kind, metadata("namespace"), metadata("name")));
     let body = edited.value.to_string().into_bytes();
-    let answer = client.ask(Method::PUT, &path, "application/json", body).await?;
-    for warning in answer.warnings.iter() {
+    let response = client.ask(Method::PUT, &path, "application/json", body).await?;
+    for warning in response.warnings.iter() {
         output::warn(warning);
     }
 

@@ -197,19 +197,19 @@ enum Secret {
 
 impl Create {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let Some(what) = self.what else { return from_files(client, &self.files, &self.scope).await };
-        let (common, object) = match what {
+        let Some(resource) = self.what else { return from_files(client, &self.files, &self.scope).await };
+        let (common, object) = match resource {
             Resource::Namespace { name, common } => {
                 (common, json!({"kind": "Namespace", "metadata": {"name": name}}))
             }
             Resource::Deployment { name, containers, replicas, port, common } => {
-                let mut all = containers_of(&containers.image, &containers.command);
-                if let (Some(port), Some(first)) = (port, all.first_mut()) {
+                let mut specs = containers_of(&containers.image, &containers.command);
+                if let (Some(port), Some(first)) = (port, specs.first_mut()) {
                     first["ports"] = json!([{"containerPort": port}]);
                 }
 
                 let labels = json!({"app": name});
-                let template = json!({"metadata": {"labels": labels}, "spec": {"containers": all}});
+                let template = json!({"metadata": {"labels": labels}, "spec": {"containers": specs}});
                 let spec =
                     json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});
 
@@ -354,11 +354,12 @@ async fn post(
     object: &Value,
 ) -> Result<Value, ClientError> {
     let path = format!("{}{query}", kind.path(Some(namespace)));
-    let answer = client.ask(Method::POST, &path, "application/json", object.to_string().into_bytes()).await?;
-    for warning in answer.warnings.iter() {
+    let response =
+        client.ask(Method::POST, &path, "application/json", object.to_string().into_bytes()).await?;
+    for warning in response.warnings.iter() {
         output::warn(warning);
     }
-    Ok(answer.value)
+    Ok(response.value)
 }
 
 async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(), CommandError> {
@@ -368,16 +369,16 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
         ));
     }
 
-    let mut all = true;
+    let mut all_created = true;
     let mut resolver = Resolver::new(client, scope, false);
     for object in files.objects(&[], "create", scope)? {
-        let refused = match resolver.resolve(object).await? {
+        let message = match resolver.resolve(object).await? {
             Ok(object) => {
                 let query = "?fieldValidation=Strict";
                 match post(client, object.kind, &object.namespace, query, &object.value).await {
-                    Ok(common) => {
+                    Ok(created) => {
                         // The server generates the name if the manifest has only `generateName`.
-                        let name = common["metadata"]["name"].as_str().unwrap_or(&object.name);
+                        let name = created["metadata"]["name"].as_str().unwrap_or(&object.name);
                         println!("{} created", resources::title(object.kind, name));
                         continue;
                     }
@@ -385,12 +386,12 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
                     Err(error) => format!("{}: {error}", object.source),
                 }
             }
-            Err(refused) => refused.to_string(),
+            Err(message) => message.to_string(),
         };
 
-        output::error(&refused);
-        all = false;
+        output::error(&message);
+        all_created = false;
     }
 
-    if all { Ok(()) } else { Err(CommandError::Failed("some resources could not be created".into())) }
+    if all_created { Ok(()) } else { Err(CommandError::Failed("some resources could not be created".into())) }
 }

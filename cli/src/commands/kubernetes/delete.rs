@@ -62,10 +62,12 @@ struct Target {
 
 impl Delete {
     pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
-        let mut all = true;
+        let mut all_deleted = true;
         let mut targets = Vec::new();
 
-        if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
+        if let Some(flag) = self.selector_flag()
+            && self.files.are_named()
+        {
             return Err(CommandError::Failed(format!(
                 "{flag} cannot be combined with -f: specify a kind instead"
             )));
@@ -77,15 +79,12 @@ impl Delete {
             let mut resolver = Resolver::new(client, &self.scope, true);
             for object in self.files.objects(&more, "delete", &self.scope)? {
                 match resolver.resolve(object).await? {
-                    Ok(found) => {
-                        let kind = found.kind;
-                        let namespace = found.namespace;
-                        let name = found.name;
-                        targets.push(Target { kind, namespace, name });
+                    Ok(files::Object { kind, namespace, name, .. }) => {
+                        targets.push(Target { kind, namespace, name })
                     }
                     Err(refused) => {
                         output::error(&refused);
-                        all = false;
+                        all_deleted = false;
                     }
                 }
             }
@@ -98,38 +97,42 @@ impl Delete {
             targets.extend(self.by_words(client).await?);
         }
 
-        if targets.is_empty() && !self.all && all {
+        if targets.is_empty() && !self.all && all_deleted {
             return Err(CommandError::Failed(
                 "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
             ));
         }
 
-        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
         for target in &targets {
             let path = resources::path(target.kind, &target.namespace, &target.name);
-            let old = uid(client, &path).await;
+            let old_uid = uid(client, &path).await;
             match self.delete(client, target).await {
-                Ok(()) => gone.push((old, path)),
+                Ok(()) => deleted.push((old_uid, path)),
                 // Already deleted, either concurrently or with its namespace from the same file.
                 Err(ClientError::Api { code: 404, .. }) if self.all || is_within(target, &targets) => {}
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
                     output::error(&error);
-                    all = false;
+                    all_deleted = false;
                 }
             }
         }
 
         if self.wait.unwrap_or(!self.no_wait) {
             // An object that is recreated with the same name is a different one.
-            for (old, path) in gone.iter().filter(|(old, _)| old.is_some()) {
-                while uid(client, path).await == *old {
+            for (old_uid, path) in deleted.iter().filter(|(old_uid, _)| old_uid.is_some()) {
+                while uid(client, path).await == *old_uid {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
         }
 
-        if all { Ok(()) } else { Err(CommandError::Failed("some resources could not be deleted".into())) }
+        if all_deleted {
+            Ok(())
+        } else {
+            Err(CommandError::Failed("some resources could not be deleted".into()))
+        }
     }
 
     fn selector_flag(&self) -> Option<&'static str> {
@@ -204,8 +207,8 @@ impl Delete {
 
 /// Whether the object's namespace is also being deleted.
 fn is_within(object: &Target, targets: &[Target]) -> bool {
-    let mut spaces = targets.iter().filter(|target| target.kind == Namespace::KIND);
-    object.kind.namespaced && spaces.any(|space| space.name == object.namespace)
+    let mut namespaces = targets.iter().filter(|target| target.kind == Namespace::KIND);
+    object.kind.namespaced && namespaces.any(|namespace| namespace.name == object.namespace)
 }
 
 /// The UID of an object, if it exists.

@@ -33,20 +33,17 @@ pub struct Describe {
 
 impl Describe {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut apart = false;
-        let may_be = |kind: &api::Kind| kind.namespaced || kind.kind == "Node";
-        for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, may_be).await? {
+        let mut is_first = true;
+        let is_candidate = |kind: &api::Kind| kind.namespaced || kind.kind == "Node";
+        for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, is_candidate).await? {
             let names = match name {
                 Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
                 Some(name) => vec![name],
                 None => {
-                    let list = client
-                        .get(&resources::selected(kind, &self.scope.namespace, self.selector.as_deref()))
-                        .await?;
-                    list["items"]
-                        .as_array()
-                        .into_iter()
-                        .flatten()
+                    let path = resources::selected(kind, &self.scope.namespace, self.selector.as_deref());
+                    let objects = items(client.get(&path).await?);
+                    objects
+                        .iter()
                         .filter_map(|item| item["metadata"]["name"].as_str().map(String::from))
                         .collect()
                 }
@@ -55,9 +52,10 @@ impl Describe {
             for name in names {
                 let object = client.get(&resources::path(kind, &self.scope.namespace, &name)).await?;
                 // Separate objects with an empty line.
-                if std::mem::replace(&mut apart, true) {
+                if !is_first {
                     println!();
                 }
+                is_first = false;
 
                 output::print(&self.page(client, kind, &object).await?);
                 self.events(client, kind, &object).await?;
@@ -86,9 +84,9 @@ impl Describe {
                 let query = format!("?fieldSelector={}", escape(&format!("spec.nodeName={name}")));
                 let path = format!("{}{query}", resources::kind("pods")?.path(None));
                 let mut bound = items(client.get(&path).await?);
-                let ended =
+                let has_ended =
                     |pod: &Value| pod["status"]["phase"] == "Succeeded" || pod["status"]["phase"] == "Failed";
-                bound.retain(|pod| !ended(pod));
+                bound.retain(|pod| !has_ended(pod));
 
                 nodes::node(object, &bound)
             }

@@ -53,31 +53,31 @@ impl Diff {
         }
 
         let mut applier = Applier::dry().with(self.ownership);
-        let mut worst = 0;
+        let mut exit_code = 0;
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
             let object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(refused) => {
-                    worst = failed(&refused);
+                    exit_code = failed(&refused);
                     continue;
                 }
             };
 
             match applier.apply(client, &object).await {
                 Ok(applied) => {
-                    let place =
+                    let prefix =
                         if object.kind.namespaced { format!("{}/", object.namespace) } else { String::new() };
-                    let title = place + &resources::title(object.kind, &object.name);
+                    let title = prefix + &resources::title(object.kind, &object.name);
                     let text = difference(object.kind, &title, applied);
                     output::raw(&text);
-                    worst = worst.max(if text.is_empty() { 0 } else { DIFFERENT });
+                    exit_code = exit_code.max(if text.is_empty() { 0 } else { DIFFERENT });
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
-                Err(error) => worst = failed(&format!("{}: {error}", object.source)),
+                Err(error) => exit_code = failed(&format!("{}: {error}", object.source)),
             }
         }
 
-        Ok(worst)
+        Ok(exit_code)
     }
 }
 

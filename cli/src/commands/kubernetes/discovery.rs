@@ -67,19 +67,19 @@ impl Discovered {
 
         let word = word.to_lowercase();
         let (name, suffix) = word.split_once('.').unwrap_or((&word, ""));
-        let is_placed = |kind: &&Kind| {
+        let matches_suffix = |kind: &&Kind| {
             suffix.is_empty()
                 || suffix == kind.group
                 || suffix.split_once('.') == Some((kind.version, kind.group))
         };
 
-        let with = |is_named: &dyn Fn(&Kind) -> bool| {
-            preferred(self.0.iter().copied().filter(is_placed).filter(|kind| is_named(kind)))
+        let select = |is_named: &dyn Fn(&Kind) -> bool| {
+            preferred(self.0.iter().copied().filter(matches_suffix).filter(|kind| is_named(kind)))
         };
-        let named = with(&|kind| {
+        let named = select(&|kind| {
             [kind.plural, kind.singular].contains(&name) || kind.kind.eq_ignore_ascii_case(name)
         });
-        if named.is_empty() { with(&|kind| kind.short_names.contains(&name)) } else { named }
+        if named.is_empty() { select(&|kind| kind.short_names.contains(&name)) } else { named }
     }
 
     /// The first kind that a word may mean, with a warning if there are others.
@@ -128,7 +128,9 @@ fn names(group: &str, version: &str, resource: &Value) -> Names {
         short_names: items(&resource["shortNames"]).map(text).collect(),
         categories: items(&resource["categories"]).map(text).collect(),
         namespaced: resource["scope"] == "Namespaced",
-        subresources: items(&resource["subresources"]).map(|one| text(&one["subresource"])).collect(),
+        subresources: items(&resource["subresources"])
+            .map(|subresource| text(&subresource["subresource"]))
+            .collect(),
         ..Names::default()
     }
 }
@@ -143,20 +145,14 @@ pub mod tests {
     pub fn sample() -> Discovered {
         let kind = |version: &str, kind: &str, short: &str| {
             let singular = kind.to_lowercase();
-            let short_names = vec![short.into()];
-
-            let categories = vec!["toys".into()];
-            let group = "a.test".into();
-            let version = version.into();
-            let plural = format!("{singular}s");
             Names {
-                group,
-                version,
+                group: "a.test".into(),
+                version: version.into(),
                 kind: kind.into(),
-                plural,
+                plural: format!("{singular}s"),
                 singular,
-                short_names,
-                categories,
+                short_names: vec![short.into()],
+                categories: vec!["toys".into()],
                 ..Names::default()
             }
             .intern()

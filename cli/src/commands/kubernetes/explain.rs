@@ -48,29 +48,29 @@ impl Explain {
     }
 
     fn page(&self) -> Result<String, CommandError> {
-        let (kind, field, inside) = find(&self.path)?;
+        let (kind, field, nested) = find(&self.path)?;
         let mut page = heading(kind, field.map(|field| cells(field, 0)));
         if kind.idle {
             page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
 
-        if let Some(inside) = inside {
+        if let Some(nested) = nested {
             let mut rows = Vec::new();
-            self.list(inside, &[], &mut rows);
+            self.list(nested, &[], &mut rows);
             page += &table(&rows);
         }
 
         Ok(page)
     }
 
-    /// A recursive type is expanded only once. `above` holds the enclosing types.
-    fn list(&self, of: &Type, above: &[&Shape], rows: &mut Vec<Vec<String>>) {
-        for field in of.fields.values() {
-            rows.push(cells(field, above.len() + 1));
-            if let Some(inside) =
-                held(&field.shape).filter(|_| self.recursive && !above.contains(&&field.shape))
+    /// A recursive type is expanded only once. `ancestors` holds the enclosing types.
+    fn list(&self, parent: &Type, ancestors: &[&Shape], rows: &mut Vec<Vec<String>>) {
+        for field in parent.fields.values() {
+            rows.push(cells(field, ancestors.len() + 1));
+            if let Some(nested) =
+                held(&field.shape).filter(|_| self.recursive && !ancestors.contains(&&field.shape))
             {
-                self.list(inside, &[above, &[&field.shape]].concat(), rows);
+                self.list(nested, &[ancestors, &[&field.shape]].concat(), rows);
             }
         }
     }
@@ -85,12 +85,12 @@ fn table(rows: &[Vec<String>]) -> String {
     format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), rows))
 }
 
-fn no_field<'a>(at: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
+fn no_field<'a>(parent_path: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
     let advice = match nearest(name, known) {
-        Some(near) => format!("did you mean {near}?"),
-        None => format!("'skein explain {at}' lists its fields"),
+        Some(suggestion) => format!("did you mean {suggestion}?"),
+        None => format!("'skein explain {parent_path}' lists its fields"),
     };
-    CommandError::Failed(format!("{at} has no field \"{name}\": {advice}"))
+    CommandError::Failed(format!("{parent_path} has no field \"{name}\": {advice}"))
 }
 
 /// Whether the path is valid, and means the same in every cluster.
@@ -106,29 +106,29 @@ fn find(path: &str) -> Result<Found, CommandError> {
     let kind = resources::kind(word)?;
 
     let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
-    let mut at = word.to_string();
+    let mut parent_path = word.to_string();
     let mut last = None;
-    let mut inside = Schema::get().lookup(kind.type_name);
+    let mut nested = Schema::get().lookup(kind.type_name);
     for name in rest.split('.').filter(|name| !name.is_empty()) {
-        let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
-            return Err(no_field(&at, name, names(inside)));
+        let Some(field) = nested.and_then(|nested| nested.fields.get(name)) else {
+            return Err(no_field(&parent_path, name, names(nested)));
         };
 
-        at = format!("{at}.{name}");
+        parent_path = format!("{parent_path}.{name}");
         last = Some(field);
-        inside = held(&field.shape);
+        nested = held(&field.shape);
     }
 
-    Ok((kind, last, inside))
+    Ok((kind, last, nested))
 }
 
-fn names(of: Option<&Type>) -> impl Iterator<Item = &str> {
-    of.into_iter().flat_map(|of| of.fields.keys()).map(String::as_str)
+fn names(parent: Option<&Type>) -> impl Iterator<Item = &str> {
+    parent.into_iter().flat_map(|parent| parent.fields.keys()).map(String::as_str)
 }
 
 /// The paths of the direct child fields.
 pub fn below(path: &str) -> Vec<String> {
-    names(find(path).ok().and_then(|(_, _, inside)| inside)).map(|name| format!("{path}.{name}")).collect()
+    names(find(path).ok().and_then(|(_, _, nested)| nested)).map(|name| format!("{path}.{name}")).collect()
 }
 
 fn held(shape: &Shape) -> Option<&'static Type> {
@@ -141,12 +141,12 @@ fn held(shape: &Shape) -> Option<&'static Type> {
 fn cells(field: &Field, depth: usize) -> Vec<String> {
     let default = field.default.as_ref().filter(|value| !value.is_object());
     let effect = if field.barred { "prevents the pod from starting" } else { "has no effect" };
-    let idle = field.idle.as_deref().map(|usual| match usual {
+    let ignored = field.idle.as_deref().map(|supported| match supported {
         "" => format!("{effect} in this release"),
-        usual => format!("anything but {usual} {effect} in this release"),
+        supported => format!("anything but {supported} {effect} in this release"),
     });
     let notes =
-        [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), idle];
+        [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), ignored];
     let notes: Vec<String> = notes.into_iter().flatten().collect();
 
     vec!["  ".repeat(depth) + &field.name, format!("<{}>", spelled(&field.shape)), notes.join("; ")]

@@ -42,7 +42,7 @@ impl Expose {
                 name.ok_or_else(|| CommandError::Failed("specify the resource to expose: KIND/NAME".into()))?;
             let object = client.get(&resources::path(kind, namespace, &name)).await?;
             let refused =
-                |why: &str| CommandError::Failed(format!("{}: {why}", resources::title(kind, &name)));
+                |reason: &str| CommandError::Failed(format!("{}: {reason}", resources::title(kind, &name)));
             let selector = selector(&object)
                 .ok_or_else(|| refused("it has no labels to use as the Service's selector"))?;
 
@@ -79,12 +79,12 @@ impl Expose {
         let port = |(index, port): (usize, &&Value)| {
             let number = &port["containerPort"];
             let protocol = port["protocol"].as_str().unwrap_or("TCP");
-            let mut shown = json!({"port": number, "targetPort": number, "protocol": protocol});
+            let mut service_port = json!({"port": number, "targetPort": number, "protocol": protocol});
             if several {
-                shown["name"] = json!(format!("port-{}", index + 1));
+                service_port["name"] = json!(format!("port-{}", index + 1));
             }
 
-            shown
+            service_port
         };
 
         ports.iter().enumerate().map(port).collect()
@@ -100,9 +100,9 @@ fn selector(object: &Value) -> Option<&Value> {
 
     let is_core =
         |kind: &str| object["kind"] == kind && !object["apiVersion"].as_str().unwrap_or("").contains('/');
-    let plain = if is_core("Service") { Some(selector) } else { None };
-    let own = if is_core("Pod") { Some(&object["metadata"]["labels"]) } else { None };
-    let found = plain.or(own).unwrap_or(&selector["matchLabels"]);
+    let service_selector = if is_core("Service") { Some(selector) } else { None };
+    let pod_labels = if is_core("Pod") { Some(&object["metadata"]["labels"]) } else { None };
+    let found = service_selector.or(pod_labels).unwrap_or(&selector["matchLabels"]);
 
     found.as_object().is_some_and(|labels| !labels.is_empty()).then_some(found)
 }

@@ -78,8 +78,8 @@ impl Files {
             }
         }
 
-        found.sort_by_key(|one| {
-            !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
+        found.sort_by_key(|parsed| {
+            !parsed.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
         });
 
         if found.is_empty() {
@@ -112,28 +112,30 @@ impl Files {
             return Ok(vec![(text.into(), std::fs::read(path).map_err(failed(path))?)]);
         }
 
-        let mut inside = Vec::new();
-        let mut open = vec![path.to_path_buf()];
-        while let Some(directory) = open.pop() {
+        let mut manifests = Vec::new();
+        let mut pending = vec![path.to_path_buf()];
+        while let Some(directory) = pending.pop() {
             for entry in std::fs::read_dir(&directory).map_err(failed(&directory))? {
                 let path = entry.map_err(failed(&directory))?.path();
-                match path.is_dir() {
-                    true if self.recursive => open.push(path),
-                    false if is_manifest(&path) => inside.push(path),
-                    _ => {}
+                if path.is_dir() {
+                    if self.recursive {
+                        pending.push(path);
+                    }
+                } else if is_manifest(&path) {
+                    manifests.push(path);
                 }
             }
         }
 
-        if inside.is_empty() {
+        if manifests.is_empty() {
             return Err(CommandError::Failed(format!("{text} contains no .yaml, .yml or .json files")));
         }
 
-        inside.sort();
+        manifests.sort();
         let read =
             |path: PathBuf| Ok((path.display().to_string(), std::fs::read(&path).map_err(failed(&path))?));
 
-        inside.into_iter().map(read).collect()
+        manifests.into_iter().map(read).collect()
     }
 }
 
@@ -171,7 +173,7 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
     let word = text("kind");
     let custom = custom.filter(|kind| kind.kind == word && kind.api_version() == version);
     let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
-        // A namesake in a group of its own is no mistake for the built-in kind.
+        // A kind of the same name in a custom group is not a misspelling of the built-in kind.
         let group = version.split_once('/').map_or("", |(group, _)| group);
         let similar = Kind::by_user_word(word).filter(|kind| kind.group == group || !group.contains('.'));
         return Err(unknown_kind(file, manifest, similar));
@@ -243,37 +245,37 @@ mod tests {
              apiVersion: extensions/v1beta1\nkind: deployment\nmetadata: {name: old, namespace: b}\n",
         );
 
-        let said = |index: usize| found[index].as_ref().unwrap_err().to_string();
+        let error_of = |index: usize| found[index].as_ref().unwrap_err().to_string();
         assert_eq!(
-            said(0),
+            error_of(0),
             "a.yaml: document 1, line 1: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\" \
              (name \"door\"): this cluster does not support that kind; if it is a custom kind, install its definition"
         );
 
-        let kept = found[1].as_ref().unwrap();
-        assert_eq!((kept.namespace.as_str(), kept.name.as_str()), ("own", "left"));
-        assert!(said(2).ends_with("use kind: Deployment with apiVersion: apps/v1"), "{}", said(2));
+        let valid = found[1].as_ref().unwrap();
+        assert_eq!((valid.namespace.as_str(), valid.name.as_str()), ("own", "left"));
+        assert!(error_of(2).ends_with("use kind: Deployment with apiVersion: apps/v1"), "{}", error_of(2));
     }
 
     #[test]
     fn non_map_annotations_are_rejected_by_name() {
-        let said = |annotations: &str| {
+        let error_of = |annotations: &str| {
             let text =
                 format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a, annotations: {annotations}}}");
             read(&text).remove(0).err().map(|error| error.to_string()).unwrap_or_default()
         };
-        assert!(said("text").contains("metadata.annotations is not a map"));
-        assert_eq!(said("~"), "");
+        assert!(error_of("text").contains("metadata.annotations is not a map"));
+        assert_eq!(error_of("~"), "");
     }
 
     #[test]
     fn directories_are_read_in_order_and_recursively_on_request() {
         let directory = tempfile::tempdir().unwrap();
-        let at = |name: &str| directory.path().join(name);
-        std::fs::create_dir(at("c")).unwrap();
+        let path_of = |name: &str| directory.path().join(name);
+        std::fs::create_dir(path_of("c")).unwrap();
 
         for name in ["b.yml", "a.yaml", "c/d.json", "notes.txt", "a.yaml~"] {
-            std::fs::write(at(name), "x").unwrap();
+            std::fs::write(path_of(name), "x").unwrap();
         }
 
         let names = |recursive| {
@@ -285,12 +287,13 @@ mod tests {
         assert_eq!(names(false), ["a.yaml", "b.yml"]);
         assert_eq!(names(true), ["a.yaml", "b.yml", "c/d.json"]);
 
-        std::fs::create_dir(at("e")).unwrap();
-        let files = Files { named: vec![at("e")], recursive: false, kustomization: None };
-        let said = |path: &Path| files.read(path, "apply").unwrap_err().to_string();
-        assert!(said(&at("e")).ends_with("contains no .yaml, .yml or .json files"));
+        std::fs::create_dir(path_of("e")).unwrap();
+        let files = Files { named: vec![path_of("e")], recursive: false, kustomization: None };
+        let error_of = |path: &Path| files.read(path, "apply").unwrap_err().to_string();
+        assert!(error_of(&path_of("e")).ends_with("contains no .yaml, .yml or .json files"));
         assert!(
-            said(Path::new("https://a/b.yaml")).ends_with("curl -fsSL https://a/b.yaml | skein apply -f -")
+            error_of(Path::new("https://a/b.yaml"))
+                .ends_with("curl -fsSL https://a/b.yaml | skein apply -f -")
         );
     }
 }

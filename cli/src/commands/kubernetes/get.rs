@@ -59,9 +59,9 @@ type Query = (&'static api::Kind, Vec<String>);
 
 impl Get {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let wanted = grouped(resources::resolve(client, &self.words).await?);
+        let queries = grouped(resources::resolve(client, &self.words).await?);
         if self.watch {
-            return match wanted.as_slice() {
+            return match queries.as_slice() {
                 [(kind, names)] if names.len() < 2 => self.follow(client, kind, names.first()).await,
                 _ => Err(CommandError::Failed("-w can only watch a single kind or a single object".into())),
             };
@@ -69,8 +69,8 @@ impl Get {
 
         let mut failures = Vec::new();
         match &self.output {
-            None | Some(Shape::Plain(Format::Wide)) => self.tables(client, &wanted, &mut failures).await?,
-            Some(shape) => self.documents(client, &wanted, shape, &mut failures).await?,
+            None | Some(Shape::Plain(Format::Wide)) => self.tables(client, &queries, &mut failures).await?,
+            Some(shape) => self.documents(client, &queries, shape, &mut failures).await?,
         }
 
         if self.ignore_not_found {
@@ -100,14 +100,14 @@ impl Get {
     async fn tables(
         &self,
         client: &Client,
-        wanted: &[Query],
+        queries: &[Query],
         failures: &mut Vec<ClientError>,
     ) -> Result<(), CommandError> {
         let wide = matches!(self.output, Some(Shape::Plain(Format::Wide)));
         let mut found = false;
-        for one in wanted {
+        for query in queries {
             let mut table = Value::Null;
-            for mut path in self.paths(one) {
+            for mut path in self.paths(query) {
                 if self.sort_by.is_some() {
                     path.push_str(if path.contains('?') { "&" } else { "?" });
                     path.push_str("includeObject=Object");
@@ -116,7 +116,7 @@ impl Get {
                 match client.table(&path).await {
                     Ok(more) => append(&mut table, more),
                     // An agent of an earlier release lacks some of the kinds of `all`.
-                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
+                    Err(ClientError::Api { code: 404, .. }) if queries.len() > 1 && query.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }
@@ -125,12 +125,14 @@ impl Get {
             if table["rows"].as_array().is_none_or(Vec::is_empty) {
                 continue;
             }
-            if wanted.len() > 1 {
-                name_kinds(&mut table, one.0);
+            if queries.len() > 1 {
+                name_kinds(&mut table, query.0);
             }
-            if std::mem::replace(&mut found, true) {
+
+            if found {
                 println!();
             }
+            found = true;
 
             if let (Some(path), Some(rows)) =
                 (&self.sort_by, table.get_mut("rows").and_then(Value::as_array_mut))
@@ -138,14 +140,14 @@ impl Get {
                 shape::sort(rows, path, "/object");
             }
 
-            output::print(&self.table(table, wide, one.0));
+            output::print(&self.table(table, wide, query.0));
         }
 
         if !found && failures.is_empty() {
-            let scoped = !self.all_namespaces && wanted.iter().all(|(kind, _)| kind.namespaced);
-            let place =
+            let scoped = !self.all_namespaces && queries.iter().all(|(kind, _)| kind.namespaced);
+            let location =
                 if scoped { format!(" in {} namespace", self.scope.namespace) } else { String::new() };
-            eprintln!("No resources found{place}.");
+            eprintln!("No resources found{location}.");
         }
 
         Ok(())
@@ -186,26 +188,26 @@ impl Get {
     async fn documents(
         &self,
         client: &Client,
-        wanted: &[Query],
+        queries: &[Query],
         shape: &Shape,
         failures: &mut Vec<ClientError>,
     ) -> Result<(), CommandError> {
-        let single = matches!(wanted, [(_, names)] if names.len() == 1);
+        let single = matches!(queries, [(_, names)] if names.len() == 1);
         let mut items = Vec::new();
-        for one in wanted {
-            for path in self.paths(one) {
+        for query in queries {
+            for path in self.paths(query) {
                 match client.get(&path).await {
-                    Ok(mut value) if one.1.is_empty() => {
+                    Ok(mut value) if query.1.is_empty() => {
                         let list = value
                             .get_mut("items")
                             .and_then(Value::as_array_mut)
                             .map(std::mem::take)
                             .unwrap_or_default();
-                        items.extend(list.into_iter().map(|item| whole(item, one.0)));
+                        items.extend(list.into_iter().map(|item| whole(item, query.0)));
                     }
                     Ok(value) => items.push(value),
                     // An agent of an earlier release lacks some of the kinds of `all`.
-                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
+                    Err(ClientError::Api { code: 404, .. }) if queries.len() > 1 && query.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }
@@ -235,7 +237,7 @@ impl Get {
             items = items.into_iter().map(|item| self.shown(item)).collect();
         }
 
-        let whole = match items.pop() {
+        let output_value = match items.pop() {
             Some(only) if single => only,
             None if single => return Ok(()),
             last => {
@@ -244,7 +246,11 @@ impl Get {
             }
         };
 
-        output::raw(&format.map_or_else(|template| template.fill(&whole), |format| document(&whole, format)));
+        let text = match format {
+            Ok(format) => document(&output_value, format),
+            Err(template) => template.fill(&output_value),
+        };
+        output::raw(&text);
         Ok(())
     }
 
@@ -256,8 +262,8 @@ impl Get {
         name: Option<&String>,
     ) -> Result<(), CommandError> {
         let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
-        let only = name.map(|name| format!("fieldSelector=metadata.name%3D{}", escape(name)));
-        let only = only.unwrap_or_default();
+        let name_selector = name.map(|name| format!("fieldSelector=metadata.name%3D{}", escape(name)));
+        let name_selector = name_selector.unwrap_or_default();
 
         let (wide, documents) = match self.output {
             None => (false, None),
@@ -270,7 +276,7 @@ impl Get {
             }
         };
 
-        let table = client.table(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
+        let table = client.table(&format!("{}{}", kind.path(namespace), self.query(&name_selector))).await?;
         if let Some(name) = name
             && table["rows"].as_array().is_none_or(Vec::is_empty)
         {
@@ -281,7 +287,8 @@ impl Get {
         let mut since = table["metadata"]["resourceVersion"].clone();
         let accept = match documents {
             Some(format) => {
-                let list = client.get(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
+                let list =
+                    client.get(&format!("{}{}", kind.path(namespace), self.query(&name_selector))).await?;
                 let items = list["items"].as_array().cloned().unwrap_or_default();
                 for item in items {
                     output::raw(&document(&self.shown(whole(item, kind)), format));
@@ -294,10 +301,11 @@ impl Get {
             }
         };
 
-        let only = if only.is_empty() { only } else { format!("{only}&") };
+        let name_selector =
+            if name_selector.is_empty() { name_selector } else { format!("{name_selector}&") };
         let path = |since: &Value| {
             let since = since.as_str().unwrap_or("0");
-            let query = self.query(&format!("{only}watch=true&resourceVersion={since}"));
+            let query = self.query(&format!("{name_selector}watch=true&resourceVersion={since}"));
             format!("{}{query}", kind.path(namespace))
         };
 
@@ -313,12 +321,12 @@ impl Get {
 
             let mut object = event["object"].clone();
             if event["type"] == "ERROR" {
-                let why = object["message"].as_str().unwrap_or("the watch was closed");
-                return Err(CommandError::Failed(why.into()));
+                let message = object["message"].as_str().unwrap_or("the watch was closed");
+                return Err(CommandError::Failed(message.into()));
             }
 
-            let places = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
-            if let Some(revision) = places.iter().rev().find_map(|place| object.pointer(place)) {
+            let pointers = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
+            if let Some(revision) = pointers.iter().rev().find_map(|pointer| object.pointer(pointer)) {
                 since = revision.clone();
             }
 
@@ -346,15 +354,15 @@ impl Get {
 
 /// Groups names by kind, preserving argument order.
 fn grouped(resolved: Vec<(&'static api::Kind, Option<String>)>) -> Vec<Query> {
-    let mut wanted: Vec<Query> = Vec::new();
+    let mut queries: Vec<Query> = Vec::new();
     for (kind, name) in resolved {
-        match wanted.iter_mut().find(|(other, _)| *other == kind) {
+        match queries.iter_mut().find(|(other, _)| *other == kind) {
             Some((_, names)) => names.extend(name),
-            None => wanted.push((kind, name.into_iter().collect())),
+            None => queries.push((kind, name.into_iter().collect())),
         }
     }
 
-    wanted
+    queries
 }
 
 /// Appends the rows of another table of the same kind.
@@ -419,13 +427,13 @@ mod tests {
     #[test]
     fn names_of_one_kind_share_a_table_and_mixed_kinds_are_prefixed() {
         let words: Vec<String> = ["pod/a", "svc/x", "pod/b"].map(String::from).into();
-        let wanted = grouped(resources::resolve_in(&Default::default(), &words).unwrap());
-        assert_eq!(wanted[0].1, ["a", "b"]);
+        let queries = grouped(resources::resolve_in(&Default::default(), &words).unwrap());
+        assert_eq!(queries[0].1, ["a", "b"]);
 
         let mut table =
             json!({"columnDefinitions": [{"name": "Name", "priority": 0}], "rows": [{"cells": ["a"]}]});
         append(&mut table, json!({"rows": [{"cells": ["b"]}]}));
-        name_kinds(&mut table, wanted[0].0);
+        name_kinds(&mut table, queries[0].0);
         assert_eq!(output::table(&table, false, false), "NAME\npod/a\npod/b\n");
 
         let deployment = resources::kind("deploy").unwrap();

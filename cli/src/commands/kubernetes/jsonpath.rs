@@ -4,7 +4,7 @@ use api::jsonpath::{closing, query};
 use serde_json::Value;
 use serde_json_path::JsonPath;
 
-/// A template, read.
+/// A parsed template.
 #[derive(Debug, Clone)]
 pub struct Template(Vec<Part>);
 
@@ -23,24 +23,24 @@ impl Path {
     pub fn parse(text: &str) -> Result<Path, String> {
         let bare = text.trim();
         let bare = bare.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(bare);
-        let wrong = |why: &dyn std::fmt::Display| {
+        let invalid = |reason: &dyn std::fmt::Display| {
             format!(
-                "invalid JSONPath {text:?} ({why}): use a path such as .metadata.name or .spec.containers[*].image"
+                "invalid JSONPath {text:?} ({reason}): use a path such as .metadata.name or .spec.containers[*].image"
             )
         };
 
-        let query = query(bare).ok_or_else(|| wrong(&"unclosed bracket or quote"))?;
-        JsonPath::parse(&query).map(Path).map_err(|error| wrong(&error))
+        let query = query(bare).ok_or_else(|| invalid(&"unclosed bracket or quote"))?;
+        JsonPath::parse(&query).map(Path).map_err(|error| invalid(&error))
     }
 
     pub fn find<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         self.0.query(value).all()
     }
 
-    /// All that is there, apart by `between`.
-    pub fn text(&self, value: &Value, between: &str) -> Option<String> {
+    /// All matches, joined by `separator`.
+    pub fn text(&self, value: &Value, separator: &str) -> Option<String> {
         let found: Vec<String> = self.find(value).into_iter().map(plain).collect();
-        (!found.is_empty()).then(|| found.join(between))
+        (!found.is_empty()).then(|| found.join(separator))
     }
 }
 
@@ -103,7 +103,7 @@ impl Template {
         Ok(Template(parts))
     }
 
-    /// What is not there leaves its place empty, as with kubectl.
+    /// As in kubectl, a path without a match produces no text.
     pub fn fill(&self, value: &Value) -> String {
         filled(&self.0, value)
     }
@@ -114,27 +114,29 @@ fn filled(parts: &[Part], value: &Value) -> String {
         Part::Text(text) => text.clone(),
         Part::Values(path) => path.text(value, " ").unwrap_or_default(),
         Part::Range(path, inner) => {
-            path.find(value).into_iter().map(|one| filled(inner, one)).collect::<String>()
+            path.find(value).into_iter().map(|item| filled(inner, item)).collect::<String>()
         }
     };
 
     parts.iter().map(fill).collect()
 }
 
-/// The text behind an opening quote, up to the closing one.
+/// Unescapes the text after an opening quote, up to the closing one.
 fn literal(quoted: &str) -> String {
     let inner = &quoted[..quoted.len().saturating_sub(1)];
     let mut text = String::new();
     let mut letters = inner.chars();
     while let Some(letter) = letters.next() {
-        match (letter, letter == '\\') {
-            (_, true) => match letters.next() {
-                Some('n') => text.push('\n'),
-                Some('t') => text.push('\t'),
-                Some('r') => text.push('\r'),
-                other => text.extend(other),
-            },
-            (other, false) => text.push(other),
+        if letter != '\\' {
+            text.push(letter);
+            continue;
+        }
+
+        match letters.next() {
+            Some('n') => text.push('\n'),
+            Some('t') => text.push('\t'),
+            Some('r') => text.push('\r'),
+            other => text.extend(other),
         }
     }
 
@@ -182,8 +184,8 @@ mod tests {
             ("{.a[}", "unclosed bracket"),
             ("{.a[?]}", "invalid JSONPath"),
         ] {
-            let said = Template::parse(template).unwrap_err();
-            assert!(said.contains(words), "{said}");
+            let message = Template::parse(template).unwrap_err();
+            assert!(message.contains(words), "{message}");
         }
     }
 }

@@ -69,7 +69,10 @@ pub async fn kinds_with_name(
     }
 
     let are_all_denied = denials.len() == kinds.len();
-    denials.into_iter().next().filter(|_| are_all_denied).map_or(Ok(found), |error| Err(error.into()))
+    match denials.into_iter().next() {
+        Some(error) if are_all_denied => Err(error.into()),
+        _ => Ok(found),
+    }
 }
 
 pub fn ambiguous(name: &str, kinds: &[&Kind]) -> CommandError {
@@ -106,11 +109,11 @@ impl Selection {
                 (None, Some(selector)) => format!("?labelSelector={}", escape(selector)),
                 (None, None) if self.all => String::new(),
                 (None, None) => {
-                    let why = format!(
+                    let message = format!(
                         "specify the {} by name, or select them with --all or -l LABEL=VALUE",
                         kind.plural
                     );
-                    return Err(CommandError::Failed(why));
+                    return Err(CommandError::Failed(message));
                 }
             };
 

@@ -114,13 +114,13 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
     let wanted = text.parse::<u64>().ok();
     let found =
         ports.find(|port| port["name"] == text || wanted.is_some_and(|wanted| port["port"] == wanted))?;
-    let asked = number(&found["port"])?;
+    let requested = number(&found["port"])?;
     let port = match &found["targetPort"] {
         Value::String(name) => by_name(name)?,
-        target => number(target).unwrap_or(asked),
+        target => number(target).unwrap_or(requested),
     };
 
-    Some(Port { asked, port })
+    Some(Port { asked: requested, port })
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, Com
         known.extend(custom.filter(|word| Kind::by_user_word(word).is_none()));
 
         CommandError::Failed(match similar_kind(discovered, word) {
-            Some(near) => format!("unknown kind \"{word}\": did you mean {near}?"),
+            Some(suggestion) => format!("unknown kind \"{word}\": did you mean {suggestion}?"),
             None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
         })
     })
@@ -36,7 +36,7 @@ pub fn similar_kind(discovered: &Discovered, word: &str) -> Option<&'static str>
 
 /// Fetches the custom kinds, unless the arguments name only built-in ones.
 pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, CommandError> {
-    let none = Discovered::default();
+    let empty = Discovered::default();
     let kinds: Vec<&str> = match words.first() {
         Some(first) if first.contains('/') => {
             words.iter().filter_map(|word| Some(word.split_once('/')?.0)).collect()
@@ -46,12 +46,12 @@ pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, C
 
     let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none())
     else {
-        return Ok(none);
+        return Ok(empty);
     };
 
     match Discovered::fetch(client).await {
         // A typo is reported even without a cluster.
-        Err(error) if error.is_unreachable() && similar_kind(&none, unknown).is_some() => Ok(none),
+        Err(error) if error.is_unreachable() && similar_kind(&empty, unknown).is_some() => Ok(empty),
         discovered => Ok(discovered?),
     }
 }

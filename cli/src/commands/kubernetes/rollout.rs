@@ -45,17 +45,17 @@ impl Scale {
                 name.ok_or_else(|| CommandError::Failed("specify the workload to scale: KIND/NAME".into()))?;
 
             if !scalable(kind) && kind.is_custom() {
-                let why = format!(
+                let message = format!(
                     "{} cannot be scaled: their definition has no scale subresource",
                     kind.resource()
                 );
-                return Err(CommandError::Failed(why));
+                return Err(CommandError::Failed(message));
             } else if !scalable(kind) {
-                let why = format!(
+                let message = format!(
                     "{} cannot be scaled: only deployments, replicasets, replicationcontrollers and statefulsets can",
                     kind.plural
                 );
-                return Err(CommandError::Failed(why));
+                return Err(CommandError::Failed(message));
             }
 
             let path = format!("{}/scale", resources::path(kind, &self.scope.namespace, &name));
@@ -142,8 +142,8 @@ impl Workload {
     async fn undo(&self, client: &Client, to: i64) -> Result<(), CommandError> {
         if self.is_paused() {
             let resume = format!("skein rollout resume {}", self.title());
-            let why = format!("{} is paused: run '{resume}' before rolling back", self.title());
-            return Err(CommandError::Failed(why));
+            let message = format!("{} is paused: run '{resume}' before rolling back", self.title());
+            return Err(CommandError::Failed(message));
         }
 
         let versions = self.versions(client).await?;
@@ -182,25 +182,25 @@ impl Workload {
     }
 
     async fn pause(&self, client: &Client, paused: bool) -> Result<(), CommandError> {
-        let done = if paused { "paused" } else { "resumed" };
+        let past_tense = if paused { "paused" } else { "resumed" };
         if self.kind.kind != "Deployment" {
-            return Err(CommandError::Failed(format!("only deployments can be {done}")));
+            return Err(CommandError::Failed(format!("only deployments can be {past_tense}")));
         }
 
         if self.is_paused() == paused {
-            let why = if paused { "is already paused" } else { "is not paused" };
-            return Err(CommandError::Failed(format!("{} {why}", self.title())));
+            let message = if paused { "is already paused" } else { "is not paused" };
+            return Err(CommandError::Failed(format!("{} {message}", self.title())));
         }
 
         self.patch(client, "merge-patch", &json!({"spec": {"paused": paused}})).await?;
-        println!("{} {done}", self.title());
+        println!("{} {past_tense}", self.title());
         Ok(())
     }
 
     async fn restart(&self, client: &Client) -> Result<(), CommandError> {
         if self.is_paused() {
-            let why = format!("{} is paused: resume it with 'skein rollout resume' first", self.title());
-            return Err(CommandError::Failed(why));
+            let message = format!("{} is paused: resume it with 'skein rollout resume' first", self.title());
+            return Err(CommandError::Failed(message));
         }
 
         let now = rfc3339(::agent::clock::wall());
@@ -216,14 +216,14 @@ impl Workload {
     async fn report_obstacles(
         &self,
         client: &Client,
-        told: &mut BTreeSet<String>,
+        reported: &mut BTreeSet<String>,
     ) -> Result<(), CommandError> {
         for pod in pods::of(client, self.object.namespace(), &self.title(), &self.object.0).await? {
-            if let Some(trouble) = pods::trouble(&pod)
-                && !told.contains(&trouble)
+            if let Some(problem) = pods::trouble(&pod)
+                && !reported.contains(&problem)
             {
-                output::warn(&format!("{}: {trouble}", pod["metadata"]["name"].as_str().unwrap_or("")));
-                told.insert(trouble);
+                output::warn(&format!("{}: {problem}", pod["metadata"]["name"].as_str().unwrap_or("")));
+                reported.insert(problem);
             }
         }
 
@@ -238,10 +238,10 @@ impl Workload {
         let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
         let mut lines = Lines::new(client.stream(&path, "application/json").await?);
         let mut last = String::new();
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         loop {
             let Ok(next) = tokio::time::timeout(STALL_TIMEOUT, lines.next()).await else {
-                self.report_obstacles(client, &mut told).await?;
+                self.report_obstacles(client, &mut reported).await?;
                 continue;
             };
             let Some(event) = next.filter(|event| event["type"] != "ERROR") else {
@@ -322,11 +322,11 @@ impl Target {
         };
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, rolls_out).await? {
             if !rolls_out(kind) {
-                let why = format!(
+                let message = format!(
                     "{} do not support rollouts; only deployments, statefulsets and daemonsets do",
                     if kind.is_custom() { kind.resource() } else { kind.plural.into() }
                 );
-                return Err(CommandError::Failed(why));
+                return Err(CommandError::Failed(message));
             }
 
             let objects = match name {
@@ -364,7 +364,7 @@ impl Rollout {
             match &self {
                 Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
                 Rollout::Status { timeout, .. } => {
-                    let late = |_| {
+                    let timed_out = |_| {
                         let kind = workload.kind.singular;
                         let name = workload.object.name();
                         CommandError::Timeout(format!(
@@ -374,7 +374,7 @@ impl Rollout {
 
                     let followed =
                         tokio::time::timeout(Duration::from_secs(*timeout), workload.follow(client, false));
-                    followed.await.map_err(late)??;
+                    followed.await.map_err(timed_out)??;
                 }
                 Rollout::History { revision, .. } => workload.history(client, *revision).await?,
                 Rollout::Undo { to_revision, .. } => workload.undo(client, *to_revision).await?,

@@ -45,11 +45,11 @@ impl Set {
             Set::Image(setting) => (setting, "image"),
             Set::Env { setting, .. } => (setting, "env"),
         };
-        let (mut typed, mut pairs) = pairs(&setting.words);
+        let (mut arguments, mut pairs) = pairs(&setting.words);
 
         // `set image web nginx:1.27`: an object name cannot contain a colon.
-        if what == "image" && typed.last().is_some_and(|word| word.contains(':')) {
-            pairs.extend(typed.pop().map(|image| (String::new(), Some(image))));
+        if what == "image" && arguments.last().is_some_and(|word| word.contains(':')) {
+            pairs.extend(arguments.pop().map(|image| (String::new(), Some(image))));
         }
 
         if pairs.is_empty() {
@@ -57,10 +57,11 @@ impl Set {
             return Err(CommandError::Failed(format!("no changes specified: use {example}")));
         }
 
-        for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &typed).await? {
+        for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &arguments).await? {
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
-            let place = PLACES.iter().find(|place| object.pointer(&format!("{place}/containers")).is_some());
-            let refused = |why: String| CommandError::Failed(format!("{title}: {why}"));
+            let pointer =
+                PLACES.iter().find(|pointer| object.pointer(&format!("{pointer}/containers")).is_some());
+            let refused = |reason: String| CommandError::Failed(format!("{title}: {reason}"));
 
             if kind.is_custom() {
                 return Err(refused(
@@ -68,8 +69,8 @@ impl Set {
                 ));
             }
 
-            let place = place.ok_or_else(|| refused("it has no containers".into()))?;
-            let spec = object.pointer(place).unwrap_or(&Value::Null);
+            let pointer = pointer.ok_or_else(|| refused("it has no containers".into()))?;
+            let spec = object.pointer(pointer).unwrap_or(&Value::Null);
             let changes = match &self {
                 Set::Image(_) => images(spec, &pairs),
                 Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
@@ -80,7 +81,7 @@ impl Set {
                 keep_order(spec, &mut changes, list);
             }
 
-            let patch = place.rsplit('/').filter(|field| !field.is_empty());
+            let patch = pointer.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
             let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
             println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
@@ -122,14 +123,16 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
         let only = wanted.is_empty() && named(spec, "containers").count() == 1;
         let mut found = false;
         for list in LISTS {
-            let fits = |name: &&str| *name == wanted || wanted == "*" || (only && list == "containers");
-            let changes = named(spec, list).filter(fits).map(|name| json!({"name": name, "image": image}));
+            let is_selected =
+                |name: &&str| *name == wanted || wanted == "*" || (only && list == "containers");
+            let changes =
+                named(spec, list).filter(is_selected).map(|name| json!({"name": name, "image": image}));
             let changes: Vec<Value> = changes.collect();
             found |= !changes.is_empty();
 
             if !changes.is_empty() {
-                let all = patch[list].as_array().cloned().unwrap_or_default();
-                patch[list] = json!([all, changes].concat());
+                let earlier = patch[list].as_array().cloned().unwrap_or_default();
+                patch[list] = json!([earlier, changes].concat());
             }
         }
 
@@ -155,7 +158,7 @@ fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, 
     let wanted = containers.filter(|container| only.is_none_or(|only| container["name"] == only));
 
     let change = |container: &Value| {
-        let one = |(name, value): &Pair| {
+        let variable_patch = |(name, value): &Pair| {
             let mut old = container["env"].as_array().into_iter().flatten();
             let old = old.find(|variable| variable["name"] == json!(name));
             match value {
@@ -167,7 +170,7 @@ fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, 
             }
         };
 
-        json!({"name": container["name"], "env": pairs.iter().map(one).collect::<Vec<_>>()})
+        json!({"name": container["name"], "env": pairs.iter().map(variable_patch).collect::<Vec<_>>()})
     };
 
     let changes: Vec<Value> = wanted.map(change).collect();

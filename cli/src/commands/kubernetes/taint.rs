@@ -43,10 +43,10 @@ impl Taint {
         let names = names.map(|word| {
             word.split_once('/').filter(|(kind, _)| is_kind(kind)).map_or(*word, |(_, name)| name)
         });
-        let typed: Vec<String> = std::iter::once("nodes").chain(names).map(String::from).collect();
+        let arguments: Vec<String> = std::iter::once("nodes").chain(names).map(String::from).collect();
         let mut refusals = Vec::new();
 
-        for (_, node) in self.selection.objects(client, "", &typed).await? {
+        for (_, node) in self.selection.objects(client, "", &arguments).await? {
             let name = node["metadata"]["name"].as_str().unwrap_or("");
             match self.write(client, name, &specs).await {
                 Ok(false) => println!("node/{name} unchanged"),
@@ -99,8 +99,8 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
         )));
     }
 
-    let is_meant = |taint: &Value| taint["key"] == key && (effect.is_empty() || taint["effect"] == effect);
-    match taints.iter().find(|taint| is_meant(taint)).map(|taint| taint["value"].as_str().unwrap_or("")) {
+    let is_match = |taint: &Value| taint["key"] == key && (effect.is_empty() || taint["effect"] == effect);
+    match taints.iter().find(|taint| is_match(taint)).map(|taint| taint["value"].as_str().unwrap_or("")) {
         None if removes => return Err(CommandError::NotFound(format!("taint {text} not found"))),
         Some(old) if !removes && old == value => return Ok(()),
         Some(old) if !removes && !overwrite => {
@@ -108,7 +108,7 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
                 "taint {key}={old}:{effect} already exists: use --overwrite to change it"
             )));
         }
-        _ => taints.retain(|taint| !is_meant(taint)),
+        _ => taints.retain(|taint| !is_match(taint)),
     }
 
     match value {
@@ -132,7 +132,7 @@ mod tests {
             follow(&mut taints, spec, false).unwrap();
         }
 
-        for wrong in [
+        for invalid in [
             "a=2:NoSchedule",
             "c-",
             "a:PreferNoSchedule-",
@@ -141,7 +141,7 @@ mod tests {
             ":NoSchedule",
             "c=d e:NoExecute",
         ] {
-            assert!(follow(&mut taints, wrong, false).is_err(), "{wrong}");
+            assert!(follow(&mut taints, invalid, false).is_err(), "{invalid}");
         }
 
         assert_eq!(taints.len(), 4);

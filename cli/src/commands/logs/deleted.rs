@@ -104,7 +104,8 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
     let containers = match &logs.container {
         Some(name) if pod.containers.contains(name) => std::slice::from_ref(name),
         Some(name) => {
-            let (pod, known) = (&pod.name, pod.containers.join(", "));
+            let known = pod.containers.join(", ");
+            let pod = &pod.name;
             return Err(CommandError::NotFound(format!(
                 "pod {pod} ran no container {name}: use one of {known}"
             )));
@@ -131,7 +132,10 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
 
     // With --previous, it is enough that one container has been restarted.
     let is_enough = logs.previous && failures.len() < containers.len();
-    failures.pop().filter(|_| !is_enough).map_or(Ok(()), |error| Err(error.into()))
+    match failures.pop() {
+        Some(error) if !is_enough => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 fn table(pods: &[DeletedPod]) -> String {

@@ -30,7 +30,7 @@ impl Chunk {
     pub fn print(&self) {
         if self.is_stderr {
             // A failure to write to standard error cannot be reported.
-            drop(std::io::Write::write_all(&mut std::io::stderr(), &self.bytes))
+            let _ = std::io::Write::write_all(&mut std::io::stderr(), &self.bytes);
         } else {
             output::write(&self.bytes)
         }
@@ -58,16 +58,16 @@ impl Source {
                 // An earlier release does not know the route, for which it then requires every permission.
                 Err(error) if matches!(error.code(), Some(403 | 404)) && !needs_frames => {}
                 Err(crate::client::ClientError::Api { code: 404, object: None, .. }) => {
-                    let why = "--until and --split-streams need all nodes to be upgraded: see 'skein cluster status'";
-                    return Err(CommandError::Failed(why.into()));
+                    let message = "--until and --split-streams need all nodes to be upgraded: see 'skein cluster status'";
+                    return Err(CommandError::Failed(message.into()));
                 }
                 Err(error) => return Err(error.into()),
             }
         }
 
-        let place = resources::path(resources::kind("pods")?, namespace, pod.name());
+        let pod_path = resources::path(resources::kind("pods")?, namespace, pod.name());
         Ok(Source::Merged {
-            body: client.stream(&client.read_path(&format!("{place}/log?{query}")), "*/*").await?,
+            body: client.stream(&client.read_path(&format!("{pod_path}/log?{query}")), "*/*").await?,
             is_complete: false,
         })
     }

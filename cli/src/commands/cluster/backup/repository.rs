@@ -38,18 +38,18 @@ impl Repository {
 
         let missing =
             || CommandError::Failed("give the repository's password with --password-file FILE".into());
-        let for_s3 = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
+        let s3_variable = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
             Some(path) => keys(&read_secret(path)?, path)?,
-            None if for_s3(TOKEN).is_some() => return Err(expiring()),
-            None => KEY_NAMES.map(|name| for_s3(name).unwrap_or_default()),
+            None if s3_variable(TOKEN).is_some() => return Err(expiring()),
+            None => KEY_NAMES.map(|name| s3_variable(name).unwrap_or_default()),
         };
 
         let credentials = BackupCredentials {
             password: password.ok_or_else(missing)?,
             access_key_id,
             secret_access_key,
-            region: self.s3_region.or_else(|| for_s3("AWS_DEFAULT_REGION")).unwrap_or_default(),
+            region: self.s3_region.or_else(|| s3_variable("AWS_DEFAULT_REGION")).unwrap_or_default(),
             ca_certificate: read(self.s3_ca)?.unwrap_or_default(),
         };
 
@@ -65,8 +65,8 @@ fn expiring() -> CommandError {
 fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
     let values = |wanted: &str| {
         let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        let own = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-        own.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string()).collect::<Vec<_>>()
+        let matching = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
+        matching.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string()).collect::<Vec<_>>()
     };
 
     match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
@@ -107,10 +107,10 @@ mod tests {
         assert_eq!(read(profile).unwrap(), ["a", "b="]);
         assert_eq!(read("export AWS_ACCESS_KEY_ID='a'\nAWS_SECRET_ACCESS_KEY=b").unwrap(), ["a", "b"]);
 
-        for wrong in
+        for invalid in
             ["AWS_ACCESS_KEY_ID=a".into(), profile.repeat(2), format!("{profile}aws_session_token=c")]
         {
-            assert_eq!(read(&wrong), None, "{wrong}");
+            assert_eq!(read(&invalid), None, "{invalid}");
         }
     }
 }

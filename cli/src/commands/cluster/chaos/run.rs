@@ -32,8 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Client, start};
 use crate::commands::CommandError;
-use crate::commands::cluster::ClusterStatus;
-use crate::commands::cluster::chaos;
+use crate::commands::cluster::{ClusterStatus, chaos};
 use crate::output;
 use endpoints::Endpoints;
 use installed::Installed;
@@ -198,11 +197,8 @@ impl Run {
         });
         let path = self.directory.join(EVIDENCE_FILE);
 
-        match path
-            .parent()
-            .map_or(Ok(()), fs::create_dir_all)
-            .and_then(|()| fs::write(&path, sections.concat()))
-        {
+        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+        match created.and_then(|()| fs::write(&path, sections.concat())) {
             Ok(()) => terminal::print(&format!("pods and events: {}", path.display())),
             Err(error) => output::warn(&format!("cannot write {}: {error}", path.display())),
         }
@@ -229,7 +225,7 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
 
     // Only a local address can be bound, unless the kernel is set to allow all.
     let local: Vec<_> = nodes.iter().filter(|node| UdpSocket::bind((node.address, 0)).is_ok()).collect();
-    let own = match local[..] {
+    let local_node = match local[..] {
         _ if !client.is_remote() => Some(status.node.clone()),
         [node] => Some(node.name.clone()),
         _ => None,
@@ -239,7 +235,7 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
         nodes,
         voters: status.voters.clone(),
         leader: status.leader.clone(),
-        own,
+        own: local_node,
         has_socket: !client.is_remote(),
     })
 }
@@ -260,9 +256,10 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
         )));
     }
 
-    let any = facts.nodes.iter().find(|node| node.state == NodeState::Running).map(|node| node.name.as_str());
+    let running_node =
+        facts.nodes.iter().find(|node| node.state == NodeState::Running).map(|node| node.name.as_str());
     for drill in &plan.drills {
-        let node = drill.node().or(any).unwrap_or_default().to_owned();
+        let node = drill.node().or(running_node).unwrap_or_default().to_owned();
         // The plan has checked the quorum, for all drills together.
         let request =
             DrillRequest { kind: drill.kind, node, seconds: drill.seconds, force: true, dry_run: true };
@@ -280,8 +277,8 @@ fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
     let report = fs::read_to_string(directory.join("report.json")).unwrap_or_default();
     let is_report = report.parse::<Value>().is_ok_and(|report| report["failover"].is_array());
     if let Some(file) = files.iter().find(|file| !is_report && !file.ends_with(EVIDENCE_FILE)) {
-        let why = format!("{} is not from an earlier run: choose another --directory", file.display());
-        return Err(CommandError::Failed(why));
+        let message = format!("{} is not from an earlier run: choose another --directory", file.display());
+        return Err(CommandError::Failed(message));
     }
 
     files

@@ -28,7 +28,7 @@ use crate::output;
 /// The time for one source, and for doctor's checks, which wait up to 30 seconds for a node.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(45);
-/// The number of nodes that are asked at once.
+/// The number of nodes that are queried at once.
 const CONCURRENT: usize = 32;
 /// The end of a log file that is read.
 const LOG_BYTES: u64 = 4 << 20;
@@ -75,8 +75,8 @@ pub async fn write(
     }
 
     if path.symlink_metadata().is_ok() {
-        let why = format!("{} exists already: remove it, or choose another name", path.display());
-        return Err(CommandError::Failed(why));
+        let reason = format!("{} exists already: remove it, or choose another name", path.display());
+        return Err(CommandError::Failed(reason));
     }
 
     // Fails before the checks if the directory is not writable.
@@ -130,8 +130,8 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
                 .extend(COMMANDS.map(|(name, line)| source(format!("node/{name}.txt"), TIMEOUT, run(line))));
         }
         None => {
-            let why = "the agent's log and the network and disk state are gathered only as root on a node";
-            sources.push(source("node/".into(), TIMEOUT, std::future::ready(Err(why.into()))));
+            let reason = "the agent's log and the network and disk state are gathered only as root on a node";
+            sources.push(source("node/".into(), TIMEOUT, std::future::ready(Err(reason.into()))));
         }
     }
 
@@ -145,14 +145,14 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
 
 fn source<'a>(
     name: String,
-    limit: Duration,
+    timeout: Duration,
     text: impl Future<Output = Content> + 'a,
 ) -> LocalBoxFuture<'a, File> {
-    async move { (name, until(deadline(limit), text).await) }.boxed_local()
+    async move { (name, until(deadline(timeout), text).await) }.boxed_local()
 }
 
-fn deadline(limit: Duration) -> Instant {
-    Instant::from_std(agent::clock::monotonic() + limit)
+fn deadline(timeout: Duration) -> Instant {
+    Instant::from_std(agent::clock::monotonic() + timeout)
 }
 
 async fn until<T>(deadline: Instant, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
@@ -179,14 +179,15 @@ async fn metrics(client: &Client) -> Vec<File> {
     };
     let status = match until(deadline(TIMEOUT), status).await {
         Ok(status) => status,
-        Err(why) => return vec![("metrics/".into(), Err(why))],
+        Err(reason) => return vec![("metrics/".into(), Err(reason))],
     };
     let end = deadline(TIMEOUT);
-    let own = &status.node;
+    let local_node = &status.node;
 
     let pages = futures_util::stream::iter(&status.members).map(|member| async move {
         let name = escape(&member.name);
-        let path = if member.name == *own { String::new() } else { format!("/api/v1/nodes/{name}/proxy") };
+        let path =
+            if member.name == *local_node { String::new() } else { format!("/api/v1/nodes/{name}/proxy") };
         let page = async {
             let bytes = client.bytes(&format!("{path}/metrics")).await.map_err(|error| error.to_string())?;
             Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -201,12 +202,12 @@ async fn metrics(client: &Client) -> Vec<File> {
 async fn run(line: &str) -> Content {
     let mut words = line.split(' ');
     let mut command = tokio::process::Command::new(words.next().unwrap_or_default());
-    let ended = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await;
-    let ended = ended.map_err(|error| format!("{line}: {error}"))?;
-    if ended.status.success() || !ended.stdout.is_empty() {
-        Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+    let finished = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await;
+    let finished = finished.map_err(|error| format!("{line}: {error}"))?;
+    if finished.status.success() || !finished.stdout.is_empty() {
+        Ok(String::from_utf8_lossy(&finished.stdout).into_owned())
     } else {
-        Err(format!("{line}: {} {}", ended.status, String::from_utf8_lossy(&ended.stderr)))
+        Err(format!("{line}: {} {}", finished.status, String::from_utf8_lossy(&finished.stderr)))
     }
 }
 

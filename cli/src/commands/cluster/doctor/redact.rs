@@ -86,7 +86,9 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
         Value::Array(items) => items.iter().map(|item| select(item, paths)).collect(),
         Value::Object(fields) => {
             let field = |(name, value): (&String, &Value)| {
-                let is_named = |step: &str| step.trim_matches(['{', '}']).split(',').any(|one| one == name);
+                let is_named = |step: &str| {
+                    step.trim_matches(['{', '}']).split(',').any(|alternative| alternative == name)
+                };
                 let below = paths.iter().filter_map(|path| path.split_first());
                 let below: Vec<_> = below.filter(|(step, _)| is_named(step)).map(|(_, rest)| rest).collect();
                 (!below.is_empty()).then(|| (name.clone(), select(value, &below)))
@@ -100,7 +102,7 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
 
 /// skein's own lines from the level `info` up, the locations of panics, and the errors that ended the agent.
 pub fn log(text: &str) -> String {
-    let mut kept = String::new();
+    let mut redacted = String::new();
     let mut may_continue_quote = false;
     for line in text.lines() {
         let is_fatal =
@@ -116,10 +118,13 @@ pub fn log(text: &str) -> String {
             may_continue_quote = clean.as_deref() != Some(line);
         }
 
-        kept.extend(clean.map(|line| line + "\n"));
+        if let Some(clean) = clean {
+            redacted += &clean;
+            redacted.push('\n');
+        }
     }
 
-    kept
+    redacted
 }
 
 fn log_line(line: &str) -> Option<String> {
@@ -136,20 +141,20 @@ fn log_line(line: &str) -> Option<String> {
     }
 
     let words: Vec<&str> = words.collect();
-    let text = words.iter().take_while(|word| !word.contains('=')).count();
+    let message_words = words.iter().take_while(|word| !word.contains('=')).count();
     let is_plain = |word: &&&str| PLAIN_FIELDS.iter().any(|field| word.starts_with(field));
-    let kept = text + words[text..].iter().take_while(is_plain).count();
-    let rest = if kept < words.len() { REDACTED } else { "" };
+    let plain_words = message_words + words[message_words..].iter().take_while(is_plain).count();
+    let rest = if plain_words < words.len() { REDACTED } else { "" };
 
-    Some(format!("{time} {level:>5} {module} {} {rest}", words[..kept].join(" ")).trim_end().into())
+    Some(format!("{time} {level:>5} {module} {} {rest}", words[..plain_words].join(" ")).trim_end().into())
 }
 
 /// Removes what looks like a credential: tokens, and the password and query of a URL. This is a second line of defense.
 pub fn credentials(text: &str) -> String {
     let is_separator = |c: char| c.is_whitespace() || c == '"' || c == '\\';
     let mut clean = String::with_capacity(text.len());
-    for piece in text.split_inclusive(is_separator) {
-        let word = piece.trim_end_matches(is_separator);
+    for chunk in text.split_inclusive(is_separator) {
+        let word = chunk.trim_end_matches(is_separator);
         // Join tokens and JSON Web Tokens.
         let token = ["skein1.", "eyJ"].iter().filter_map(|start| word.find(start)).min();
         match (token.filter(|at| word.len() - at > 64), word.split_once("://")) {
@@ -164,7 +169,7 @@ pub fn credentials(text: &str) -> String {
             (None, None) => clean.push_str(word),
         }
 
-        clean.push_str(&piece[word.len()..]);
+        clean.push_str(&chunk[word.len()..]);
     }
 
     clean

@@ -14,10 +14,10 @@ use crate::commands::CommandError;
 /// The file itself, or the binary in a package or tarball.
 pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     let unreadable = |cause| CommandError::File { path: file.into(), cause };
-    let mut start = Vec::new();
-    std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut start)).map_err(unreadable)?;
+    let mut magic = Vec::new();
+    std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut magic)).map_err(unreadable)?;
 
-    let found = match start.as_slice() {
+    let found = match magic.as_slice() {
         b"!<ar" => unpack(file, "dpkg-deb", "--fsys-tarfile")?,
         [0x1f, 0x8b, ..] => unpack(file, "gzip", "-dc")?,
         b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(unreadable)?),
@@ -43,13 +43,13 @@ pub fn fits(binary: &[u8], architecture: &str) -> bool {
 
 /// Unpacks the file with a program that outputs a tar archive.
 fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, CommandError> {
-    let lacking = |_| {
+    let missing_program = |_| {
         CommandError::Failed(format!(
             "unpacking this file requires {program}: install it, or pass the binary itself"
         ))
     };
 
-    let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(lacking)?;
+    let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(missing_program)?;
     let mut archive = tar::Archive::new(unpacked.stdout.as_slice());
     let found = archive.entries()?.map_while(Result::ok).find(|entry| {
         let is_program = entry.size() > 0 && entry.header().mode().is_ok_and(|mode| mode & 0o100 != 0);
@@ -79,7 +79,7 @@ fn runs(binary: &[u8]) -> io::Result<bool> {
 
     let copy = copy.into_temp_path();
     Ok(match Command::new(&copy).arg("version").output() {
-        Ok(said) => said.status.success() && said.stdout.starts_with(b"skein "),
+        Ok(output) => output.status.success() && output.stdout.starts_with(b"skein "),
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     })
 }
@@ -140,9 +140,9 @@ mod tests {
             dpkg-deb --build p deb; tar -czf tarball p; tar -czf without p/etc
             head -c -4 tarball >cut-tarball; head -c -40 deb >cut-deb; : >empty";
 
-        let made =
+        let output =
             std::process::Command::new("sh").args(["-c", script]).current_dir(&directory).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
+        assert!(output.status.success(), "{output:?}");
 
         let found = |name| super::binary(&directory.path().join(name)).map_err(|error| error.to_string());
         for name in ["bare", "deb", "tarball"] {

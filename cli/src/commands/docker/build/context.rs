@@ -89,13 +89,13 @@ impl Context {
         std::fs::create_dir(&directory)?;
 
         let mut context = Context { directory, dockerfile: None, temporary: Some(temporary) };
-        if let Some((url, reference, inner)) = git {
+        if let Some((url, reference, subdirectory)) = git {
             clone(&url, reference, &context.directory)?;
             if !keeps_git {
                 std::fs::remove_dir_all(context.directory.join(".git"))?;
             }
 
-            context.directory = context.inner(Path::new(inner))?;
+            context.directory = context.inner(Path::new(subdirectory))?;
             return Ok(context);
         }
 
@@ -121,10 +121,10 @@ impl Context {
             true => {}
             false if path.exists() => context.dockerfile = Some(path),
             false => {
-                let why = format!(
+                let message = format!(
                     "build context {text} is not a directory or a tar archive: for a Dockerfile, use 'skein build -f {text} .'"
                 );
-                return Err(CommandError::Failed(why));
+                return Err(CommandError::Failed(message));
             }
         }
 

@@ -37,9 +37,9 @@ pub fn parse(text: &str) -> Result<Destination, String> {
         _ => text.split(',').map(|field| field.split_once('=').unwrap_or((field, "true"))).collect(),
     };
 
-    let word = fields.remove("type").unwrap_or("");
+    let output_type = fields.remove("type").unwrap_or("");
     let path = fields.remove("dest").map(PathBuf::from);
-    let kind = match (word, path) {
+    let kind = match (output_type, path) {
         ("local", Some(path)) => Kind::Directory(path),
         ("local", None) => return Err("type=local needs dest=DIRECTORY".into()),
         ("tar", path) => Kind::Tar(path.unwrap_or("-".into())),
@@ -60,7 +60,7 @@ pub fn parse(text: &str) -> Result<Destination, String> {
         {
             Err("refusing to write an archive to a terminal: add dest=FILE, or use a pipe".into())
         }
-        _ => Ok(Destination { kind, name, push: push || word == "registry" }),
+        _ => Ok(Destination { kind, name, push: push || output_type == "registry" }),
     }
 }
 

@@ -84,7 +84,7 @@ impl Progress {
 
     /// Ends the current step.
     pub fn end(&mut self, has_failed: bool) {
-        let word = if has_failed {
+        let label = if has_failed {
             "ERROR "
         } else if self.is_cached {
             "CACHED "
@@ -92,8 +92,8 @@ impl Progress {
             ""
         };
 
-        self.plain(&format!("{}{:.1}s\n", if word.is_empty() { "DONE " } else { word }, self.seconds()));
-        self.draw(word, if has_failed { "31" } else { "34" }, 0);
+        self.plain(&format!("{}{:.1}s\n", if label.is_empty() { "DONE " } else { label }, self.seconds()));
+        self.draw(label, if has_failed { "31" } else { "34" }, 0);
 
         if has_failed && self.style != Style::Plain {
             for text in self.output.iter() {
@@ -108,24 +108,24 @@ impl Progress {
         }
     }
 
-    fn draw(&mut self, word: &str, colour: &str, lines: usize) {
+    fn draw(&mut self, label: &str, color: &str, lines: usize) {
         if self.style != Style::Tty || self.number == 0 {
             return;
         }
 
-        let room = columns().unwrap_or(80) - 13;
-        let title = printable(&format!("{word}{}", self.title));
+        let width = columns().unwrap_or(80) - 13;
+        let title = printable(&format!("{label}{}", self.title));
 
         // Move the cursor back to the start, and disable wrapping so that wide characters cannot add lines.
         let mut text = format!(
-            "{}\x1b[J\x1b[?7l\x1b[{colour}m => {title:room$.room$} {:>6.1}s\x1b[0m",
+            "{}\x1b[J\x1b[?7l\x1b[{color}m => {title:width$.room$} {:>6.1}s\x1b[0m",
             "\x1b[A".repeat(self.drawn),
             self.seconds()
         );
 
         let last = self.output.range(self.output.len().saturating_sub(lines)..);
         self.drawn = 1 + last.len();
-        text.extend(last.map(|line| format!("\n\x1b[2m => => # {:.room$}\x1b[0m", printable(line))));
+        text.extend(last.map(|line| format!("\n\x1b[2m => => # {:.width$}\x1b[0m", printable(line))));
         crate::output::styled_error_line(&format!("{text}\x1b[?7h"));
     }
 }

@@ -66,9 +66,9 @@ async fn found(
     client: &Client,
     namespace: &str,
     name: &str,
-    asked: Option<&str>,
+    container: Option<&str>,
 ) -> Result<(String, String), CommandError> {
     let pod = pods::found(client, namespace, name).await?;
     let pod_name = pod["metadata"]["name"].as_str().unwrap_or("").to_string();
-    Ok((pod_name, pods::containers(&pod, asked, false).concat()))
+    Ok((pod_name, pods::containers(&pod, container, false).concat()))
 }

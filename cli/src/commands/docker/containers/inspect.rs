@@ -53,18 +53,18 @@ pub async fn show(
     find: impl AsyncFn(&str) -> Result<Value, CommandError>,
 ) -> Result<(), CommandError> {
     let template = format.filter(|format| *format != "json").map(Template::parse).transpose()?;
-    let mut found = Vec::new();
+    let mut objects = Vec::new();
     let mut failures = Vec::new();
     for name in names {
         match (find(name).await, &template) {
-            (Ok(one), Some(template)) => output::raw(&(template.fill(&one)? + "\n")),
-            (Ok(one), None) => found.push(one),
+            (Ok(object), Some(template)) => output::raw(&(template.fill(&object)? + "\n")),
+            (Ok(object), None) => objects.push(object),
             (Err(error), _) => failures.push(error),
         }
     }
 
     if template.is_none() {
-        output::raw(&output::json(&json!(found)));
+        output::raw(&output::json(&json!(objects)));
     }
 
     outcome(failures)

@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use api::Object;
 use api::containers::sandbox;
 use clap::Args;
+use docker_compat::filters::{Filters, has_label, is_named};
 use docker_compat::inspect::{command, image_key};
 use docker_compat::labels::of as labels;
 use docker_compat::state::{age, state};
@@ -20,7 +21,6 @@ use crate::commands::docker::run::select_node;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, pods};
 use crate::output;
-use docker_compat::filters::{Filters, has_label, is_named};
 
 const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
 
@@ -102,12 +102,14 @@ impl Ps {
         )
         .map_err(CommandError::Failed)?;
 
-        let mut known = BTreeMap::new();
-        for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
-            for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
-                if let Entry::Vacant(entry) = known.entry(key.to_string()) {
-                    let image = image_of(client, entry.key()).await;
-                    entry.insert(image);
+        let mut image_configs = BTreeMap::new();
+        if !self.quiet {
+            for pod in pods.iter().map(|pod| Object((*pod).clone())) {
+                for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
+                    if let Entry::Vacant(entry) = image_configs.entry(key.to_string()) {
+                        let image = image_of(client, entry.key()).await;
+                        entry.insert(image);
+                    }
                 }
             }
         }
@@ -116,13 +118,13 @@ impl Ps {
         let is_table = !self.quiet && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
         let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
-            let rows = rows(pod, &known, nodes.for_pod(pod), now, self.no_trunc).into_iter();
+            let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
             rows.filter(|row| filters.hold(|field, wanted| matches(pod, row, field, wanted)))
         });
 
         let mut rows: Vec<Value> = rows.collect();
-        let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
-        if !self.all && !self.latest && self.last.is_none() && !states_asked {
+        let filters_by_status = self.filter.iter().any(|filter| filter.starts_with("status="));
+        if !self.all && !self.latest && self.last.is_none() && !filters_by_status {
             rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
         }
 
@@ -175,14 +177,14 @@ fn matches(pod: &Value, row: &Value, field: &str, wanted: &str) -> bool {
     }
 }
 
-/// A row for each container of a pod. `known` holds the images' metadata, and `addresses` are those
+/// A row for each container of a pod. `image_configs` holds the images' metadata, and `addresses` are those
 /// of its published ports.
 fn rows(
     pod: &Value,
-    known: &BTreeMap<String, Value>,
+    image_configs: &BTreeMap<String, Value>,
     addresses: &[String],
     now: Timestamp,
-    whole: bool,
+    no_trunc: bool,
 ) -> Vec<Value> {
     let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
     let id = pods::id(pod);
@@ -191,22 +193,22 @@ fn rows(
     let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let mounts: Vec<&str> = volumes
-        .filter_map(|one| {
-            one["persistentVolumeClaim"]["claimName"].as_str().or(one["hostPath"]["path"].as_str())
+        .filter_map(|volume| {
+            volume["persistentVolumeClaim"]["claimName"].as_str().or(volume["hostPath"]["path"].as_str())
         })
         .collect();
 
     let networks: Vec<String> =
-        sandbox::attached(&object).into_iter().map(|one| one.endpoint.network).collect();
+        sandbox::attached(&object).into_iter().map(|attachment| attachment.endpoint.network).collect();
     let row = |spec: &Value| {
         let name = spec["name"].as_str().unwrap_or("");
         let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
         let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
-        let (state, words) = state(&object, &status, now);
+        let (state, status_text) = state(&object, &status, now);
 
-        let image = known.get(image_key(&object, spec)).unwrap_or(&Value::Null);
+        let image = image_configs.get(image_key(&object, spec)).unwrap_or(&Value::Null);
         let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
-        let command = if whole || command.chars().count() <= 20 {
+        let command = if no_trunc || command.chars().count() <= 20 {
             command
         } else {
             command.chars().take(19).chain(['…']).collect()
@@ -216,10 +218,10 @@ fn rows(
         let labels: Vec<String> =
             labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
         json!({
-            "ID": if whole { id.as_str() } else { &id[..SHORT.min(id.len())] },
+            "ID": if no_trunc { id.as_str() } else { &id[..SHORT.min(id.len())] },
             "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
             "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
-            "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
+            "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": status_text,
             "Ports": if matches!(state, "running" | "paused") { ports::summary(spec, addresses).join(", ") } else { String::new() },
             "Mounts": mounts.join(","), "Networks": networks.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
             "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },

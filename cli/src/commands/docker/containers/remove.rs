@@ -16,7 +16,7 @@ use crate::commands::pods::is_container;
 use crate::commands::{CommandError, if_allowed};
 use crate::output;
 
-/// The number of containers that the question names.
+/// The number of containers that the prompt lists.
 const NAMED: usize = 20;
 
 #[derive(Debug, Args)]
@@ -54,7 +54,9 @@ impl Rm {
         let pods = list.as_ref().and_then(|list| list["items"].as_array()).map_or(&[][..], Vec::as_slice);
         let foreign = foreign(pods, &self.named.containers, select_node(client, None).await?.as_deref());
         let mut lines: Vec<String> = foreign.iter().take(NAMED).map(|line| format!("\n  {line}")).collect();
-        lines.extend((foreign.len() > NAMED).then(|| format!("\n  and {} more", foreign.len() - NAMED)));
+        if foreign.len() > NAMED {
+            lines.push(format!("\n  and {} more", foreign.len() - NAMED));
+        }
 
         let question =
             format!("This will remove containers of other nodes or of workloads:{}", lines.concat());
@@ -98,9 +100,9 @@ impl Rm {
     }
 }
 
-/// Describes the named containers that belong to a workload or are not on `here`. One container that the user named
+/// Describes the named containers that belong to a workload or are not on `local_node`. One container that the user named
 /// explicitly needs no confirmation.
-fn foreign(pods: &[Value], words: &[String], here: Option<&str>) -> Vec<String> {
+fn foreign(pods: &[Value], words: &[String], local_node: Option<&str>) -> Vec<String> {
     let found = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
     let listed = found.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
     let described = listed.filter_map(|(_, pod)| {
@@ -108,7 +110,7 @@ fn foreign(pods: &[Value], words: &[String], here: Option<&str>) -> Vec<String> 
         let owner = &pod["metadata"]["ownerReferences"][0];
         match (owner["kind"].as_str().zip(owner["name"].as_str()), pod["spec"]["nodeName"].as_str()) {
             (Some((kind, owner)), _) => Some(format!("{name} of {kind} {owner}")),
-            (None, Some(node)) if here != Some(node) => Some(format!("{name} on {node}")),
+            (None, Some(node)) if local_node != Some(node) => Some(format!("{name} on {node}")),
             _ => None,
         }
     });
@@ -128,11 +130,11 @@ mod tests {
         let mut pods = [pod("a", "host1"), pod("b", "host2"), pod("c", "host1")];
         pods[2]["metadata"]["ownerReferences"] = json!([{"kind": "Job", "name": "fill"}]);
 
-        let asked = |words: &[&str]| {
+        let listed = |words: &[&str]| {
             foreign(&pods, &words.iter().map(ToString::to_string).collect::<Vec<_>>(), Some("host1"))
         };
-        assert_eq!(asked(&["a", "b", "c", "none"]), ["b on host2", "c of Job fill"]);
-        assert_eq!(asked(&["0b"]), ["b on host2"]);
-        assert!(asked(&["b"]).is_empty() && asked(&["a", "0a"]).is_empty());
+        assert_eq!(listed(&["a", "b", "c", "none"]), ["b on host2", "c of Job fill"]);
+        assert_eq!(listed(&["0b"]), ["b on host2"]);
+        assert!(listed(&["b"]).is_empty() && listed(&["a", "0a"]).is_empty());
     }
 }

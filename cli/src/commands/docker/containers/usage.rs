@@ -76,12 +76,12 @@ impl Top {
 impl Stats {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let is_terminal = std::io::stdout().is_terminal();
-        let mut before = BTreeMap::new();
-        self.sample(client, &mut before).await?;
+        let mut previous = BTreeMap::new();
+        self.sample(client, &mut previous).await?;
 
         while !output::has_ended() {
             tokio::time::sleep(SECOND).await;
-            let text = self.sample(client, &mut before).await?;
+            let text = self.sample(client, &mut previous).await?;
 
             if !self.no_stream && is_terminal {
                 // Move the cursor home and clear the screen.
@@ -97,11 +97,11 @@ impl Stats {
         Ok(())
     }
 
-    /// The current table; `before` holds each container's CPU time at the previous sample.
+    /// The current table; `previous` holds each container's CPU time at the previous sample.
     async fn sample(
         &self,
         client: &Client,
-        before: &mut BTreeMap<String, (u64, std::time::Instant)>,
+        previous: &mut BTreeMap<String, (u64, std::time::Instant)>,
     ) -> Result<String, CommandError> {
         let mut found = Vec::new();
         for word in &self.containers {
@@ -120,7 +120,7 @@ impl Stats {
                 let container = status["name"].as_str().unwrap_or("");
                 // A container whose node does not respond is left out of this sample.
                 let Ok(usage) = usage(client, pod, container).await else { continue };
-                rows.push(row(pod, container, &usage, before));
+                rows.push(row(pod, container, &usage, previous));
             }
         }
 
@@ -133,18 +133,18 @@ fn row(
     pod: &Value,
     container: &str,
     usage: &Usage,
-    before: &mut BTreeMap<String, (u64, std::time::Instant)>,
+    previous: &mut BTreeMap<String, (u64, std::time::Instant)>,
 ) -> Vec<String> {
     let id = pods::id(pod);
     let now = ::agent::clock::monotonic();
     let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
 
-    let last = before.insert(format!("{id}/{container}"), (cpu_ns, now));
-    let share = last.map_or(0.0, |(ns, at)| {
+    let last = previous.insert(format!("{id}/{container}"), (cpu_ns, now));
+    let cpu_percent = last.map_or(0.0, |(ns, at)| {
         cpu_ns.saturating_sub(ns) as f64 / now.duration_since(at).as_nanos().max(1) as f64 * 100.0
     });
     let size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
-    let (limit, part) = match usage.memory_limit_bytes {
+    let (limit, memory_percent) = match usage.memory_limit_bytes {
         Some(limit) => (size(limit), format!("{:.2}%", memory as f64 / limit.max(1) as f64 * 100.0)),
         None => ("none".into(), "-".into()),
     };
@@ -152,9 +152,9 @@ fn row(
     vec![
         id.chars().take(SHORT).collect(),
         super::names::shown(pod).into(),
-        format!("{share:.2}%"),
+        format!("{cpu_percent:.2}%"),
         format!("{} / {limit}", size(memory)),
-        part,
+        memory_percent,
         usage.processes.len().to_string(),
         pod["spec"]["nodeName"].as_str().unwrap_or("").into(),
     ]

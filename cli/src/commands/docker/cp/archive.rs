@@ -37,7 +37,7 @@ fn target<'a>(
     (from, from_directory): (&'a str, bool),
     (to, to_directory): (&'a str, Option<bool>),
 ) -> Result<(&'a str, &'a str), CommandError> {
-    let failed = |why: String| Err(CommandError::Failed(why));
+    let failed = |reason: String| Err(CommandError::Failed(reason));
     match to_directory {
         Some(true) => Ok((to, name_of(from))),
         Some(false) if from_directory => failed(format!("cannot copy the directory {from} to the file {to}")),
@@ -60,11 +60,11 @@ fn open(path: &str, flags: OFlag) -> Result<OwnedFd, CommandError> {
 /// Passes on the output of a session, and succeeds if the node reports success.
 async fn receive(
     mut session: impl AsyncRead + Unpin,
-    mut pass: impl AsyncFnMut(Vec<u8>) -> bool,
+    mut forward: impl AsyncFnMut(Vec<u8>) -> bool,
 ) -> Result<(), CommandError> {
     loop {
         let continues = match next(&mut session).await? {
-            ExecFrame::Stdout(bytes) => pass(bytes).await,
+            ExecFrame::Stdout(bytes) => forward(bytes).await,
             frame => !matches!(frame, ExecFrame::Exit(_)),
         };
         if !continues {
@@ -75,7 +75,7 @@ async fn receive(
 
 async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, CommandError> {
     match read_frame(session).await {
-        Some(ExecFrame::Failed(why)) => Err(CommandError::Failed(why)),
+        Some(ExecFrame::Failed(reason)) => Err(CommandError::Failed(reason)),
         Some(frame) => Ok(frame),
         None => Err(CommandError::Failed(
             "the copy is incomplete: the connection to the container's node was lost".into(),
@@ -130,7 +130,7 @@ impl Remote<'_> {
         let real = fs::canonicalize(&cp.to).ok().filter(|_| Path::new(&cp.to).is_symlink());
         let to = real.map_or(cp.to.clone(), |real| real.to_string_lossy().into());
         let existing = match fs::metadata(&to) {
-            Ok(found) if found.is_dir() || found.is_file() => Some(found.is_dir()),
+            Ok(metadata) if metadata.is_dir() || metadata.is_file() => Some(metadata.is_dir()),
             Ok(_) => {
                 return Err(CommandError::Failed(format!(
                     "{to} is not a file or directory: use - for standard output"
@@ -167,9 +167,9 @@ impl Remote<'_> {
 
         if cp.from == STANDARD_STREAM {
             if existing != Some(true) || io::stdin().is_terminal() {
-                let why =
+                let reason =
                     "- needs a tar archive on standard input, and an existing directory as the destination";
-                return Err(CommandError::Failed(why.into()));
+                return Err(CommandError::Failed(reason.into()));
             }
             return self.send(&path, cp, standard_input()?, async { Ok(()) }).await;
         }

@@ -33,8 +33,8 @@ impl Remote<'_> {
             // `DIRECTORY/.` means the directory's contents.
             true if from.to_string_lossy().ends_with("/.") => (self.path, None),
             true => {
-                let whole = from.canonicalize()?;
-                (self.path, whole.file_name().map(|name| name.to_string_lossy().into_owned()))
+                let absolute = from.canonicalize()?;
+                (self.path, absolute.file_name().map(|name| name.to_string_lossy().into_owned()))
             }
             false => (split(self.path).0, Some(split(self.path).1.to_owned())),
         };
@@ -56,9 +56,9 @@ impl Remote<'_> {
             archive.into_inner()?.flush()
         });
 
-        let (code, said) = self.run(&["tar", "xmf", "-", "-C", directory], Some(ours), None).await?;
+        let (code, stderr) = self.run(&["tar", "xmf", "-", "-C", directory], Some(ours), None).await?;
         if code != 0 {
-            return Err(self.failed(code, &said));
+            return Err(self.failed(code, &stderr));
         }
 
         ended(packing).await
@@ -70,23 +70,23 @@ impl Remote<'_> {
         let (ours, theirs) = Pipe::pair()?;
         let base = name.to_owned();
         let unpacking = beside(move || unpack(theirs, &base, &target));
-        let (code, said) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
+        let (code, stderr) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
         let unpacked = ended(unpacking).await;
 
         if code != 0 {
-            return Err(self.failed(code, &said));
+            return Err(self.failed(code, &stderr));
         }
 
         unpacked
     }
 
-    fn failed(&self, code: i32, said: &str) -> CommandError {
+    fn failed(&self, code: i32, stderr: &str) -> CommandError {
         CommandError::Failed(match code {
             126 | 127 => format!(
                 "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",
                 self.pod
             ),
-            _ => format!("{}: {}", self.pod, said.trim()),
+            _ => format!("{}: {}", self.pod, stderr.trim()),
         })
     }
 
@@ -124,14 +124,16 @@ impl Remote<'_> {
         }
 
         let mut output = output.map(tokio_end).transpose()?;
-        let mut said = Vec::new();
+        let mut stderr = Vec::new();
         while let Some(frame) = read_frame(&mut reader).await {
             match (frame, &mut output) {
                 // The extractor reports why it stopped reading.
-                (ExecFrame::Stdout(bytes), Some(output)) => drop(output.write_all(&bytes).await),
-                (ExecFrame::Stderr(bytes), _) => said.extend_from_slice(&bytes),
-                (ExecFrame::Exit(code), _) => return Ok((code, String::from_utf8_lossy(&said).into())),
-                (ExecFrame::Failed(why), _) => return Err(CommandError::Failed(why)),
+                (ExecFrame::Stdout(bytes), Some(output)) => {
+                    let _ = output.write_all(&bytes).await;
+                }
+                (ExecFrame::Stderr(bytes), _) => stderr.extend_from_slice(&bytes),
+                (ExecFrame::Exit(code), _) => return Ok((code, String::from_utf8_lossy(&stderr).into())),
+                (ExecFrame::Failed(reason), _) => return Err(CommandError::Failed(reason)),
                 _ => {}
             }
         }
@@ -145,17 +147,17 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
     for entry in tar::Archive::new(archive).entries()? {
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
-        let below: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+        let relative: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
 
-        let below = below.strip_prefix(base).unwrap_or(&below);
-        if below.components().any(|part| !matches!(part, Component::Normal(_))) {
+        let relative = relative.strip_prefix(base).unwrap_or(&relative);
+        if relative.components().any(|part| !matches!(part, Component::Normal(_))) {
             return Err(std::io::Error::other(format!(
                 "{}: path escapes the directory being copied",
                 path.display()
             )));
         }
 
-        let to = if below.as_os_str().is_empty() { target.to_owned() } else { target.join(below) };
+        let to = if relative.as_os_str().is_empty() { target.to_owned() } else { target.join(relative) };
         let kind = entry.header().entry_type();
         if kind.is_dir() {
             std::fs::create_dir_all(&to)?;

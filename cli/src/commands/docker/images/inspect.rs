@@ -4,6 +4,7 @@ use api::duration::age;
 use api::skein_v1::{Endpoint, ImageDetails};
 use api::tables::bytes;
 use clap::Args;
+use docker_compat::image::inspect as to_docker_format;
 use serde_json::{Value, json};
 
 use super::list::{formatted, id};
@@ -12,7 +13,6 @@ use crate::client::{Client, escape};
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
 use crate::output;
-use docker_compat::image::inspect as described;
 
 const HISTORY: &str = r"table {{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
 /// The length to which a step's command is truncated without `--no-trunc`.
@@ -53,7 +53,7 @@ async fn fetch(client: &Client, image: &str) -> Result<ImageDetails, CommandErro
 
 /// Fetches an image, in Docker's format.
 pub async fn described_by(client: &Client, name: &str) -> Result<Value, CommandError> {
-    Ok(described(&fetch(client, name).await?))
+    Ok(to_docker_format(&fetch(client, name).await?))
 }
 
 impl Inspect {
@@ -61,15 +61,15 @@ impl Inspect {
         let template =
             self.format.as_deref().filter(|format| *format != "json").map(Template::parse).transpose()?;
 
-        let mut found = Vec::new();
+        let mut images = Vec::new();
         for image in &self.images {
-            found.push(described(&fetch(client, image).await?));
+            images.push(to_docker_format(&fetch(client, image).await?));
         }
 
         match template {
-            None => output::raw(&output::json(&json!(found))),
+            None => output::raw(&output::json(&json!(images))),
             Some(template) => {
-                for image in &found {
+                for image in &images {
                     output::raw(&(template.fill(image)? + "\n"));
                 }
             }
@@ -161,9 +161,9 @@ mod tests {
             "config": {"architecture": "amd64", "os": "linux", "config": {"Cmd": ["x"]}, "rootfs": {"diff_ids": ["sha256:bb"]}},
         });
 
-        let shown = described(&decode(response).unwrap());
-        assert_eq!((&shown["Id"], &shown["RepoTags"]), (&json!("sha256:aa"), &json!(["a:1"])));
-        assert_eq!(shown["RepoDigests"], json!(["a@sha256:aa", "r.io/b@sha256:aa"]));
-        assert_eq!(shown["RootFS"]["Layers"], json!(["sha256:bb"]));
+        let inspected = to_docker_format(&decode(response).unwrap());
+        assert_eq!((&inspected["Id"], &inspected["RepoTags"]), (&json!("sha256:aa"), &json!(["a:1"])));
+        assert_eq!(inspected["RepoDigests"], json!(["a@sha256:aa", "r.io/b@sha256:aa"]));
+        assert_eq!(inspected["RootFS"]["Layers"], json!(["sha256:bb"]));
     }
 }

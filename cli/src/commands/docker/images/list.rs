@@ -66,8 +66,8 @@ impl Images {
 
         if self.quiet {
             let mut ids: Vec<&str> = rows.iter().filter_map(|row| row["ID"].as_str()).collect();
-            let mut known = std::collections::BTreeSet::new();
-            ids.retain(|id| known.insert(*id));
+            let mut seen = std::collections::BTreeSet::new();
+            ids.retain(|id| seen.insert(*id));
 
             for id in ids.iter() {
                 println!("{id}");
@@ -76,40 +76,40 @@ impl Images {
             return Ok(());
         }
 
-        let usual = if self.digests { WITH_DIGESTS } else { TABLE };
-        output::print(&formatted(self.format.as_deref().unwrap_or(usual), usual, &rows)?);
+        let default_table = if self.digests { WITH_DIGESTS } else { TABLE };
+        output::print(&formatted(self.format.as_deref().unwrap_or(default_table), default_table, &rows)?);
         Ok(())
     }
 
     fn row(&self, image: &Value, now: jiff::Timestamp) -> Value {
         let (repository, tag) = familiar(text(image, "/spec/reference"));
-        let made = text(image, "/metadata/creationTimestamp");
+        let created = text(image, "/metadata/creationTimestamp");
         json!({
-            "Repository": repository, "Tag": tag, "Digest": transfer::digest(image), "CreatedAt": made,
-            "ID": id(text(image, "/spec/digest"), self.no_trunc), "CreatedSince": format!("{} ago", age(Some(made), now)),
+            "Repository": repository, "Tag": tag, "Digest": transfer::digest(image), "CreatedAt": created,
+            "ID": id(text(image, "/spec/digest"), self.no_trunc), "CreatedSince": format!("{} ago", age(Some(created), now)),
             "Size": bytes(image["spec"]["size"].as_i64().unwrap_or(0)),
         })
     }
 }
 
 /// An image's ID for display.
-pub fn id(digest: &str, is_whole: bool) -> String {
-    if is_whole { digest.into() } else { digest.trim_start_matches("sha256:").chars().take(12).collect() }
+pub fn id(digest: &str, no_trunc: bool) -> String {
+    if no_trunc { digest.into() } else { digest.trim_start_matches("sha256:").chars().take(12).collect() }
 }
 
-/// Formats rows according to `--format`. `usual` is the default table format.
-pub fn formatted(format: &str, usual: &str, rows: &[Value]) -> Result<String, CommandError> {
-    titled(format, usual, rows, &[("CREATED SINCE", "CREATED")])
+/// Formats rows according to `--format`. `default_table` is the default table format.
+pub fn formatted(format: &str, default_table: &str, rows: &[Value]) -> Result<String, CommandError> {
+    titled(format, default_table, rows, &[("CREATED SINCE", "CREATED")])
 }
 
-/// Like `formatted`, but overrides some of the column titles derived from the fields.
+/// Like `format_rows`, but overrides some of the column titles derived from the fields.
 pub fn titled(
     format: &str,
-    usual: &str,
+    default_table: &str,
     rows: &[Value],
     titles: &[(&str, &str)],
 ) -> Result<String, CommandError> {
-    let format = if format == "table" { usual } else { format };
+    let format = if format == "table" { default_table } else { format };
     if format == "json" {
         return Ok(rows.iter().map(|row| format!("{row}\n")).collect());
     }
@@ -125,7 +125,10 @@ pub fn titled(
         return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
     }
 
-    lines.insert(0, titles.iter().fold(template.titles(), |line, (given, own)| line.replace(given, own)));
+    lines.insert(
+        0,
+        titles.iter().fold(template.titles(), |line, (derived, title)| line.replace(derived, title)),
+    );
     Ok(aligned(&lines))
 }
 
@@ -143,13 +146,13 @@ enum Filter {
 
 impl Filter {
     fn parse(filter: &str, images: &[&Value]) -> Result<Filter, CommandError> {
-        let refused = || {
+        let invalid = || {
             CommandError::Failed(format!(
                 "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
             ))
         };
 
-        let (name, value) = filter.split_once('=').ok_or_else(refused)?;
+        let (name, value) = filter.split_once('=').ok_or_else(invalid)?;
         match (name, value) {
             ("reference", pattern) => Ok(Filter::Reference(pattern.into())),
             ("dangling", "true" | "1") => Ok(Filter::Dangling(true)),
@@ -161,12 +164,12 @@ impl Filter {
                 let time = text(found, "/metadata/creationTimestamp").into();
                 Ok(Filter::Made { before: name == "before", time })
             }
-            _ => Err(refused()),
+            _ => Err(invalid()),
         }
     }
 
     fn takes(&self, image: &Value) -> bool {
-        let made = text(image, "/metadata/creationTimestamp");
+        let created = text(image, "/metadata/creationTimestamp");
         match self {
             Filter::Reference(pattern) => {
                 let (repository, tag) = familiar(text(image, "/spec/reference"));
@@ -175,8 +178,8 @@ impl Filter {
                 full || is_like(pattern, &repository) || is_like(pattern, &format!("{repository}:{tag}"))
             }
             Filter::Dangling(wanted) => is_dangling(image) == *wanted,
-            Filter::Made { before: true, time } => made < time.as_str(),
-            Filter::Made { before: false, time } => made > time.as_str(),
+            Filter::Made { before: true, time } => created < time.as_str(),
+            Filter::Made { before: false, time } => created > time.as_str(),
         }
     }
 }
@@ -191,8 +194,8 @@ fn is_called(image: &Value, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn image(reference: &str, made: &str) -> Value {
-        json!({"metadata": {"creationTimestamp": made}, "spec": {"reference": reference, "digest": "sha256:0123456789abcdef", "size": 3_000_000}})
+    fn image(reference: &str, created: &str) -> Value {
+        json!({"metadata": {"creationTimestamp": created}, "spec": {"reference": reference, "digest": "sha256:0123456789abcdef", "size": 3_000_000}})
     }
 
     #[test]
@@ -201,7 +204,7 @@ mod tests {
         let new = image("r.io/team/app@sha256:aa", "2026-02-01T00:00:00Z");
         let all = [&old, &new];
 
-        for (filter, taken) in [
+        for (filter, expected) in [
             ("reference=nginx", [true, false]),
             ("reference=ngin?:*", [true, false]),
             ("reference=*", [true, false]),
@@ -213,11 +216,11 @@ mod tests {
             ("before=nginx:1", [false, false]),
         ] {
             let parsed = Filter::parse(filter, &all).unwrap();
-            assert_eq!(all.map(|image| parsed.takes(image)), taken, "{filter}");
+            assert_eq!(all.map(|image| parsed.takes(image)), expected, "{filter}");
         }
 
-        for wrong in ["nginx", "label=a", "dangling=x", "before=none"] {
-            assert!(Filter::parse(wrong, &all).is_err(), "{wrong}");
+        for invalid in ["nginx", "label=a", "dangling=x", "before=none"] {
+            assert!(Filter::parse(invalid, &all).is_err(), "{invalid}");
         }
     }
 

@@ -36,9 +36,9 @@ pub struct Load {
 impl Load {
     /// Prints the same output as Docker.
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let before = if self.quiet { "" } else { "Loaded image: " };
+        let prefix = if self.quiet { "" } else { "Loaded image: " };
         for image in self.load(client).await? {
-            println!("{before}{}", familiar_name(text(&image, "/spec/reference")));
+            println!("{prefix}{}", familiar_name(text(&image, "/spec/reference")));
         }
         Ok(())
     }
@@ -58,38 +58,38 @@ impl Load {
 
     async fn load(self, client: &Client) -> Result<Vec<Value>, CommandError> {
         // Validate the name before uploading a large archive.
-        if let Some(Err(why)) = self.name.as_deref().map(Reference::parse) {
-            return Err(CommandError::Failed(format!("--name is not a valid image name: {why}")));
+        if let Some(Err(reason)) = self.name.as_deref().map(Reference::parse) {
+            return Err(CommandError::Failed(format!("--name is not a valid image name: {reason}")));
         }
 
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
         let mut archive = open(path.as_deref()).await?;
-        let shown = path.unwrap_or_else(|| "standard input".into());
-        let failed = |cause| CommandError::File { path: shown.clone(), cause };
+        let source = path.unwrap_or_else(|| "standard input".into());
+        let failed = |cause| CommandError::File { path: source.clone(), cause };
         let mut buffer = vec![0u8; 256 << 10];
 
         let mut count = archive.read(&mut buffer).await.map_err(failed)?;
         if count == 0 {
-            return Err(CommandError::Failed(format!("{}: the archive is empty", shown.display())));
+            return Err(CommandError::Failed(format!("{}: the archive is empty", source.display())));
         }
 
         // The archive can be read only once, so first wait until the agent has started.
         client.get("/version").await?;
 
-        let size = std::fs::metadata(&shown).ok().filter(std::fs::Metadata::is_file).map(|file| file.len());
+        let size = std::fs::metadata(&source).ok().filter(std::fs::Metadata::is_file).map(|file| file.len());
         let width = transfer::terminal().filter(|_| !self.quiet && size.is_some()).map(|(width, _)| width);
 
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
         start(async move {
             let mut sent = 0;
-            let mut said = 0;
+            let mut shown_percent = 0;
             let size = size.unwrap_or(0);
             while count > 0 && sender.send_data(Bytes::copy_from_slice(&buffer[..count])).await.is_ok() {
                 sent += count as u64;
-                let now = sent * 100 / size.max(1);
-                if let Some(width) = width.filter(|_| now > said) {
+                let percent = sent * 100 / size.max(1);
+                if let Some(width) = width.filter(|_| percent > shown_percent) {
                     output::raw(&format!("\r\x1b[2KLoading {}", transfer::bar(sent, size, width)));
-                    said = now;
+                    shown_percent = percent;
                 }
 
                 count = match archive.read(&mut buffer).await {
@@ -128,8 +128,8 @@ fn held(image: &Value) -> String {
 async fn open(path: Option<&Path>) -> Result<Box<dyn AsyncRead + Send + Unpin>, CommandError> {
     let Some(path) = path else {
         if std::io::stdin().is_terminal() {
-            let how = "no archive specified: use 'skein load FILE', or a pipe such as 'docker save IMAGE | skein load'";
-            return Err(CommandError::Failed(how.into()));
+            let message = "no archive specified: use 'skein load FILE', or a pipe such as 'docker save IMAGE | skein load'";
+            return Err(CommandError::Failed(message.into()));
         }
         return Ok(Box::new(tokio::io::stdin()));
     };

@@ -19,8 +19,7 @@ use serde_json::{Map, Value, json};
 
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
-use crate::output;
-use crate::terminal;
+use crate::{output, terminal};
 
 /// Docker's key for Docker Hub.
 const HUB: &str = "https://index.docker.io/v1/";
@@ -50,10 +49,10 @@ impl Login {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
-        let known = config.login(&registry)?;
+        let stored = config.login(&registry)?;
 
-        let is_asked = self.username.is_none() && self.password.is_none();
-        if let Some(login) = known.as_ref().filter(|_| is_asked) {
+        let is_interactive = self.username.is_none() && self.password.is_none();
+        if let Some(login) = stored.as_ref().filter(|_| is_interactive) {
             println!("Authenticating with existing credentials...");
             if check(client, &registry, login).await.is_ok() {
                 println!("Login Succeeded");
@@ -61,7 +60,7 @@ impl Login {
             }
         }
 
-        let login = self.ask(known)?;
+        let login = self.ask(stored)?;
         check(client, &registry, &login).await?;
         config.keep(&registry, &login)?;
         println!("Login Succeeded");
@@ -69,17 +68,17 @@ impl Login {
         Ok(())
     }
 
-    fn ask(self, known: Option<Credentials>) -> Result<Credentials, CommandError> {
+    fn ask(self, stored: Option<Credentials>) -> Result<Credentials, CommandError> {
         let has_terminal = io::stdin().is_terminal();
         if !has_terminal && (self.username.is_none() || (self.password.is_none() && !self.password_stdin)) {
-            let how = "standard input is not a terminal: use --username and --password-stdin";
-            return Err(CommandError::Failed(how.into()));
+            let message = "standard input is not a terminal: use --username and --password-stdin";
+            return Err(CommandError::Failed(message.into()));
         }
 
-        let user = match (self.username, known) {
+        let user = match (self.username, stored) {
             (Some(user), _) => user,
-            (None, known) => {
-                let before = known.map(|login| login.user).unwrap_or_default();
+            (None, stored) => {
+                let before = stored.map(|login| login.user).unwrap_or_default();
                 let shown = if before.is_empty() { String::new() } else { format!(" ({before})") };
                 output::print(&format!("Username{shown}: "));
                 let mut line = String::new();
@@ -154,13 +153,8 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
     let mut auths = Map::new();
     for registry in registries {
         // The first file with credentials for a registry takes precedence.
-        auths.extend(
-            configs
-                .iter()
-                .map(|config| config.fitting(registry))
-                .find(|found| !found.is_empty())
-                .unwrap_or_default(),
-        );
+        let found = configs.iter().map(|config| config.fitting(registry)).find(|found| !found.is_empty());
+        auths.extend(found.unwrap_or_default());
     }
 
     Ok(if auths.is_empty() { Vec::new() } else { json!({"auths": auths}).to_string().into_bytes() })
@@ -170,8 +164,8 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
 fn registry(server: Option<&str>) -> Result<String, CommandError> {
     let Some(server) = server else { return Ok("docker.io".into()) };
     let name = host(server);
-    let refused = |why: String| CommandError::Failed(format!("invalid registry {server:?}: {why}"));
-    let image = Reference::parse(&format!("{name}/any")).map_err(|why| refused(why.to_string()))?;
+    let refused = |reason: String| CommandError::Failed(format!("invalid registry {server:?}: {reason}"));
+    let image = Reference::parse(&format!("{name}/any")).map_err(|reason| refused(reason.to_string()))?;
     if image.registry() == name {
         Ok(name.into())
     } else {
@@ -180,9 +174,9 @@ fn registry(server: Option<&str>) -> Result<String, CommandError> {
 }
 
 /// The registry that an entry of the file is for.
-fn host(place: &str) -> &str {
-    let place = place.trim_start_matches("https://").trim_start_matches("http://");
-    match place.split('/').next().unwrap_or(place) {
+fn host(server: &str) -> &str {
+    let server = server.trim_start_matches("https://").trim_start_matches("http://");
+    match server.split('/').next().unwrap_or(server) {
         "index.docker.io" | "registry-1.docker.io" => "docker.io",
         host => host,
     }
@@ -198,23 +192,24 @@ fn home() -> Option<PathBuf> {
 }
 
 fn docker_file() -> Result<PathBuf, CommandError> {
-    let named = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
-    let folder = named.or_else(|| Some(home()?.join(".docker")));
-    let folder = folder.ok_or_else(|| {
+    let named =
+        std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+    let directory = named.or_else(|| Some(home()?.join(".docker")));
+    let directory = directory.ok_or_else(|| {
         CommandError::Failed("HOME is not set: set DOCKER_CONFIG to the directory for credentials".into())
     })?;
 
-    Ok(folder.join("config.json"))
+    Ok(directory.join("config.json"))
 }
 
 /// The files that Podman, Buildah and skopeo read before Docker's.
 fn podman_files() -> Vec<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let runtime = set("XDG_RUNTIME_DIR").map(|folder| folder.join("containers/auth.json"));
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let runtime = variable("XDG_RUNTIME_DIR").map(|directory| directory.join("containers/auth.json"));
     let runtime =
         runtime.unwrap_or_else(|| format!("/run/containers/{}/auth.json", nix::unistd::getuid()).into());
-    let own = home().map(|home| home.join(".config/containers/auth.json"));
-    set("REGISTRY_AUTH_FILE").into_iter().chain([runtime]).chain(own).collect()
+    let persistent = home().map(|home| home.join(".config/containers/auth.json"));
+    variable("REGISTRY_AUTH_FILE").into_iter().chain([runtime]).chain(persistent).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -261,8 +256,8 @@ impl Config {
             auths.insert(registry.into(), entry);
         }
 
-        for (place, entry) in self.entries(registry) {
-            auths.entry(place).or_insert(entry);
+        for (server, entry) in self.entries(registry) {
+            auths.entry(server).or_insert(entry);
         }
 
         auths
@@ -277,23 +272,23 @@ impl Config {
                 .any(|field| entry[*field].as_str().is_some_and(|text| !text.is_empty()))
         };
 
-        let fitting = auths.filter(|(place, entry)| host(place) == registry && filled(entry));
-        fitting.map(|(place, entry)| (place.clone(), entry.clone())).collect()
+        let matching = auths.filter(|(server, entry)| host(server) == registry && filled(entry));
+        matching.map(|(server, entry)| (server.clone(), entry.clone())).collect()
     }
 
     /// The credential helper for a registry.
     fn helper(&self, registry: &str) -> Option<&str> {
-        let own = self
+        let specific = self
             .document
             .get("credHelpers")
             .and_then(|all| all.get(key(registry)).or_else(|| all.get(registry)));
-        own.or_else(|| self.document.get("credsStore"))?.as_str().filter(|name| !name.is_empty())
+        specific.or_else(|| self.document.get("credsStore"))?.as_str().filter(|name| !name.is_empty())
     }
 
     fn helped(&self, registry: &str) -> Option<Credentials> {
-        let answer = ask_helper(self.helper(registry)?, "get", key(registry).as_bytes());
-        let answer: Value = match answer {
-            Ok(answer) => serde_json::from_slice(&answer).ok()?,
+        let response = ask_helper(self.helper(registry)?, "get", key(registry).as_bytes());
+        let response: Value = match response {
+            Ok(response) => serde_json::from_slice(&response).ok()?,
             // A helper without credentials reports that and fails.
             Err(error) if error.kind() == ErrorKind::Other => return None,
             Err(error) => {
@@ -302,7 +297,7 @@ impl Config {
             }
         };
 
-        let text = |field: &str| answer[field].as_str().filter(|text| !text.is_empty()).map(String::from);
+        let text = |field: &str| response[field].as_str().filter(|text| !text.is_empty()).map(String::from);
         Some(Credentials { user: text("Username")?, password: text("Secret")? })
     }
 
@@ -312,10 +307,10 @@ impl Config {
         }
 
         let auth = self.document.get("auths").and_then(|all| all.get(key(registry))?["auth"].as_str());
-        let both = auth.and_then(|auth| String::from_utf8(STANDARD.decode(auth).ok()?).ok());
-        Ok(both
+        let pair = auth.and_then(|auth| String::from_utf8(STANDARD.decode(auth).ok()?).ok());
+        Ok(pair
             .as_deref()
-            .and_then(|both| both.split_once(':'))
+            .and_then(|pair| pair.split_once(':'))
             .map(|(user, password)| Credentials { user: user.into(), password: password.into() }))
     }
 
@@ -335,17 +330,16 @@ impl Config {
         };
 
         let auths = self.document.entry("auths").or_insert_with(|| json!({}));
-        let not_good =
-            || CommandError::Failed(format!("{}: auths is not a JSON object", self.path.display()));
-        auths.as_object_mut().ok_or_else(not_good)?.insert(key(registry).into(), entry);
+        let invalid = || CommandError::Failed(format!("{}: auths is not a JSON object", self.path.display()));
+        auths.as_object_mut().ok_or_else(invalid)?.insert(key(registry).into(), entry);
 
         self.write()
     }
 
     /// Removes a registry's credentials. Returns whether there were any.
     fn forget(&mut self, registry: &str) -> Result<bool, CommandError> {
-        let helped = self.helped(registry).is_some();
-        if let Some(helper) = self.helper(registry).filter(|_| helped) {
+        let is_in_helper = self.helped(registry).is_some();
+        if let Some(helper) = self.helper(registry).filter(|_| is_in_helper) {
             ask_helper(helper, "erase", key(registry).as_bytes())?;
         }
 
@@ -353,9 +347,9 @@ impl Config {
         let removed = auths.is_some_and(|auths| {
             let before = auths.len();
             // Remove only registry-wide entries: `host/team` may belong to another user.
-            auths.retain(|place, _| {
-                place != key(registry)
-                    && place.trim_start_matches("https://").trim_end_matches('/') != registry
+            auths.retain(|server, _| {
+                server != key(registry)
+                    && server.trim_start_matches("https://").trim_end_matches('/') != registry
             });
 
             auths.len() < before
@@ -365,7 +359,7 @@ impl Config {
             self.write()?;
         }
 
-        Ok(helped || removed)
+        Ok(is_in_helper || removed)
     }
 
     /// Replaces the file atomically and preserves its owner.
@@ -373,15 +367,15 @@ impl Config {
         let failed = |cause| CommandError::File { path: self.path.clone(), cause };
         // Preserve a symlink by writing to its target.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
 
-        let aside = path.with_extension(format!("json.{}", std::process::id()));
-        let written = self.write_to(&aside, fs::metadata(&path).ok());
+        let temporary = path.with_extension(format!("json.{}", std::process::id()));
+        let written = self.write_to(&temporary, fs::metadata(&path).ok());
 
-        let written = written.and_then(|()| fs::rename(&aside, &path));
+        let written = written.and_then(|()| fs::rename(&temporary, &path));
         if written.is_err() {
-            let _ = fs::remove_file(&aside);
+            let _ = fs::remove_file(&temporary);
         }
 
         written.map_err(failed)
@@ -416,14 +410,14 @@ fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
     if output.status.success() {
         Ok(output.stdout)
     } else {
-        let said = String::from_utf8_lossy(&output.stdout)
+        let message = String::from_utf8_lossy(&output.stdout)
             .trim()
             .chars()
             .filter(|c| !c.is_control())
             .take(200)
             .collect::<String>();
 
-        Err(io::Error::other(format!("{program} {verb}: {said}")))
+        Err(io::Error::other(format!("{program} {verb}: {message}")))
     }
 }
 
@@ -439,8 +433,8 @@ mod tests {
 
     #[test]
     fn a_login_is_stored_in_dockers_format_and_other_content_is_preserved() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/config.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/config.json");
         let open = || Config::read(path.clone()).unwrap();
         open().keep("docker.io", &login("hub")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -466,18 +460,18 @@ mod tests {
 
     #[test]
     fn registry_names_are_normalized_as_in_image_references() {
-        for (typed, meant) in [
+        for (typed, expected) in [
             (None, "docker.io"),
             (Some("https://index.docker.io/v1/"), "docker.io"),
             (Some("https://r.io/v2/"), "r.io"),
             (Some("localhost:5000"), "localhost:5000"),
         ] {
-            assert_eq!(registry(typed).unwrap(), meant);
+            assert_eq!(registry(typed).unwrap(), expected);
         }
 
-        for wrong in ["plain", "", "a b.io", "r.io:x"] {
-            let said = registry(Some(wrong)).unwrap_err().to_string();
-            assert!(said.contains("invalid registry"), "{said}");
+        for invalid in ["plain", "", "a b.io", "r.io:x"] {
+            let message = registry(Some(invalid)).unwrap_err().to_string();
+            assert!(message.contains("invalid registry"), "{message}");
         }
     }
 }

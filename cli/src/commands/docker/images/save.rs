@@ -27,8 +27,8 @@ impl Save {
         let path = Endpoint::SaveImages.with_query(&format!("names={}", escape(&self.images.join(","))));
         let Some(file) = self.output.filter(|file| file != Path::new("-")) else {
             if io::stdout().is_terminal() {
-                let how = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";
-                return Err(CommandError::Failed(how.into()));
+                let message = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";
+                return Err(CommandError::Failed(message.into()));
             }
 
             let out = io::stdout();
@@ -38,12 +38,12 @@ impl Save {
                 Err(CommandError::Io(cause)) => {
                     Err(CommandError::File { path: "standard output".into(), cause })
                 }
-                done => done,
+                result => result,
             };
         };
 
         let failed = |cause| CommandError::File { path: file.clone(), cause };
-        let named = |error| match error {
+        let with_path = |error| match error {
             CommandError::Io(cause) => failed(cause),
             other => other,
         };
@@ -51,36 +51,36 @@ impl Save {
         // Devices and pipes are written directly.
         if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
             let mut out = OpenOptions::new().write(true).open(&file).map_err(failed)?;
-            return write(client, &path, |bytes| out.write_all(bytes)).await.map_err(named);
+            return write(client, &path, |bytes| out.write_all(bytes)).await.map_err(with_path);
         }
 
         // An existing file is replaced only when the archive is complete.
-        let mut aside = file.clone().into_os_string();
-        aside.push(format!(".{}.part", std::process::id()));
+        let mut temporary = file.clone().into_os_string();
+        temporary.push(format!(".{}.part", std::process::id()));
 
-        let aside = PathBuf::from(aside);
-        let mut out = OpenOptions::new().write(true).create_new(true).open(&aside).map_err(failed)?;
+        let temporary = PathBuf::from(temporary);
+        let mut out = OpenOptions::new().write(true).create_new(true).open(&temporary).map_err(failed)?;
         let written = write(client, &path, |bytes| out.write_all(bytes)).await;
-        let ended = written.and_then(|()| fs::rename(&aside, &file).map_err(failed));
-        if ended.is_err() {
-            let _ = fs::remove_file(&aside);
+        let renamed = written.and_then(|()| fs::rename(&temporary, &file).map_err(failed));
+        if renamed.is_err() {
+            let _ = fs::remove_file(&temporary);
         }
 
-        ended.map_err(named)
+        renamed.map_err(with_path)
     }
 }
 
 async fn write(
     client: &Client,
     path: &str,
-    mut take: impl FnMut(&[u8]) -> io::Result<()>,
+    mut write_chunk: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), CommandError> {
     let mut body = client.stream(path, "application/x-tar").await.map_err(missing)?;
     while let Some(frame) = body.frame().await {
-        let why = |error| format!("the archive is truncated ({error}): check the agent's log");
-        let frame = frame.map_err(|error| ClientError::Broken(why(error)))?;
+        let truncated = |error| format!("the archive is truncated ({error}): check the agent's log");
+        let frame = frame.map_err(|error| ClientError::Broken(truncated(error)))?;
         if let Some(bytes) = frame.data_ref() {
-            take(bytes)?;
+            write_chunk(bytes)?;
         }
     }
 

@@ -176,11 +176,11 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     let list = client.get(&resources::kind("images")?.path(None)).await?;
     let references =
         list["items"].as_array().into_iter().flatten().map(|image| text(image, "/spec/reference"));
-    let is_there = |reference: &&str| {
+    let is_in_repository = |reference: &&str| {
         let Ok(found) = Reference::parse(reference) else { return false };
         found.digest().is_none() && (found.registry(), found.path()) == (wanted.registry(), wanted.path())
     };
-    let mut found: Vec<String> = references.filter(is_there).map(String::from).collect();
+    let mut found: Vec<String> = references.filter(is_in_repository).map(String::from).collect();
     found.sort();
 
     if found.is_empty() {
@@ -209,11 +209,11 @@ async fn follow(
     logins: Vec<u8>,
     layers: &mut Layers,
 ) -> Result<Value, CommandError> {
-    let make = || {
+    let make_request = || {
         let request = build(Method::POST, path).header(CONTENT_TYPE, "application/json");
         request.body(client::full(logins.clone()))
     };
-    let mut lines = Lines::new(client.send_patiently(make).await.map_err(missing)?.into_body());
+    let mut lines = Lines::new(client.send_patiently(make_request).await.map_err(missing)?.into_body());
 
     while let Some(line) = lines.next().await {
         let event = TransferEvent::deserialize(&line).unwrap_or_default();
@@ -241,24 +241,42 @@ async fn follow(
 }
 
 /// Formats the transferred size, with a bar if the line is wide enough.
-pub fn bar(moved: u64, size: u64, width: usize) -> String {
+pub fn bar(transferred: u64, size: u64, width: usize) -> String {
     let shown = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
-    let at = usize::try_from(moved * BAR as u64 / size.max(1)).unwrap_or(0).min(BAR);
-    let bar = format!("[{}>{}] ", "=".repeat(at), " ".repeat(BAR - at));
-    format!("{}{}/{}", if width > BAR + 50 { &bar } else { "" }, shown(moved), shown(size))
+    let filled = usize::try_from(transferred * BAR as u64 / size.max(1)).unwrap_or(0).min(BAR);
+    let bar = format!("[{}>{}] ", "=".repeat(filled), " ".repeat(BAR - filled));
+    format!("{}{}/{}", if width > BAR + 50 { &bar } else { "" }, shown(transferred), shown(size))
 }
 
 /// The columns and lines of standard output, if it is a terminal whose lines can be redrawn.
 pub fn terminal() -> Option<(usize, usize)> {
-    let is_able = std::io::stdout().is_terminal() && std::env::var("TERM").is_ok_and(|term| term != "dumb");
-    let (width, height) = runtime::terminal_size(std::io::stdout()).ok().filter(|_| is_able)?;
+    let can_redraw =
+        std::io::stdout().is_terminal() && std::env::var("TERM").is_ok_and(|term| term != "dumb");
+    let (width, height) = runtime::terminal_size(std::io::stdout()).ok().filter(|_| can_redraw)?;
     Some((usize::from(width), usize::from(height)))
 }
 
-/// The labels of a layer that is waiting, transferring, done, or already exists.
-type LayerLabels = [&'static str; 4];
-const PULL: LayerLabels = ["Pulling fs layer", "Downloading", "Pull complete", "Already exists"];
-const PUSH: LayerLabels = ["Preparing", "Pushing", "Pushed", "Layer already exists"];
+/// The label of each stage of a layer.
+#[derive(Clone, Copy)]
+struct LayerLabels {
+    waiting: &'static str,
+    transferring: &'static str,
+    done: &'static str,
+    exists: &'static str,
+}
+
+const PULL: LayerLabels = LayerLabels {
+    waiting: "Pulling fs layer",
+    transferring: "Downloading",
+    done: "Pull complete",
+    exists: "Already exists",
+};
+const PUSH: LayerLabels = LayerLabels {
+    waiting: "Preparing",
+    transferring: "Pushing",
+    done: "Pushed",
+    exists: "Layer already exists",
+};
 const BAR: usize = 50;
 
 /// The display state of the layers.
@@ -281,55 +299,55 @@ impl Layers {
         let all = Vec::<LayerProgress>::deserialize(layers).unwrap_or_default();
         // Lines that have scrolled off the screen cannot be redrawn.
         self.terminal = self.terminal.filter(|(_, height)| all.len() < *height);
-        let now = all.iter().map(|layer| (short(&layer.digest), self.line(layer)));
-        self.print(now.collect());
+        let current = all.iter().map(|layer| (short(&layer.digest), self.line(layer)));
+        self.print(current.collect());
     }
 
     /// Marks as done the layers that finished after the last progress line.
     fn end<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
-        let [_, _, done, there] = self.labels;
+        let LayerLabels { done, exists, .. } = self.labels;
         let settled =
-            |id: &String| self.shown.get(id).is_some_and(|line| [done, there].contains(&line.as_str()));
+            |id: &String| self.shown.get(id).is_some_and(|line| [done, exists].contains(&line.as_str()));
         let rest = digests.map(short).filter(|id| !settled(id)).map(|id| (id, done.to_string()));
         self.print(rest.collect());
     }
 
     fn line(&self, layer: &LayerProgress) -> String {
-        let [waits, moves, done, there] = self.labels;
+        let LayerLabels { waiting, transferring, done, exists } = self.labels;
         match (layer.stage, self.terminal) {
             (LayerStage::Transferring, Some((width, _))) if layer.size > 0 => {
-                format!("{moves} {}", bar(layer.transferred, layer.size, width))
+                format!("{transferring} {}", bar(layer.transferred, layer.size, width))
             }
-            (LayerStage::Transferring, _) => moves.into(),
+            (LayerStage::Transferring, _) => transferring.into(),
             (LayerStage::Done, _) => done.into(),
             (LayerStage::Exists, _) => match &layer.from {
                 Some(from) => format!("Mounted from {from}"),
-                None => there.into(),
+                None => exists.into(),
             },
-            (LayerStage::Waiting, _) => waits.into(),
+            (LayerStage::Waiting, _) => waiting.into(),
         }
     }
 
-    fn print(&mut self, now: Vec<(String, String)>) {
+    fn print(&mut self, current: Vec<(String, String)>) {
         if self.quiet {
             return;
         }
 
         let before = self.order.len();
-        let mut news = Vec::new();
-        for (id, line) in now {
+        let mut changes = Vec::new();
+        for (id, line) in current {
             if !self.shown.contains_key(&id) {
                 self.order.push(id.clone());
             }
 
             if self.shown.get(&id) != Some(&line) {
-                news.push(format!("{id}: {line}\n"));
+                changes.push(format!("{id}: {line}\n"));
                 self.shown.insert(id, line);
             }
         }
 
         match self.terminal {
-            Some(_) if !news.is_empty() => {
+            Some(_) if !changes.is_empty() => {
                 let up = if before > 0 { format!("\x1b[{before}A") } else { String::new() };
                 let lines = self
                     .order
@@ -338,7 +356,7 @@ impl Layers {
                 output::raw(&(up + &lines.collect::<String>()));
             }
             Some(_) => {}
-            None => output::print(&news.concat()),
+            None => output::print(&changes.concat()),
         }
     }
 }

@@ -44,17 +44,17 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
     let depth = depth.checked_sub(1).ok_or("blocks are nested too deeply")?;
     let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
 
-    let mut all = Vec::new();
+    let mut parsed = Vec::new();
     while let Some((before, from)) = rest.split_once("{{") {
         let (before, from) = from.strip_prefix("- ").map_or((before, from), |from| (before.trim_end(), from));
         let (inner, after) = from.split_once("}}").ok_or("unclosed '{{'")?;
         let (inner, after) =
             inner.strip_suffix(" -").map_or((inner, after), |inner| (inner, after.trim_start()));
         *rest = after;
-        all.push(plain(before));
+        parsed.push(plain(before));
 
         match inner.trim().split_once(' ').unwrap_or((inner.trim(), "")) {
-            (word @ ("end" | "else"), "") => return Ok((all, Some(word))),
+            (word @ ("end" | "else"), "") => return Ok((parsed, Some(word))),
             (word @ ("range" | "if" | "with"), head) => {
                 let (names, head) = head.split_once(":=").unwrap_or(("", head));
                 let names = names.split_terminator(',').map(|name| name.trim().into()).collect();
@@ -66,14 +66,14 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
                     return Err(format!("'{word}' without a matching {{{{end}}}}"));
                 }
 
-                all.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
+                parsed.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
             }
-            _ => all.push(Part::Shown(term(inner)?)),
+            _ => parsed.push(Part::Shown(term(inner)?)),
         }
     }
 
-    all.push(plain(rest));
-    Ok((all, None))
+    parsed.push(plain(rest));
+    Ok((parsed, None))
 }
 
 fn term(text: &str) -> Result<Term, String> {
@@ -86,7 +86,7 @@ fn term(text: &str) -> Result<Term, String> {
 
 /// Splits text into tokens. A closing parenthesis and the field accesses after it form one token.
 fn words(text: &str) -> Vec<&str> {
-    let mut all = Vec::new();
+    let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let mut others = rest.char_indices().skip(1);
@@ -104,15 +104,15 @@ fn words(text: &str) -> Vec<&str> {
         };
 
         let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
-        all.push(word);
+        tokens.push(word);
         rest = after.trim_start();
     }
 
-    all
+    tokens
 }
 
 fn pipeline(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
-    let mut before = None;
+    let mut piped = None;
     loop {
         let function = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let mut terms = Vec::new();
@@ -120,14 +120,14 @@ fn pipeline(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
             terms.push(operand(words, depth.checked_sub(1)?)?);
         }
 
-        terms.extend(before);
-        before = Some(match function {
+        terms.extend(piped);
+        piped = Some(match function {
             Some(name) => Term::Call(name.into(), terms),
             None => terms.pop().filter(|_| terms.is_empty())?,
         });
 
         if words.next_if_eq(&"|").is_none() {
-            return before;
+            return piped;
         }
     }
 }
@@ -143,5 +143,5 @@ fn operand(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
     };
 
     let names = path.split('.').filter(|name| !name.is_empty());
-    Some(names.fold(base, |of, name| Term::Field(Box::new(of), name.into())))
+    Some(names.fold(base, |parent, name| Term::Field(Box::new(parent), name.into())))
 }

@@ -67,15 +67,13 @@ impl Move {
         let record = match running.filter(is_same) {
             Some(running) => running,
             None => {
-                let namespace = self.namespace;
-                let claims = vec![claim];
-                let node = self.node;
-                client
-                    .post(
-                        &Endpoint::StartVolumeMove.path(),
-                        &MoveRequest { namespace, claims, node, ..Default::default() },
-                    )
-                    .await?
+                let request = MoveRequest {
+                    namespace: self.namespace,
+                    claims: vec![claim],
+                    node: self.node,
+                    ..Default::default()
+                };
+                client.post(&Endpoint::StartVolumeMove.path(), &request).await?
             }
         };
 
@@ -86,7 +84,7 @@ impl Move {
 
 /// The move that a claim is part of.
 async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option<VolumeMove>, CommandError> {
-    let all: Vec<VolumeMove> =
+    let moves: Vec<VolumeMove> =
         client.fetch(&Endpoint::ListVolumeMoves.path()).await.map_err(|error| match error.code() {
             Some(404) => {
                 CommandError::Failed("the agent is too old to move volumes: upgrade the cluster".into())
@@ -94,7 +92,7 @@ async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option
             _ => error.into(),
         })?;
 
-    Ok(all.into_iter().find(|record| {
+    Ok(moves.into_iter().find(|record| {
         let has_claim = record.volumes.iter().any(|moved| moved.claim == claim);
         has_claim && record.namespace == namespace && !record.phase.has_ended()
     }))
@@ -103,7 +101,7 @@ async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option
 /// The claims' names, followed by a verb in the right number.
 fn subject(record: &VolumeMove, singular: &str, plural: &str) -> String {
     match record.volumes.iter().map(|moved| moved.claim.as_str()).collect::<Vec<_>>().as_slice() {
-        [one] => format!("Volume {one} {singular}"),
+        [claim] => format!("Volume {claim} {singular}"),
         several => format!("Volumes {} {plural}", several.join(", ")),
     }
 }
@@ -133,9 +131,9 @@ fn describe(status: &MoveStatus) -> String {
         (MovePhase::Copying, _) if status.record.origin.is_some() => "Restoring".into(),
         (MovePhase::Copying, Some(progress)) if progress.passes == 0 => {
             let bytes = size(progress.bytes);
-            let all = size(progress.total_bytes.max(progress.bytes));
+            let total = size(progress.total_bytes.max(progress.bytes));
             let files = progress.total_files.max(progress.files);
-            format!("Copying: {bytes} of {all}, {} of {files} files", progress.files)
+            format!("Copying: {bytes} of {total}, {} of {files} files", progress.files)
         }
         (MovePhase::Copying, Some(progress)) => format!("Copying what has changed: {}", size(progress.bytes)),
         _ => "Finishing and verifying the copy".into(),
@@ -148,7 +146,7 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
     let is_terminal = std::io::stderr().is_terminal();
     let mut shown = String::new();
     let mut shown_at = 0;
-    let mut answered_at = clock::millis();
+    let mut last_response_ms = clock::millis();
 
     // On a terminal, each line replaces the previous one.
     let erase = |shown: &str| if is_terminal && !shown.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
@@ -166,9 +164,9 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
                     shown_at = now;
                 }
 
-                answered_at = now;
+                last_response_ms = now;
             }
-            Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
+            Err(error) if is_transient(&error) && clock::millis() - last_response_ms < PATIENCE_MS => {}
             Err(error) => {
                 let hint = "The move does not depend on this command: see 'skein volume ls'";
                 return Err(CommandError::Failed(format!("{error}. {hint}")));
@@ -239,7 +237,8 @@ pub async fn plan_all(
                         "cannot move volume {namespace}/{name}: {error}"
                     )));
                 }
-                checked => drop(checked?),
+                Err(error) => return Err(error.into()),
+                Ok(_) => {}
             }
         }
 

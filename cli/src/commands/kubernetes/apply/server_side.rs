@@ -50,7 +50,7 @@ impl Ownership {
         kind: &Kind,
         (path, query): (&str, &str),
         body: &str,
-        is_dry: bool,
+        is_dry_run: bool,
     ) -> Result<ApiResponse, ClientError> {
         let target = format!("{path}?{query}");
         let send = async || {
@@ -58,12 +58,13 @@ impl Ownership {
         };
         let mut response = send().await?;
 
+        if is_dry_run {
+            return Ok(response);
+        }
+
         for attempt in 1..=MIGRATION_ATTEMPTS {
             let object = api::Object(response.value.clone());
-            let Some(entries) = client_side::migrate(kind, &object, self.manager()).filter(|_| !is_dry)
-            else {
-                break;
-            };
+            let Some(entries) = client_side::migrate(kind, &object, self.manager()) else { break };
 
             let patch =
                 json!({"metadata": {"resourceVersion": object.resource_version(), "managedFields": entries}});
@@ -72,7 +73,8 @@ impl Ownership {
                 .await
             {
                 Err(ClientError::Api { code: 409, .. }) if attempt < MIGRATION_ATTEMPTS => {}
-                patched => drop(patched?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
 
             response = send().await?;

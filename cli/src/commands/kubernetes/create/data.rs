@@ -50,10 +50,10 @@ impl Sources {
             let lines = text.lines().map(str::trim_start);
             for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 // A name without a value takes it from the local environment.
-                let here = |name: &str| std::env::var(name).unwrap_or_default();
+                let from_environment = |name: &str| std::env::var(name).unwrap_or_default();
                 let (key, value) = line
                     .split_once('=')
-                    .map_or_else(|| (line, here(line)), |(key, value)| (key, value.into()));
+                    .map_or_else(|| (line, from_environment(line)), |(key, value)| (key, value.into()));
                 entries.push((key.into(), value.into_bytes()));
             }
         }
@@ -87,10 +87,10 @@ impl Sources {
     }
 }
 
-pub fn secret(name: &str, form: &str, entries: Entries) -> Value {
+pub fn secret(name: &str, secret_type: &str, entries: Entries) -> Value {
     let data: Map<String, Value> =
         entries.into_iter().map(|(key, bytes)| (key, json!(base64(&bytes)))).collect();
-    json!({"kind": "Secret", "metadata": {"name": name}, "type": form, "data": data})
+    json!({"kind": "Secret", "metadata": {"name": name}, "type": secret_type, "data": data})
 }
 
 pub fn base64(bytes: &[u8]) -> String {
@@ -106,9 +106,9 @@ fn files(path: &Path) -> Result<Entries, CommandError> {
     let failed = |cause| CommandError::File { path: path.into(), cause };
     let mut paths = vec![path.to_path_buf()];
     if path.is_dir() {
-        let inside: Result<Vec<PathBuf>, _> =
+        let children: Result<Vec<PathBuf>, _> =
             std::fs::read_dir(path).map_err(failed)?.map(|entry| entry.map(|entry| entry.path())).collect();
-        paths = inside.map_err(failed)?;
+        paths = children.map_err(failed)?;
         paths.retain(|path| path.is_file());
         paths.sort();
     }
@@ -128,24 +128,24 @@ mod tests {
     #[test]
     fn literals_files_and_variables_become_entries() {
         let directory = tempfile::tempdir().unwrap();
-        let at = |name: &str| directory.path().join(name);
-        std::fs::create_dir(at("d")).unwrap();
-        std::fs::write(at("d/b.txt"), "b").unwrap();
-        std::fs::write(at("d/a.bin"), [0xff, 0]).unwrap();
-        std::fs::write(at("env"), "# note\nA=1=2\n\n").unwrap();
+        let path_of = |name: &str| directory.path().join(name);
+        std::fs::create_dir(path_of("d")).unwrap();
+        std::fs::write(path_of("d/b.txt"), "b").unwrap();
+        std::fs::write(path_of("d/a.bin"), [0xff, 0]).unwrap();
+        std::fs::write(path_of("env"), "# note\nA=1=2\n\n").unwrap();
 
         let mut sources = Sources {
             from_literal: vec!["x=y=z".into()],
-            from_file: vec![at("d").display().to_string(), format!("k={}", at("env").display())],
-            from_env_file: vec![at("env")],
+            from_file: vec![path_of("d").display().to_string(), format!("k={}", path_of("env").display())],
+            from_env_file: vec![path_of("env")],
         };
 
         let map = sources.config_map("m").unwrap();
         assert_eq!(map["data"], json!({"x": "y=z", "b.txt": "b", "k": "# note\nA=1=2\n\n", "A": "1=2"}));
         assert_eq!(map["binaryData"], json!({"a.bin": "/wA="}));
 
-        let kept = secret("s", "Opaque", sources.read().unwrap());
-        assert_eq!(kept["data"]["x"], "eT16");
+        let object = secret("s", "Opaque", sources.read().unwrap());
+        assert_eq!(object["data"]["x"], "eT16");
 
         sources.from_literal.push("A=3".into());
         assert!(sources.read().unwrap_err().to_string().contains("duplicate key \"A\""));

@@ -53,9 +53,10 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
 
     let requested = |pod: &Value, name: &str| {
         let containers = items(pod, "/spec/containers").iter();
-        let asked: Vec<String> = containers.map(|one| plain(&one["resources"]["requests"][name])).collect();
-        let asked: Vec<String> = asked.into_iter().filter(|text| !text.is_empty()).collect();
-        if asked.is_empty() { "0".to_string() } else { asked.join("+") }
+        let requests: Vec<String> =
+            containers.map(|container| plain(&container["resources"]["requests"][name])).collect();
+        let requests: Vec<String> = requests.into_iter().filter(|text| !text.is_empty()).collect();
+        if requests.is_empty() { "0".to_string() } else { requests.join("+") }
     };
 
     let row = |pod: &Value| {
@@ -134,19 +135,20 @@ pub fn service(object: &Value, slices: &[Value]) -> Page {
 
 /// The ready addresses, with the slices' ports: a named target port can differ between pods.
 fn endpoints(slices: &[Value], name: &Value) -> String {
-    let mut found = Vec::new();
+    let mut targets = Vec::new();
     for slice in slices {
-        let same = |port: &&Value| at(port, "/name") == plain(name);
-        let Some(port) = items(slice, "/ports").iter().find(same) else { continue };
-        let ready = items(slice, "/endpoints").iter().filter(|one| one["conditions"]["ready"] != false);
-        let addresses = ready.flat_map(|one| items(one, "/addresses"));
-        found.extend(addresses.map(|address| format!("{}:{}", plain(address), port["port"])));
+        let has_name = |port: &&Value| at(port, "/name") == plain(name);
+        let Some(port) = items(slice, "/ports").iter().find(has_name) else { continue };
+        let ready =
+            items(slice, "/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        let addresses = ready.flat_map(|endpoint| items(endpoint, "/addresses"));
+        targets.extend(addresses.map(|address| format!("{}:{}", plain(address), port["port"])));
     }
 
-    found.sort();
-    match found.len() {
+    targets.sort();
+    match targets.len() {
         0 => "<none>".into(),
-        1..=3 => found.join(","),
-        more => format!("{} + {} more...", found[..3].join(","), more - 3),
+        1..=3 => targets.join(","),
+        count => format!("{} + {} more...", targets[..3].join(","), count - 3),
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::output;
 
-/// Lines of a description, laid out at its end.
+/// The lines of a description. They are aligned when it is converted to text.
 #[derive(Debug, Default)]
 pub struct Page(Vec<Line>);
 
@@ -14,7 +14,7 @@ pub struct Page(Vec<Line>);
 enum Line {
     /// Depth, label, and the value's lines.
     Field(usize, String, Vec<String>),
-    /// A label with what follows it indented.
+    /// The label of an indented section.
     Head(usize, String),
     Text(usize, String),
 }
@@ -24,7 +24,7 @@ impl Page {
         self.list(depth, label, vec![value.into()]);
     }
 
-    /// Only where there is something to say.
+    /// Adds a field, unless its value is empty.
     pub fn some(&mut self, depth: usize, label: &str, value: &Value) {
         let text = plain(value);
         if !text.is_empty() {
@@ -32,7 +32,7 @@ impl Page {
         }
     }
 
-    /// One value a line, `<none>` where there is none.
+    /// Adds one value per line, or `<none>`.
     pub fn list(&mut self, depth: usize, label: &str, values: Vec<String>) {
         let values = if values.is_empty() { vec!["<none>".to_string()] } else { values };
         // Each line of a value is indented, so that it cannot pass for a field.
@@ -69,12 +69,12 @@ impl Page {
 
     pub fn text(&self) -> String {
         let mut text = String::new();
-        for (at, line) in self.0.iter().enumerate() {
+        for (position, line) in self.0.iter().enumerate() {
             match line {
                 Line::Head(depth, label) => text.push_str(&format!("{}{label}:\n", pad(*depth))),
                 Line::Text(depth, line) => text.push_str(&format!("{}{line}\n", pad(*depth))),
                 Line::Field(depth, label, values) => {
-                    let width = self.width(at, *depth);
+                    let width = self.width(position, *depth);
                     for (index, value) in values.iter().enumerate() {
                         let label = if index == 0 { format!("{label}:") } else { String::new() };
                         let line = format!("{}{}{value}", pad(*depth), output::padded(&label, width));
@@ -87,14 +87,14 @@ impl Page {
         text
     }
 
-    /// Of the labels of the fields of one depth that stand together.
-    fn width(&self, at: usize, depth: usize) -> usize {
+    /// The label width of a run of adjacent fields at one depth.
+    fn width(&self, position: usize, depth: usize) -> usize {
         let label = |line: &Line| match line {
             Line::Field(other, label, _) if *other == depth => Some(label.chars().count()),
             _ => None,
         };
-        let before = self.0[..at].iter().rev().map_while(label).max().unwrap_or(0);
-        let after = self.0[at..].iter().map_while(label).max().unwrap_or(0);
+        let before = self.0[..position].iter().rev().map_while(label).max().unwrap_or(0);
+        let after = self.0[position..].iter().map_while(label).max().unwrap_or(0);
 
         before.max(after) + 3
     }
@@ -111,7 +111,7 @@ pub fn pairs(map: &Value) -> Vec<String> {
     shown.map(|(key, value)| format!("{key}={}", plain(value))).collect()
 }
 
-/// A value without quotes; nothing for what is not there.
+/// A value without quotes; empty for null.
 pub fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -135,13 +135,13 @@ pub fn at(object: &Value, pointer: &str) -> String {
     object.pointer(pointer).map(plain).unwrap_or_default()
 }
 
-/// The text at a pointer, or a word for "nothing".
-pub fn or(object: &Value, pointer: &str, nothing: &str) -> String {
+/// The text at a pointer, or `default` if that is empty.
+pub fn or(object: &Value, pointer: &str, default: &str) -> String {
     let text = at(object, pointer);
-    if text.is_empty() { nothing.into() } else { text }
+    if text.is_empty() { default.into() } else { text }
 }
 
-/// What all objects begin with.
+/// Adds the first fields of every description.
 pub fn opening(page: &mut Page, object: &Value) {
     page.field(0, "Name", at(object, "/metadata/name"));
     page.some(0, "Namespace", &object["metadata"]["namespace"]);

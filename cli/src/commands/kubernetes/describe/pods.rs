@@ -85,10 +85,10 @@ fn containers(page: &mut Page, depth: usize, spec: &Value, status: &Value) {
             page.head(depth, label);
         }
 
-        for one in list {
-            let found = status[statuses].as_array().into_iter().flatten();
-            let now = found.clone().find(|status| status["name"] == one["name"]);
-            container(page, depth + 1, one, now);
+        for container_spec in list {
+            let mut candidates = status[statuses].as_array().into_iter().flatten();
+            let container_status = candidates.find(|status| status["name"] == container_spec["name"]);
+            container(page, depth + 1, container_spec, container_status);
         }
     }
 }
@@ -184,7 +184,6 @@ fn volumes(page: &mut Page, depth: usize, spec: &Value) {
     }
 
     page.head(depth, "Volumes");
-
     for volume in list {
         let source = volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name");
         let text = source.map(|(kind, source)| {
@@ -230,9 +229,13 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
 
     let rolling = &object["spec"]["strategy"]["rollingUpdate"];
     if rolling.is_object() {
-        let less = plain(&rolling["maxUnavailable"]);
-        let more = plain(&rolling["maxSurge"]);
-        page.field(0, "RollingUpdateStrategy", format!("{less} max unavailable, {more} max surge"));
+        let max_unavailable = plain(&rolling["maxUnavailable"]);
+        let max_surge = plain(&rolling["maxSurge"]);
+        page.field(
+            0,
+            "RollingUpdateStrategy",
+            format!("{max_unavailable} max unavailable, {max_surge} max surge"),
+        );
     }
 
     template(&mut page, object);
@@ -250,11 +253,9 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
 }
 
 fn replica_set(set: &Value) -> String {
-    let made = set["status"]["replicas"].as_i64();
-    let wanted = set["spec"]["replicas"].as_i64();
-    let made = made.unwrap_or(0);
-    let wanted = wanted.unwrap_or(0);
-    format!("{} ({made}/{wanted} replicas created)", at(set, "/metadata/name"))
+    let created = set["status"]["replicas"].as_i64().unwrap_or(0);
+    let desired = set["spec"]["replicas"].as_i64().unwrap_or(0);
+    format!("{} ({created}/{desired} replicas created)", at(set, "/metadata/name"))
 }
 
 pub fn job(object: &Value) -> Page {

@@ -72,12 +72,12 @@ pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
         );
     }
 
-    for one in quotas.iter() {
-        usage(&mut page, &format!("ResourceQuota {}", at(one, "/metadata/name")), one);
+    for quota in quotas.iter() {
+        usage(&mut page, &format!("ResourceQuota {}", at(quota, "/metadata/name")), quota);
     }
 
-    for one in ranges.iter() {
-        limits(&mut page, &format!("LimitRange {}", at(one, "/metadata/name")), one);
+    for range in ranges.iter() {
+        limits(&mut page, &format!("LimitRange {}", at(range, "/metadata/name")), range);
     }
 
     page

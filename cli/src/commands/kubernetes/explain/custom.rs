@@ -44,10 +44,13 @@ impl Document {
 
     fn root(&self) -> &Value {
         let Kind { group, version, kind, .. } = *self.kind;
-        let is_own = |id: &Value| id["group"] == group && id["version"] == version && id["kind"] == kind;
+        let is_this_kind =
+            |id: &Value| id["group"] == group && id["version"] == version && id["kind"] == kind;
         let mut schemas = self.schemas.as_object().into_iter().flat_map(|schemas| schemas.values());
-        let found = schemas.find(|one| {
-            one["x-kubernetes-group-version-kind"].as_array().is_some_and(|ids| ids.iter().any(is_own))
+        let found = schemas.find(|schema| {
+            schema["x-kubernetes-group-version-kind"]
+                .as_array()
+                .is_some_and(|ids| ids.iter().any(is_this_kind))
         });
 
         found.unwrap_or(&Value::Null)
@@ -73,14 +76,14 @@ impl Document {
 
     /// The schema at a path such as `.spec.size`, and the cells of its last field.
     fn find(&self, word: &str, fields: &str) -> Result<(&Value, Option<Vec<String>>), CommandError> {
-        let mut at = word.to_string();
+        let mut parent_path = word.to_string();
         let mut schema = self.root();
         let mut last = None;
         for name in fields.split('.').filter(|name| !name.is_empty()) {
             let parent = self.held(schema);
             let known = self.fields(schema).map(|(name, _)| name.as_str());
-            schema = parent["properties"].get(name).ok_or_else(|| no_field(&at, name, known))?;
-            at = format!("{at}.{name}");
+            schema = parent["properties"].get(name).ok_or_else(|| no_field(&parent_path, name, known))?;
+            parent_path = format!("{parent_path}.{name}");
             last = Some(cells(parent, name, schema, 0));
         }
 

@@ -30,9 +30,16 @@ pub struct Resolver<'a> {
 }
 
 impl<'a> Resolver<'a> {
-    /// With `is_dry`, the definitions are not written, so their kinds are not waited for.
-    pub fn new(client: &'a Client, scope: &'a Scope, is_dry: bool) -> Resolver<'a> {
-        Resolver { client, scope, is_dry, discovered: None, declared: Vec::new(), unavailable: Vec::new() }
+    /// With `is_dry_run`, the definitions are not written, so their kinds are not waited for.
+    pub fn new(client: &'a Client, scope: &'a Scope, is_dry_run: bool) -> Resolver<'a> {
+        Resolver {
+            client,
+            scope,
+            is_dry: is_dry_run,
+            discovered: None,
+            declared: Vec::new(),
+            unavailable: Vec::new(),
+        }
     }
 
     pub async fn resolve(&mut self, found: Found) -> Result<Found, ClientError> {
@@ -67,9 +74,9 @@ impl<'a> Resolver<'a> {
 
         if served.is_none()
             && !self.is_dry
-            && let Some(why) = self.wait_for(kind).await?
+            && let Some(reason) = self.wait_for(kind).await?
         {
-            let message = format!("the kind {} is not available: {why}", kind.kind);
+            let message = format!("the kind {} is not available: {reason}", kind.kind);
             return Ok(Err(ManifestError { message, ..error }));
         }
 
@@ -80,12 +87,12 @@ impl<'a> Resolver<'a> {
 
     /// Waits until a declared kind is served. Returns the reason if it is not going to be.
     async fn wait_for(&mut self, kind: &'static Kind) -> Result<Option<String>, ClientError> {
-        if let Some((_, why)) = self.unavailable.iter().find(|(other, _)| *other == kind) {
-            return Ok(Some(why.clone()));
+        if let Some((_, reason)) = self.unavailable.iter().find(|(other, _)| *other == kind) {
+            return Ok(Some(reason.clone()));
         }
 
         let name = kind.resource();
-        let mut why = format!("its definition is not established; see 'skein describe crd {name}'");
+        let mut reason = format!("its definition is not established; see 'skein describe crd {name}'");
         for _ in 0..POLLS {
             let definition =
                 match self.client.get(&resources::path(CustomResourceDefinition::KIND, "", &name)).await {
@@ -94,15 +101,16 @@ impl<'a> Resolver<'a> {
                 };
 
             let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
-            let conflict = conditions.find(|one| one["type"] == "NamesAccepted" && one["status"] == "False");
+            let conflict = conditions
+                .find(|condition| condition["type"] == "NamesAccepted" && condition["status"] == "False");
             if let Some(conflict) = conflict {
-                why = format!(
+                reason = format!(
                     "its definition's names conflict: {}",
                     conflict["message"].as_str().unwrap_or_default()
                 );
                 break;
             } else if !api::definitions::served(&declared(&definition)).contains(&kind) {
-                why = "its definition was not applied".into();
+                reason = "its definition was not applied".into();
                 break;
             }
 
@@ -114,8 +122,8 @@ impl<'a> Resolver<'a> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
-        self.unavailable.push((kind, why.clone()));
-        Ok(Some(why))
+        self.unavailable.push((kind, reason.clone()));
+        Ok(Some(reason))
     }
 }
 

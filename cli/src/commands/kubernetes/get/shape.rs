@@ -12,7 +12,7 @@ use crate::output::{self, Format};
 
 const NONE: &str = "<none>";
 
-/// What `-o` says.
+/// The value of `-o`.
 #[derive(Debug, Clone)]
 pub enum Shape {
     Plain(Format),
@@ -46,7 +46,7 @@ impl Shape {
     }
 }
 
-/// Objects in columns of one's own.
+/// Formats objects in custom columns.
 pub fn columns(items: &[Value], columns: &[(String, Path)], headers: bool) -> String {
     let title = |(title, _): &(String, Path)| if headers { title.clone() } else { String::new() };
     let titles: Vec<String> = columns.iter().map(title).collect();
@@ -56,7 +56,7 @@ pub fn columns(items: &[Value], columns: &[(String, Path)], headers: bool) -> St
     if headers { text } else { text.split_once('\n').map_or_else(String::new, |(_, rows)| rows.into()) }
 }
 
-/// Which comes first by what stands at a path: numbers by their size, what has nothing there before all.
+/// Sorts by the value at a path. Numbers are compared numerically, and items without a value come first.
 pub fn sort(items: &mut [Value], path: &Path, object: &str) {
     let key = |item: &Value| {
         let object = item.pointer(object).unwrap_or(&Value::Null);
@@ -70,11 +70,11 @@ struct Key(Option<Value>);
 impl Ord for Key {
     fn cmp(&self, other: &Key) -> Ordering {
         match (&self.0, &other.0) {
-            (Some(Value::Number(one)), Some(Value::Number(other))) => {
-                one.as_f64().unwrap_or(0.0).total_cmp(&other.as_f64().unwrap_or(0.0))
+            (Some(Value::Number(this)), Some(Value::Number(other))) => {
+                this.as_f64().unwrap_or(0.0).total_cmp(&other.as_f64().unwrap_or(0.0))
             }
-            (Some(one), Some(other)) => text(one).cmp(&text(other)),
-            (one, other) => one.is_some().cmp(&other.is_some()),
+            (Some(this), Some(other)) => text(this).cmp(&text(other)),
+            (this, other) => this.is_some().cmp(&other.is_some()),
         }
     }
 }
@@ -107,12 +107,12 @@ pub fn add_labels(table: &mut Value, named: &[String], all: bool) {
 
     for row in table.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten() {
         let labels = row["object"]["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-        let one = |label: &String| labels.get(label).cloned().unwrap_or_else(|| json!(NONE));
+        let label_value = |label: &String| labels.get(label).cloned().unwrap_or_else(|| json!(NONE));
         let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
         let pairs = if pairs.is_empty() { NONE.into() } else { pairs.join(",") };
-        let cells = named.iter().map(one).chain(all.then(|| json!(pairs)));
-        if let Some(own) = row["cells"].as_array_mut() {
-            own.extend(cells);
+        let cells = named.iter().map(label_value).chain(all.then(|| json!(pairs)));
+        if let Some(row_cells) = row["cells"].as_array_mut() {
+            row_cells.extend(cells);
         }
     }
 }
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn columns_of_ones_own_hold_what_is_there() {
-        let Ok(Shape::Columns(own)) = Shape::parse("custom-columns=NAME:.metadata.name,N:{.count}") else {
+        let Ok(Shape::Columns(custom)) = Shape::parse("custom-columns=NAME:.metadata.name,N:{.count}") else {
             panic!("no columns")
         };
 
-        assert_eq!(columns(&pods(), &own, true), "NAME   N\nb      10\na      9\nc      <none>\n");
-        assert_eq!(columns(&pods()[..1], &own, false), "b   10\n");
+        assert_eq!(columns(&pods(), &custom, true), "NAME   N\nb      10\na      9\nc      <none>\n");
+        assert_eq!(columns(&pods()[..1], &custom, false), "b   10\n");
         assert!(Shape::parse("custom-columns=.metadata.name").unwrap_err().contains("TITLE:PATH"));
         assert!(Shape::parse("table").unwrap_err().contains("supported formats are"));
     }

@@ -18,9 +18,9 @@ pub fn of(kind: &str, object: &Value) -> Result<Progress, CommandError> {
     }
 
     if kind != "Deployment" && object.text("/spec/updateStrategy/type") == "OnDelete" {
-        let why =
+        let message =
             "the update strategy OnDelete has no automatic rollout: each pod is updated when you delete it";
-        return Err(CommandError::Failed(why.into()));
+        return Err(CommandError::Failed(message.into()));
     }
 
     match kind {
@@ -48,25 +48,26 @@ fn deployment(object: &Object) -> Result<Progress, CommandError> {
         return Err(CommandError::Failed(message));
     }
 
-    let is_late = |c: &Value| c["type"] == "Progressing" && c["reason"] == "ProgressDeadlineExceeded";
-    if object.list("/status/conditions").iter().any(is_late) {
+    let exceeded_deadline =
+        |c: &Value| c["type"] == "Progressing" && c["reason"] == "ProgressDeadlineExceeded";
+    if object.list("/status/conditions").iter().any(exceeded_deadline) {
         return Err(CommandError::Timeout("the deployment exceeded its progress deadline".into()));
     }
 
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let wanted = object.int("/spec/replicas");
+    let desired = object.int("/spec/replicas");
     let updated = status("updatedReplicas");
-
-    let all = status("replicas");
+    let total = status("replicas");
     let available = status("availableReplicas");
-    Ok(if updated < wanted {
+
+    Ok(if updated < desired {
         Progress::Waiting(format!(
-            "Waiting for rollout to finish: {updated} out of {wanted} new replicas have been updated..."
+            "Waiting for rollout to finish: {updated} out of {desired} new replicas have been updated..."
         ))
-    } else if all > updated {
+    } else if total > updated {
         Progress::Waiting(format!(
             "Waiting for rollout to finish: {} old replicas are pending termination...",
-            all - updated
+            total - updated
         ))
     } else if available < updated {
         Progress::Waiting(format!(
@@ -79,17 +80,17 @@ fn deployment(object: &Object) -> Result<Progress, CommandError> {
 
 fn stateful_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let wanted = object.int("/spec/replicas");
+    let desired = object.int("/spec/replicas");
     let updated = status("updatedReplicas");
-
     let partition = object.int("/spec/updateStrategy/rollingUpdate/partition");
     let revision = object.text("/status/updateRevision");
-    if status("readyReplicas") < wanted {
-        Progress::Waiting(format!("Waiting for {} pods to be ready...", wanted - status("readyReplicas")))
-    } else if partition > 0 && updated < wanted - partition {
+
+    if status("readyReplicas") < desired {
+        Progress::Waiting(format!("Waiting for {} pods to be ready...", desired - status("readyReplicas")))
+    } else if partition > 0 && updated < desired - partition {
         Progress::Waiting(format!(
             "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
-            wanted - partition
+            desired - partition
         ))
     } else if partition > 0 {
         Progress::Done(format!("partitioned roll out complete: {updated} new pods have been updated..."))
@@ -107,18 +108,18 @@ fn stateful_set(object: &Object) -> Progress {
 
 fn daemon_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let wanted = status("desiredNumberScheduled");
+    let desired = status("desiredNumberScheduled");
     let updated = status("updatedNumberScheduled");
-
     let name = object.name();
     let available = status("numberAvailable");
-    if updated < wanted {
+
+    if updated < desired {
         Progress::Waiting(format!(
-            "Waiting for daemon set \"{name}\" rollout to finish: {updated} out of {wanted} new pods have been updated..."
+            "Waiting for daemon set \"{name}\" rollout to finish: {updated} out of {desired} new pods have been updated..."
         ))
-    } else if available < wanted {
+    } else if available < desired {
         Progress::Waiting(format!(
-            "Waiting for daemon set \"{name}\" rollout to finish: {available} of {wanted} updated pods are available..."
+            "Waiting for daemon set \"{name}\" rollout to finish: {available} of {desired} updated pods are available..."
         ))
     } else {
         Progress::Done(format!("daemon set \"{name}\" successfully rolled out"))

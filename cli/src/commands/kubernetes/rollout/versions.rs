@@ -21,9 +21,10 @@ pub struct Version {
 }
 
 /// The versions of a workload, oldest first, out of all ReplicaSets or ControllerRevisions of its namespace.
-pub fn of(workload: &Object, all: Vec<Value>) -> Vec<Version> {
-    let own = all.into_iter().map(Object).filter(|one| one.controller_uid() == Some(workload.uid()));
-    let mut versions: Vec<Version> = own.filter_map(|one| version(&one)).collect();
+pub fn of(workload: &Object, candidates: Vec<Value>) -> Vec<Version> {
+    let owned =
+        candidates.into_iter().map(Object).filter(|object| object.controller_uid() == Some(workload.uid()));
+    let mut versions: Vec<Version> = owned.filter_map(|object| version(&object)).collect();
     versions.sort_by_key(|version| version.revision);
     versions
 }
@@ -37,14 +38,16 @@ fn version(object: &Object) -> Option<Version> {
     }
 
     let mut template = object.0["spec"]["template"].clone();
-    template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut).map(|labels| labels.remove(HASH));
+    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+        labels.remove(HASH);
+    }
     Some(Version { revision: object.annotation(REVISION)?.parse().ok()?, cause, template })
 }
 
 /// The revision with this number; 0 selects the previous one.
 pub fn wanted(versions: &[Version], revision: i64) -> Result<&Version, CommandError> {
     let found = match revision {
-        0 => versions.len().checked_sub(2).map(|at| &versions[at]),
+        0 => versions.len().checked_sub(2).map(|index| &versions[index]),
         _ => versions.iter().find(|version| version.revision == revision),
     };
     let known: Vec<String> = versions.iter().map(|version| version.revision.to_string()).collect();
@@ -89,8 +92,9 @@ mod tests {
     #[test]
     fn history_has_only_the_workloads_revisions_and_defaults_to_the_previous_one() {
         let workload = Object(json!({"metadata": {"uid": "1"}}));
-        let all = vec![set("1", "10", "c"), set("2", "11", "x"), set("1", "9", "b"), set("1", "2", "a")];
-        let versions = of(&workload, all);
+        let candidates =
+            vec![set("1", "10", "c"), set("2", "11", "x"), set("1", "9", "b"), set("1", "2", "a")];
+        let versions = of(&workload, candidates);
         assert_eq!(versions.iter().map(|version| version.revision).collect::<Vec<_>>(), [2, 9, 10]);
 
         let before = wanted(&versions, 0).unwrap();
@@ -121,7 +125,7 @@ mod tests {
         };
 
         let plain = Object(json!({"metadata": {}}));
-        let told = Object(json!({"metadata": {"annotations": {CAUSE: "new"}}}));
+        let annotated = Object(json!({"metadata": {"annotations": {CAUSE: "new"}}}));
 
         let ops = |workload: &Object, cause| {
             let patch = back_to(workload, &version(cause));
@@ -135,7 +139,7 @@ mod tests {
 
         assert_eq!(ops(&plain, None), ["replace"]);
         assert_eq!(ops(&plain, Some("old")), ["replace", "add", "add"]);
-        assert_eq!(ops(&told, Some("old")), ["replace", "add"]);
-        assert_eq!(ops(&told, None), ["replace", "remove"]);
+        assert_eq!(ops(&annotated, Some("old")), ["replace", "add"]);
+        assert_eq!(ops(&annotated, None), ["replace", "remove"]);
     }
 }

@@ -23,7 +23,7 @@ use scenario::cluster::{Applied, Cluster, Failure, NodeState, NodeStatus};
 use scenario::fault::{Fault, Target};
 use scenario::process::{self, End, Output};
 use scenario::report::terminal;
-use scenario::session::{COMMAND_LIMIT, items, lock, text};
+use scenario::session::{COMMAND_LIMIT, items, text};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -32,8 +32,7 @@ use super::objects::Objects;
 use super::plan::{self, Change, Facts, Plan, PlannedDrill};
 use crate::client::{Client, build, decode, escape, full};
 use crate::commands::CommandError;
-use crate::commands::cluster::ClusterStatus;
-use crate::commands::cluster::chaos;
+use crate::commands::cluster::{ClusterStatus, chaos};
 use crate::output;
 
 const QUERY_LIMIT: Duration = Duration::from_secs(3);
@@ -74,28 +73,35 @@ impl Installed {
         endpoints: Endpoints,
         interrupted: Arc<AtomicBool>,
     ) -> Installed {
-        let runtime = Handle::current();
-        let planned = Mutex::new(plan.drills.iter().cloned().collect());
-        let (running, disturbed, probers) = Default::default();
-        Installed { runtime, facts, objects, endpoints, interrupted, planned, running, disturbed, probers }
+        Installed {
+            runtime: Handle::current(),
+            facts,
+            objects,
+            endpoints,
+            interrupted,
+            planned: Mutex::new(plan.drills.iter().cloned().collect()),
+            running: Mutex::default(),
+            disturbed: Mutex::default(),
+            probers: Mutex::default(),
+        }
     }
 
     fn wait<T, E: Into<Failure>>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
-        let response = self.runtime.block_on(async { tokio::time::timeout(limit, request).await });
-        response.map_err(|_| format!("no response from the API within {limit:?}"))?.map_err(Into::into)
+        let response = self.runtime.block_on(async { tokio::time::timeout(timeout, request).await });
+        response.map_err(|_| format!("no response from the API within {timeout:?}"))?.map_err(Into::into)
     }
 
     fn has_drill(&self, node: &str) -> bool {
-        lock(&self.running).contains_key(node)
+        self.running.lock().contains_key(node)
     }
 
     /// A node that has had no drill, or else the one whose drill was longest ago.
     fn api(&self) -> &Client {
-        let disturbed = lock(&self.disturbed).clone();
+        let disturbed = self.disturbed.lock().clone();
         let recovered = || {
             disturbed
                 .iter()
@@ -149,7 +155,7 @@ impl Installed {
     }
 
     fn start(&self, kind: DrillKind, target: &Target, rng: &mut StdRng) -> Result<Applied, Failure> {
-        let planned = lock(&self.planned).pop_front().ok_or("this drill is not in the plan")?;
+        let planned = self.planned.lock().pop_front().ok_or("this drill is not in the plan")?;
         let node = self.choose(target, rng)?;
         if self.has_drill(&node) {
             return Err(format!("{node} already has a drill").into());
@@ -163,9 +169,9 @@ impl Installed {
         let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
 
         // From here on, requests and probes avoid the node.
-        lock(&self.running).insert(node.clone(), drill);
-        lock(&self.disturbed).retain(|old| *old != node);
-        lock(&self.disturbed).push(node.clone());
+        self.running.lock().insert(node.clone(), drill);
+        self.disturbed.lock().retain(|old| *old != node);
+        self.disturbed.lock().push(node.clone());
 
         let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
         let started = self.runtime.block_on(chaos::start(self.api(), &request));
@@ -173,32 +179,32 @@ impl Installed {
         // After any other error, the drill may have started.
         if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
         {
-            lock(&self.running).remove(&node);
+            self.running.lock().remove(&node);
         }
 
         started?;
-        lock(&self.running).insert(node.clone(), Running { is_in_effect: true, ..drill });
+        self.running.lock().insert(node.clone(), Running { is_in_effect: true, ..drill });
         Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
     }
 
     fn stop(&self, node: &str) -> Result<(), Failure> {
-        let Some(Running { kind, end, is_in_effect }) = lock(&self.running).get(node).copied() else {
+        let Some(Running { kind, end, is_in_effect }) = self.running.lock().get(node).copied() else {
             return Ok(());
         };
 
         // Once it is over, the node may have somebody else's drill.
-        let was_running = clock::now() < end
-            && !self
-                .wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node)))
-                .map_err(|error| {
-                    let left = end.saturating_duration_since(clock::now()).as_secs();
-                    format!(
-                        "cannot stop the {kind} drill on {node}, which ends by itself in {left}s: {error}"
-                    )
-                })?
-                .is_empty();
+        let mut was_running = false;
+        if clock::now() < end {
+            let stopped = self.wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
+                let remaining = end.saturating_duration_since(clock::now()).as_secs();
+                format!(
+                    "cannot stop the {kind} drill on {node}, which ends by itself in {remaining}s: {error}"
+                )
+            })?;
+            was_running = !stopped.is_empty();
+        }
 
-        lock(&self.running).remove(node);
+        self.running.lock().remove(node);
         let early = || {
             format!(
                 "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
@@ -210,7 +216,7 @@ impl Installed {
 
     /// Ends this run's drills. Returns what did not go as planned.
     pub fn stop_drills(&self) -> Vec<String> {
-        let nodes: Vec<String> = lock(&self.running).keys().cloned().collect();
+        let nodes: Vec<String> = self.running.lock().keys().cloned().collect();
         let stop = |node: &String| {
             terminal::print(&format!("Ending the drill on {node}."));
             self.stop(node).err().map(|error| error.to_string())
@@ -242,22 +248,22 @@ impl Installed {
 
     /// Waits for the nodes to return, and deletes what the run created.
     pub fn clean_up(&self) {
-        let mut away = lock(&self.disturbed).clone();
-        away.retain(|node| !self.has_drill(node));
+        let mut pending = self.disturbed.lock().clone();
+        pending.retain(|node| !self.has_drill(node));
 
         clock::poll(RETURN_LIMIT, PAUSE, || {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
-            away.retain(|node| {
+            pending.retain(|node| {
                 let is_alive = members.iter().any(|m| m.name == *node && m.state == MemberState::Alive);
                 !(is_alive
                     && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
             });
 
-            away.is_empty().then_some(())
+            pending.is_empty().then_some(())
         });
 
-        for node in away {
+        for node in pending {
             output::warn(&format!("{node} has not returned after its drill: check 'skein node ls'"));
         }
 
@@ -265,11 +271,9 @@ impl Installed {
             terminal::print("Deleting what the run created.");
         }
 
-        self.runtime.block_on(async {
-            for message in self.objects.delete(self.api()).await.iter() {
-                output::warn(message);
-            }
-        });
+        for message in self.runtime.block_on(self.objects.delete(self.api())) {
+            output::warn(&message);
+        }
     }
 
     /// A program that talks to this cluster. Ctrl-C does not reach it, so that it is not mistaken for a failure.
@@ -280,11 +284,11 @@ impl Installed {
         command
     }
 
-    fn run_skein(&self, args: &[&str], input: &[u8], limit: Duration) -> Result<String, Failure> {
+    fn run_skein(&self, args: &[&str], input: &[u8], timeout: Duration) -> Result<String, Failure> {
         let mut command = self.command(std::env::current_exe()?);
         command.arg(&self.endpoints.flag).args(args);
         let is_cancelled = || self.interrupted.load(Ordering::Relaxed);
-        Ok(process::run_until(command, format!("skein {}", args.join(" ")), input, limit, is_cancelled)?
+        Ok(process::run_until(command, format!("skein {}", args.join(" ")), input, timeout, is_cancelled)?
             .ok()?)
     }
 }
@@ -292,7 +296,7 @@ impl Installed {
 impl Cluster for Installed {
     fn nodes(&self) -> Vec<NodeStatus> {
         let mut nodes = self.facts.nodes.clone();
-        let running = lock(&self.running);
+        let running = self.running.lock();
         for node in &mut nodes {
             match running.get(&node.name).map(|drill| drill.kind) {
                 Some(DrillKind::Kill) => node.state = NodeState::Down,
@@ -305,10 +309,13 @@ impl Cluster for Installed {
     }
 
     fn leader(&self) -> Option<String> {
-        self.is_observable().then_some(())?;
+        if !self.is_observable() {
+            return None;
+        }
+
         let leader = self.status().ok()?.leader?;
         let is_stopped = |drill: &Running| drill.is_in_effect && drill.kind != DrillKind::Isolate;
-        (self.is_observable() && !lock(&self.running).get(&leader).is_some_and(is_stopped)).then_some(leader)
+        (self.is_observable() && !self.running.lock().get(&leader).is_some_and(is_stopped)).then_some(leader)
     }
 
     fn is_observable(&self) -> bool {
@@ -319,11 +326,11 @@ impl Cluster for Installed {
         true
     }
 
-    fn pods(&self, _leader: &str, limit: Duration) -> Result<Value, Failure> {
-        let list = self.wait(limit, self.api().poll("/api/v1/pods"))?;
+    fn pods(&self, _leader: &str, timeout: Duration) -> Result<Value, Failure> {
+        let list = self.wait(timeout, self.api().poll("/api/v1/pods"))?;
         let probers = items(&list["items"])
             .filter(|pod| self.objects.is_prober(pod) && pod["metadata"]["deletionTimestamp"].is_null());
-        *lock(&self.probers) = probers
+        *self.probers.lock() = probers
             .map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into()))
             .collect();
 
@@ -335,7 +342,7 @@ impl Cluster for Installed {
             Change::Start(kind, target) => return self.start(kind, &target, rng),
             Change::End(ending) => ending,
         };
-        let running = lock(&self.running).clone().into_iter();
+        let running = self.running.lock().clone().into_iter();
         let nodes: Vec<String> = running
             .filter(|(node, drill)| ending.covers(drill.kind, Some(node)))
             .map(|(node, _)| node)
@@ -365,12 +372,12 @@ impl Cluster for Installed {
         Ok(())
     }
 
-    fn skein(&self, args: &[&str], limit: Duration) -> Result<String, Failure> {
-        self.run_skein(args, b"", limit)
+    fn skein(&self, args: &[&str], timeout: Duration) -> Result<String, Failure> {
+        self.run_skein(args, b"", timeout)
     }
 
-    fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-        TcpStream::connect_timeout(&to, limit)
+    fn connect(&self, to: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&to, timeout)
     }
 
     fn run_outside(&self, argv: &[&str]) -> io::Result<Output> {
@@ -380,10 +387,10 @@ impl Cluster for Installed {
         process::run(command, argv.join(" "), b"", COMMAND_LIMIT)
     }
 
-    fn run_inside(&self, node: &str, argv: &[&str], limit: Duration) -> Result<Output, Failure> {
-        let pod = lock(&self.probers).get(node).cloned();
+    fn run_inside(&self, node: &str, argv: &[&str], timeout: Duration) -> Result<Output, Failure> {
+        let pod = self.probers.lock().get(node).cloned();
         let pod = pod.ok_or_else(|| format!("the prober pod is not running on {node}"))?;
-        let seconds = limit.as_secs_f64().ceil().to_string();
+        let seconds = timeout.as_secs_f64().ceil().to_string();
         let words = [&["busybox", "timeout", "-s", "KILL", &seconds, "busybox"], argv].concat();
         let words: String = words.iter().map(|word| format!("&command={}", escape(word))).collect();
         let query = format!("container=prober&stdin=false&tty=false{words}");
@@ -391,7 +398,7 @@ impl Cluster for Installed {
 
         // Through the node itself, the attempt does not depend on another node that a drill may hit.
         let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());
-        let begun = clock::now();
+        let started = clock::now();
 
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
@@ -409,15 +416,15 @@ impl Cluster for Installed {
             }
         };
 
-        let ended = self.runtime.block_on(async { tokio::time::timeout(limit, exec).await });
+        let ended = self.runtime.block_on(async { tokio::time::timeout(timeout, exec).await });
         let timed_out = ended.is_err();
         let end = ended.unwrap_or(Ok(End::Signal(nix::libc::SIGKILL)))?;
         let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
 
-        Ok(Output { command: argv.join(" "), end, stdout, stderr, took: begun.elapsed(), timed_out })
+        Ok(Output { command: argv.join(" "), end, stdout, stderr, took: started.elapsed(), timed_out })
     }
 
-    /// The way into a pod leads through its node's agent.
+    /// An exec goes through the agent of the pod's node.
     fn can_run_inside(&self, node: &str) -> bool {
         self.facts.is_up(node) && !self.has_drill(node)
     }

@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 use super::plan::Refusal;
 use crate::client::{Client, ClientError};
 use crate::commands::kubernetes::apply::{Applier, LAST_APPLIED};
-use crate::commands::kubernetes::files;
-use crate::commands::kubernetes::files::Object;
+use crate::commands::kubernetes::files::{self, Object};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, Scope};
 use crate::output;
@@ -143,8 +142,9 @@ impl Objects {
                 ));
             }
 
-            let is_guest = object.kind.namespaced && !self.creates_namespace(&object.namespace);
-            if is_guest && !GUESTS.iter().any(|kind| is(&object, kind)) {
+            let joins_existing_namespace =
+                object.kind.namespaced && !self.creates_namespace(&object.namespace);
+            if joins_existing_namespace && !GUESTS.iter().any(|kind| is(&object, kind)) {
                 return Err(format!(
                     "{source}: {title} could affect other workloads: put it in a Namespace that the manifests create"
                 ));
@@ -204,14 +204,16 @@ impl Objects {
                 Ok::<_, ClientError>(overlap(object, &pods, &services, &claims))
             };
 
-            let why = match checked.await {
+            let reason = match checked.await {
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => Some(format!("is rejected: {error}")),
-                Ok(why) => why,
+                Ok(reason) => reason,
             };
 
-            let message = why.map(|why| format!("{}: {} {why}", object.source, title(object)));
-            refusals.extend(message.map(|message| Refusal { line: *line, message }));
+            let message = reason.map(|reason| format!("{}: {} {reason}", object.source, title(object)));
+            if let Some(message) = message {
+                refusals.push(Refusal { line: *line, message });
+            }
         }
 
         Ok(refusals)
@@ -292,26 +294,27 @@ impl Objects {
     /// Deletes what the run created, and waits until it is gone. Returns a message for each object that is left.
     pub async fn delete(&self, client: &Client) -> Vec<String> {
         let deadline = agent::clock::monotonic() + DELETE_LIMIT;
-        let mut left: Vec<(&Object, String)> =
+        let mut remaining: Vec<(&Object, String)> =
             self.all().rev().map(|object| (object, String::new())).collect();
         loop {
-            for (object, _) in std::mem::take(&mut left) {
+            for (object, _) in std::mem::take(&mut remaining) {
                 match self.delete_one(client, object).await {
                     Ok(true) => {}
-                    Ok(false) => left.push((object, "it is still terminating".into())),
-                    Err(error) => left.push((object, error.to_string())),
+                    Ok(false) => remaining.push((object, "it is still terminating".into())),
+                    Err(error) => remaining.push((object, error.to_string())),
                 }
             }
 
-            if left.is_empty() || agent::clock::monotonic() >= deadline {
+            if remaining.is_empty() || agent::clock::monotonic() >= deadline {
                 break;
             }
 
             tokio::time::sleep(PAUSE).await;
         }
 
-        left.iter()
-            .map(|(object, why)| format!("{} is left ({why}): {}", title(object), remedy(object)))
+        remaining
+            .iter()
+            .map(|(object, reason)| format!("{} is left ({reason}): {}", title(object), remedy(object)))
             .collect()
     }
 

@@ -121,7 +121,7 @@ impl Facts {
 impl Ending {
     /// `node` is `None` for a target that is not resolved yet.
     pub fn covers(&self, kind: DrillKind, node: Option<&str>) -> bool {
-        self.kinds.contains(&kind) && self.node.as_deref().is_none_or(|own| Some(own) == node)
+        self.kinds.contains(&kind) && self.node.as_deref().is_none_or(|target| Some(target) == node)
     }
 }
 
@@ -143,7 +143,7 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
         Ok(Change::End(Ending { kinds, node: node.map(String::from) }))
     };
     let refuse =
-        |why: &str| Err(format!("'{fault}' is not possible on an installed cluster: {why}, {TESTBED}"));
+        |reason: &str| Err(format!("'{fault}' is not possible on an installed cluster: {reason}, {TESTBED}"));
 
     match fault {
         Fault::Kill { target } => Ok(Change::Start(Kill, target.clone())),
@@ -152,9 +152,9 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
             let sides: Vec<&[Target]> = groups.iter().map(|Group(side)| &side[..]).collect();
             let is_rest = |rest: &[Target]| rest.len() + 1 == nodes;
             match sides[..] {
-                [[one]] => Ok(Change::Start(Isolate, one.clone())),
-                [[one], rest] if is_rest(rest) => Ok(Change::Start(Isolate, one.clone())),
-                [rest, [one]] if is_rest(rest) => Ok(Change::Start(Isolate, one.clone())),
+                [[target]] => Ok(Change::Start(Isolate, target.clone())),
+                [[target], rest] if is_rest(rest) => Ok(Change::Start(Isolate, target.clone())),
+                [rest, [target]] if is_rest(rest) => Ok(Change::Start(Isolate, target.clone())),
                 _ => refuse("cut one node off from all others with 'isolate TARGET'"),
             }
         }
@@ -204,7 +204,7 @@ impl Plan {
 
         for (step, when, later) in setup.chain(timeline) {
             match planner.step(step, later) {
-                Ok(what) => planner.plan.steps.push(format!("{when}: {what}")),
+                Ok(description) => planner.plan.steps.push(format!("{when}: {description}")),
                 Err(message) => refusals.push(Refusal { line: step.line, message }),
             }
         }
@@ -236,7 +236,7 @@ impl Plan {
         lines.push(format!("At {end}: end the remaining drills, and delete what the run created"));
 
         for (probe, _) in &scenario.probes {
-            let what = match &probe.request {
+            let description = match &probe.request {
                 Request::Http { host, port, path, .. } => format!("GET http://{host}:{port}{path}"),
                 Request::Tcp { host, port } => format!("connect to {host}:{port}"),
                 Request::Dns { name } => format!("look up {name}"),
@@ -247,12 +247,14 @@ impl Plan {
                 Origin::Outside => "this machine",
                 Origin::Cluster => "pods on the nodes without a drill",
             };
-            lines.push(format!("Probe {}: {what} every {:?}, from {from}", probe.name, probe.every));
+            lines.push(format!("Probe {}: {description} every {:?}, from {from}", probe.name, probe.every));
         }
 
-        if let Some(own) = facts.own.as_ref().filter(|_| self.hits_own) {
+        if let Some(local_node) = &facts.own
+            && self.hits_own
+        {
             lines.push(format!(
-                "This machine is {own}, which may be a target. During its drill, probes of other nodes' addresses still measure what clients see. Probes of {own}, of LoadBalancer addresses and of the API do not, and the report lacks leader changes and pod moves. Run the scenario on another machine to measure those"
+                "This machine is {local_node}, which may be a target. During its drill, probes of other nodes' addresses still measure what clients see. Probes of {local_node}, of LoadBalancer addresses and of the API do not, and the report lacks leader changes and pod moves. Run the scenario on another machine to measure those"
             ));
         }
 
@@ -366,24 +368,26 @@ impl Planner<'_> {
         let is_voter =
             |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
         let lost = self.running.iter().filter(|(_, target)| is_voter(target)).count();
-        let left = voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost);
+        let remaining = voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost);
 
-        match left <= voters.len() / 2 {
-            true if !self.force => Err(format!(
-                "this step can leave {left} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
+        let loses_quorum = remaining <= voters.len() / 2;
+        if loses_quorum && !self.force {
+            return Err(format!(
+                "this step can leave {remaining} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
                 voters.len()
-            )),
-            loses_quorum => Ok(loses_quorum),
+            ));
         }
+
+        Ok(loses_quorum)
     }
 
     fn check_own_node(&mut self, target: &Target, works_offline: bool) -> Result<(), String> {
-        let Some(own) = &self.facts.own else { return Ok(()) };
+        let Some(local_node) = &self.facts.own else { return Ok(()) };
         let is_hit = match target {
-            Target::Name(node) => node == own,
+            Target::Name(node) => node == local_node,
             // An earlier drill can make any voter the leader.
-            Target::Leader if !self.plan.drills.is_empty() => self.facts.voters.contains(own),
-            Target::Leader => self.facts.leader.as_ref() == Some(own),
+            Target::Leader if !self.plan.drills.is_empty() => self.facts.voters.contains(local_node),
+            Target::Leader => self.facts.leader.as_ref() == Some(local_node),
             Target::Follower | Target::Random => false,
         };
 
@@ -395,7 +399,9 @@ impl Planner<'_> {
         let may_end = |(kind, target): &(DrillKind, Target)| {
             ending.covers(*kind, name(target).or(ending.node.as_deref()))
         };
-        if let Some(node) = ending.node.as_ref().filter(|_| !self.running.iter().any(may_end)) {
+        if let Some(node) = &ending.node
+            && !self.running.iter().any(may_end)
+        {
             return Err(format!(
                 "no earlier step stops {node}: remove this step, or use 'heal' after 'isolate'"
             ));

@@ -40,7 +40,9 @@ fn read(text: &str) -> Result<Scenario, String> {
 fn plan_of(text: &str, force: bool) -> Result<Plan, String> {
     let scenario = read(&format!("probes: [{{tcp: 'any-node:80', budget: 5s}}]\n{text}"))?;
     let plan = Plan::new(&scenario, &facts(), &mut Objects::new("default"), force);
-    plan.map_err(|all| all.iter().map(|one| format!("{}: {}\n", one.line, one.message)).collect())
+    plan.map_err(|refusals| {
+        refusals.iter().map(|refusal| format!("{}: {}\n", refusal.line, refusal.message)).collect()
+    })
 }
 
 /// Steps ten seconds apart, from line 3 on.
@@ -173,8 +175,8 @@ fn this_machine_is_a_target_only_if_the_run_can_do_without_the_api_meanwhile() {
 
     let outside = "tcp: 'any-node:80'";
     let warned = Some(true);
-
     let spared = Some(false);
+
     assert_eq!(plan("alpha", true, outside, "kill leader; start; skein get pods"), warned);
     assert_eq!(plan("alpha", true, outside, "kill leader; skein get pods; start"), None);
     assert_eq!(plan("alpha", true, outside, "kill beta; kill alpha"), None);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::clock;
@@ -55,10 +55,6 @@ pub fn interrupt(flag: &AtomicBool) {
 
     // The terminal may be gone.
     let _ = writeln!(io::stderr(), "Stopping. Interrupt again to exit at once.");
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// The elements of a JSON array; none if it is something else.

@@ -63,7 +63,16 @@ const PLAIN_EVENTS: &str = "AddressHeld AddressPending AgentAway BackOff Complet
     ScalingReplicaSet Scheduled Started StateDiffers StoreReplaced SuccessfulCreate SuccessfulDelete TaintManagerEviction Thawed";
 
 /// The modules whose errors can quote a pod's or a build's command, environment or output.
-const QUOTING_MODULES: [&str; 3] = ["agent::node::worker", "agent::node::build", "runtime"];
+const QUOTING_MODULES: [&str; 7] = [
+    "agent::pods",
+    "agent::builds",
+    "agent::images::build_cache",
+    "agent::volumes::ownership",
+    "runtime",
+    // A log may also have lines from agents of earlier releases.
+    "agent::node::worker",
+    "agent::node::build",
+];
 /// The fields that are kept in their log lines.
 const PLAIN_FIELDS: [&str; 3] = ["pod=", "uid=", "container="];
 /// The crates whose log lines are kept.
@@ -211,6 +220,14 @@ mod tests {
             log(&text),
             format!("{kept}{at}  WARN agent::node::worker::pod_task: failed pod=a/b [redacted]\n")
         );
+    }
+
+    #[test]
+    fn log_redacts_errors_of_pods_and_builds() {
+        for module in ["agent::pods::pod_task", "agent::builds"] {
+            let start = format!("2026-01-01T00:00:00.000001Z  WARN {module}: failed");
+            assert_eq!(log(&format!("{start} error=secret\n")), format!("{start} [redacted]\n"));
+        }
     }
 
     #[test]

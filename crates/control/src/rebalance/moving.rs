@@ -19,7 +19,7 @@ use crate::{admission, nodes, removal, template};
 /// The annotation of a new pod that holds the UID of the pod that it replaces.
 const REPLACES: &str = "skein.dev/replaces";
 /// The longest time for a move, which holds up all others. A shorter `progressDeadlineSeconds` applies instead.
-const MAX_SECONDS: i64 = 600;
+const MAX_MOVE_SECONDS: i64 = 600;
 
 pub struct Move<'a> {
     pub set: &'a Cached,
@@ -121,7 +121,8 @@ impl<'a> Move<'a> {
         let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::of_spec(cx, owner, set).is_none());
-        let Some(owner) = owner.filter(|_| active == Workload::of(&set.object).spec().replicas() + 1) else {
+        let has_surge_pod = active == Workload::of(&set.object).spec().replicas() + 1;
+        let Some(owner) = owner.filter(|_| has_surge_pod) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
             self.release(step);
             return Progress::Released;
@@ -156,9 +157,8 @@ impl<'a> Move<'a> {
         }
 
         removal::remove_because(cx, self.old.0, self.old.1, DeletionCause::Rebalancing, step);
-        step.reads.extend(
-            [key_of(set), new_key.clone(), nodes::key(target)].into_iter().chain(budgets().map(key_of)),
-        );
+        step.reads.extend([key_of(set), new_key.clone(), nodes::key(target)]);
+        step.reads.extend(budgets().map(key_of));
 
         let text = format!("Moved {old} from {source} to {target}, as {}", new.object.name());
         step.record_event((owner.kind, &owner.object), "Rebalanced", text);
@@ -179,8 +179,8 @@ impl<'a> Move<'a> {
         }
 
         let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
-        let seconds =
-            deadline.unwrap_or(MAX_SECONDS).min(MAX_SECONDS) + eligibility::min_ready_seconds(self.set);
+        let seconds = deadline.unwrap_or(MAX_MOVE_SECONDS).min(MAX_MOVE_SECONDS)
+            + eligibility::min_ready_seconds(self.set);
         let created = new.meta().creation_timestamp().timestamp()?;
         let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
 

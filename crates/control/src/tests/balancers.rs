@@ -38,12 +38,12 @@ fn pending_services_get_addresses_that_others_release() {
 
     pool(&mut fixture);
     service(&mut fixture, "late", json!({}));
-    let all =
+    let assignments =
         |fixture: &mut Fixture| ["choosy", "any", "late", "foreign"].map(|name| assignment(fixture, name));
-    assert_eq!(all(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
+    assert_eq!(assignments(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
 
     fixture.change("Service", "any", |service| service.set(&["spec", "type"], json!("ClusterIP")));
-    assert_eq!(all(&mut fixture)[1..3], [None, Some((101, "b".into()))]);
+    assert_eq!(assignments(&mut fixture)[1..3], [None, Some((101, "b".into()))]);
 
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0);
@@ -60,7 +60,7 @@ fn annotated(fixture: &mut Fixture, name: &str, annotations: Value, mut spec: Va
 }
 
 #[test]
-fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_policies() {
+fn address_sharing_needs_compatible_services() {
     let spec = |port: u16, protocol: &str, policy: &str, app: &str| {
         let ports = json!([{"port": port, "protocol": protocol}]);
         json!({"ports": ports, "externalTrafficPolicy": policy, "selector": {"app": app}})
@@ -77,8 +77,8 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
         ("udp", "k", spec(53, "UDP", "Cluster", "x"), true),
         ("same-pods", "k", spec(54, "TCP", "Local", "x"), true),
     ] {
-        let given = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
-        assert_eq!(given, first.clone().filter(|_| is_shared), "{name}");
+        let assigned = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
+        assert_eq!(assigned, first.clone().filter(|_| is_shared), "{name}");
     }
 
     assert_eq!(annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")), first);
@@ -94,7 +94,7 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
 }
 
 #[test]
-fn a_service_gets_an_address_of_the_pool_that_it_names() {
+fn service_gets_an_address_from_its_named_pool() {
     let mut fixture = Fixture::at_version(&["a"], Version(5));
     pool(&mut fixture);
 
@@ -107,15 +107,15 @@ fn a_service_gets_an_address_of_the_pool_that_it_names() {
 }
 
 #[test]
-fn an_annotation_from_before_the_upgrade_moves_no_address_until_it_is_confirmed() {
+fn pre_upgrade_annotation_needs_confirmation() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
     pool(&mut fixture);
-    let given =
+    let assigned =
         annotated(&mut fixture, "web", json!({ADDRESS: "192.0.2.101"}), json!({"ports": [{"port": 80}]}));
-    assert_eq!(given, Some((100, "a".into())));
+    assert_eq!(assigned, Some((100, "a".into())));
 
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
-    assert_eq!((assignment(&mut fixture, "web"), fixture.event_count("AddressKept")), (given, 1));
+    assert_eq!((assignment(&mut fixture, "web"), fixture.event_count("AddressKept")), (assigned, 1));
 
     fixture.change("Service", "web", |service| service.set_annotation(balancer::request::MOVABLE, "true"));
     assert_eq!(assignment(&mut fixture, "web"), Some((101, "a".into())));
@@ -141,7 +141,7 @@ fn set_health(fixture: &mut Fixture, health: Health) -> String {
 }
 
 #[test]
-fn an_address_fails_over_from_a_dead_node_and_does_not_fail_back() {
+fn address_fails_over_and_does_not_fail_back() {
     let mut fixture = held_by_a(Version(5));
     assert_eq!(
         [Health::AgentDown, Health::Dead, Health::Healthy].map(|health| set_health(&mut fixture, health)),
@@ -150,7 +150,7 @@ fn an_address_fails_over_from_a_dead_node_and_does_not_fail_back() {
 }
 
 #[test]
-fn an_address_fails_over_from_a_stopped_agent_after_30_seconds_if_the_version_allows() {
+fn address_leaves_a_stopped_agent_after_30_seconds() {
     for (version, expected) in [(5, "b"), (4, "a")] {
         let mut fixture = held_by_a(Version(version));
         set_health(&mut fixture, Health::AgentDown);
@@ -163,7 +163,7 @@ fn an_address_fails_over_from_a_stopped_agent_after_30_seconds_if_the_version_al
 }
 
 #[test]
-fn an_address_fails_over_from_a_stopped_agent_once_its_rules_are_outdated() {
+fn address_leaves_a_stopped_agent_with_stale_rules() {
     let mut fixture = held_by_a(Version(5));
     assert_eq!(set_health(&mut fixture, Health::AgentDown), "a");
     fixture.change("Service", "web", |service| service.set(&["spec", "ports"], json!([{"port": 81}])));
@@ -171,7 +171,7 @@ fn an_address_fails_over_from_a_stopped_agent_once_its_rules_are_outdated() {
 }
 
 #[test]
-fn a_local_address_stays_on_a_drained_node_while_only_its_terminating_pod_serves() {
+fn local_address_stays_with_its_terminating_pod() {
     let mut fixture = Fixture::new(&["a", "b"]);
     pool(&mut fixture);
     service(&mut fixture, "web", json!({"externalTrafficPolicy": "Local"}));

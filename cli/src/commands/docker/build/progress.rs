@@ -118,7 +118,7 @@ impl Progress {
 
         // Move the cursor back to the start, and disable wrapping so that wide characters cannot add lines.
         let mut text = format!(
-            "{}\x1b[J\x1b[?7l\x1b[{color}m => {title:width$.room$} {:>6.1}s\x1b[0m",
+            "{}\x1b[J\x1b[?7l\x1b[{color}m => {title:width$.width$} {:>6.1}s\x1b[0m",
             "\x1b[A".repeat(self.drawn),
             self.seconds()
         );

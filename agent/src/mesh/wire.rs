@@ -87,7 +87,7 @@ pub enum Request {
     Dial { uid: String, port: u16 },
     /// To a node that can open the keyring: send the data keys for Secrets. From cluster version 4 on.
     DataKeys,
-    /// Pull an image from its registry (a `node::images::pulls::PullRequest`, JSON). From cluster version 4 on.
+    /// Pull an image from its registry (a `images::pulls::PullRequest`, JSON). From cluster version 4 on.
     Pull(Vec<u8>),
     /// Report the progress of a pull, identified by the hash of its request. From cluster version 4 on.
     PullProgress(Vec<u8>),
@@ -102,7 +102,7 @@ pub enum Request {
     CheckNetwork { revision: u64 },
     /// Report the file changes of a container on the receiver. From cluster version 4 on.
     Changes { uid: String, container: String },
-    /// Create an image from a container (a `node::build::commit::PodCommit`, JSON). From cluster version 4 on.
+    /// Create an image from a container (a `builds::commit::PodCommit`, JSON). From cluster version 4 on.
     Commit(Vec<u8>),
     /// Run the `doctor` checks of the receiver and its paths to the other nodes, or only those of the path to
     /// a new node. From cluster version 4 on.
@@ -128,7 +128,7 @@ pub enum Request {
     DeletedPods { namespace_uid: String, name: String },
     /// Like `Logs`, for a deleted pod. From cluster version 5 on.
     DeletedLogs { namespace_uid: String, name: String, uid: String, container: String, options: LogSelection },
-    /// Serve a volume of this move to its target. `node::moves::tree::Message`s follow in both directions. From
+    /// Serve a volume of this move to its target. `volume_moves::tree::Message`s follow in both directions. From
     /// cluster version 5 on.
     CopyVolume { id: String, volume: String },
     /// To the target of a move: report its progress. Answered by `Usage`. From cluster version 5 on.

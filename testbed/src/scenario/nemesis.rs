@@ -10,7 +10,7 @@ use scenario::step::{self, Action};
 use super::checks::ConvergenceWait;
 use super::deploy;
 use super::plan::{self, Episode, Step, Victim};
-use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, lock, text};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, text};
 use super::workloads::Workloads;
 use crate::cluster::NodeState;
 use crate::testbed::MAX_HOSTS;
@@ -193,7 +193,7 @@ impl Nemesis<'_> {
             format!("not converged: {}", problems.join("; "))
         });
 
-        lock(&self.workloads.histories).settlings.push(ConvergenceWait { at_ms, took_ms, problems });
+        self.workloads.histories.lock().settlings.push(ConvergenceWait { at_ms, took_ms, problems });
         self.tolerate(self.workloads.collect(session))?;
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;

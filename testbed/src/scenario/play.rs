@@ -19,7 +19,7 @@ use super::freshness::Freshness;
 use super::nemesis::Nemesis;
 use super::plan::Plan;
 use super::sabotage::Sabotage;
-use super::session::{RunError, Session, StopOnDrop, lock};
+use super::session::{RunError, Session, StopOnDrop};
 use super::workloads::{self, Workloads};
 use crate::clock;
 
@@ -94,7 +94,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 
     let probes = results(probers, duration_ms);
     let run_checks = || {
-        let mut checks = checks::all(&lock(&workloads.histories), duration_ms, chaos.skew_ms);
+        let mut checks = checks::all(&workloads.histories.lock(), duration_ms, chaos.skew_ms);
         if chaos.budget.total.or(chaos.budget.longest).is_some() {
             checks.extend(probes.iter().map(|probe| budget(probe, chaos.budget)));
         }
@@ -118,7 +118,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let mut checks = run_checks();
     checks.push(steps(nemesis.executed, nemesis.failures, finished.is_err()));
 
-    let histories = json!({"probes": samples(probers), "workloads": &*lock(&workloads.histories)});
+    let histories = json!({"probes": samples(probers), "workloads": &*workloads.histories.lock()});
     Ok(Outcome { duration_ms, probes, checks, histories })
 }
 

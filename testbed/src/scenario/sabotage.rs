@@ -1,7 +1,7 @@
 //! Breaks a guarantee on purpose, to show that its checker notices on a real cluster.
 
 use super::checks::{Barrier, Histories};
-use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, lock};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session};
 use super::workloads::Workloads;
 use super::{freshness, pushes};
 use crate::cluster::NodeState;
@@ -47,7 +47,7 @@ impl Sabotage {
         };
         let recorded = |what: &str, is_recorded: &dyn Fn(&Histories) -> bool| {
             let check = || {
-                Ok(if is_recorded(&lock(&workloads.histories)) { Ok(()) } else { Err("none yet".to_owned()) })
+                Ok(if is_recorded(&workloads.histories.lock()) { Ok(()) } else { Err("none yet".to_owned()) })
             };
             session.wait(what, COMMAND_LIMIT, check)
         };
@@ -63,7 +63,7 @@ impl Sabotage {
             Sabotage::Images => {
                 recorded("a push", &|histories| !histories.pushes.acknowledged.is_empty())?;
                 let number =
-                    lock(&workloads.histories).pushes.acknowledged.keys().next().copied().unwrap_or(0);
+                    workloads.histories.lock().pushes.acknowledged.keys().next().copied().unwrap_or(0);
                 let digest = pushes::digest(&pushes::image(number)?[0]);
 
                 everywhere(&format!(

@@ -11,7 +11,7 @@ use nix::sys::signal::{SigSet, Signal};
 use rand::rngs::StdRng;
 use scenario::cluster::Failure;
 use scenario::session::interrupt;
-pub use scenario::session::{COMMAND_LIMIT, INTERRUPTED, RunError, StopOnDrop, items, lock, repeat, text};
+pub use scenario::session::{COMMAND_LIMIT, INTERRUPTED, RunError, StopOnDrop, items, repeat, text};
 use serde_json::Value;
 
 use crate::clock;

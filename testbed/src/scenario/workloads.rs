@@ -11,7 +11,7 @@ use scenario::probe::Probe;
 use super::checks::{self, AddressHolders, Barrier, Histories, Instance, IsolationAttempt};
 use super::freshness::Freshness;
 use super::pushes::Registry;
-use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, lock, repeat, text};
+use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, repeat, text};
 use crate::clock;
 use crate::cluster::NodeState;
 
@@ -115,13 +115,13 @@ impl Workloads {
             .query(session, &format!("write?{number}"), &format!("stored {number};"), REQUEST_TIMEOUT)
             .is_ok()
         {
-            lock(&self.histories).writes.acknowledged.insert(number, session.now_ms());
+            self.histories.lock().writes.acknowledged.insert(number, session.now_ms());
         }
     }
 
     fn push(&self, session: &Session, number: u64) {
         if self.registry.push(session, number).unwrap_or(false) {
-            lock(&self.histories).pushes.acknowledged.insert(number, session.now_ms());
+            self.histories.lock().pushes.acknowledged.insert(number, session.now_ms());
         }
     }
 
@@ -156,7 +156,7 @@ impl Workloads {
             crossed,
         };
 
-        lock(&self.histories).isolation.extend([
+        self.histories.lock().isolation.extend([
             attempt(Barrier::Policy, guarded, got("allowed"), got("policy")),
             attempt(Barrier::Network, private, got("allowed") && got("up"), got("network")),
         ]);
@@ -168,7 +168,7 @@ impl Workloads {
             let log = session.cluster.log(&node)?;
             let progress = session.ok(&node, &["sh", "-c", "[ ! -e $0 ] || cat $0", PROGRESS])?;
 
-            let mut histories = lock(&self.histories);
+            let mut histories = self.histories.lock();
             if !log.is_empty() {
                 let alarms = log.lines().filter(|line| checks::is_alarm(line)).map(str::to_owned);
                 histories.alarms.entry(node.clone()).or_default().extend(alarms);
@@ -188,7 +188,7 @@ impl Workloads {
     /// Changes endpoints and a policy, and records which Ready nodes follow.
     pub fn record_change(&self, session: &Session) -> Result<(), RunError> {
         let change = self.freshness.change(session)?;
-        lock(&self.histories).changes.push(change);
+        self.histories.lock().changes.push(change);
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl Workloads {
             let queries: Vec<_> =
                 addresses.iter().map(|address| scope.spawn(|| query_holders(address))).collect();
             for holders in queries.into_iter().filter_map(|query| query.join().ok()) {
-                lock(&self.histories).holders.push(holders?);
+                self.histories.lock().holders.push(holders?);
             }
             Ok(())
         })
@@ -231,10 +231,10 @@ impl Workloads {
             |log: String| log.lines().filter_map(|line| line.strip_suffix(';')?.parse().ok()).collect();
         let writes = log.map(numbers).inspect_err(|error| session.note(error.to_string())).ok();
 
-        let pushed = lock(&self.histories).pushes.acknowledged.keys().copied().collect();
+        let pushed = self.histories.lock().pushes.acknowledged.keys().copied().collect();
         let pushes =
             self.registry.pull_all(session, pushed).inspect_err(|error| session.note(error.to_string())).ok();
-        let mut histories = lock(&self.histories);
+        let mut histories = self.histories.lock();
         histories.writes.found = writes;
         histories.pushes.found = pushes;
     }
@@ -260,7 +260,7 @@ impl Workloads {
                 let found = resources(session, &node).map_err(|error| error.to_string());
                 let is_clean = found
                     .as_ref()
-                    .is_ok_and(|now| checks::leaked(&lock(&self.histories).before, now).is_empty());
+                    .is_ok_and(|now| checks::leaked(&self.histories.lock().before, now).is_empty());
                 if is_clean || started_at.elapsed() > LEAKS_TIMEOUT {
                     break found;
                 }
@@ -268,7 +268,7 @@ impl Workloads {
                 session.sleep(Duration::from_millis(500))?;
             };
 
-            lock(&self.histories).after.insert(node, found);
+            self.histories.lock().after.insert(node, found);
         }
 
         Ok(())

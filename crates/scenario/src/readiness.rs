@@ -1,5 +1,6 @@
 //! Waits until workloads are ready and probes succeed, before a timeline starts.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -9,12 +10,33 @@ use crate::session::{RunError, Session, is_ready, text};
 pub const READY_LIMIT: Duration = Duration::from_secs(180);
 const PROGRESS_INTERVAL_MS: u64 = 10_000;
 
+/// A reason why the cluster is not ready yet.
+#[derive(Debug)]
+pub struct Problem {
+    message: String,
+    /// A pod's problem is the most specific, and usually explains the others.
+    is_about_pod: bool,
+    is_missing_image: bool,
+}
+
+impl From<String> for Problem {
+    fn from(message: String) -> Problem {
+        Problem { message, is_about_pod: false, is_missing_image: false }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
 /// Polls until there are no problems. `advice` is the remedy for an image that cannot be pulled.
 pub fn wait(
     session: &Session,
     limit: Duration,
     advice: &str,
-    problems: impl Fn() -> Result<Vec<String>, RunError>,
+    problems: impl Fn() -> Result<Vec<Problem>, RunError>,
 ) -> Result<(), RunError> {
     session.note("waiting for the workloads and probes".to_owned());
     let mut reported_ms = session.now_ms();
@@ -22,9 +44,9 @@ pub fn wait(
         let problems = problems()?;
         let Some(first) = problems.first() else { return Ok(Ok(())) };
 
-        let about_pod = problems.iter().find(|problem| problem.starts_with("Pod ")).unwrap_or(first);
-        let mut summary = format!("{about_pod} ({} more)", problems.len() - 1);
-        if about_pod.contains("ErrImage") || about_pod.contains("ImagePull") {
+        let shown = problems.iter().find(|problem| problem.is_about_pod).unwrap_or(first);
+        let mut summary = format!("{shown} ({} more)", problems.len() - 1);
+        if shown.is_missing_image {
             summary += &format!(". {advice}");
         }
 
@@ -38,7 +60,7 @@ pub fn wait(
 }
 
 /// Why a Node, Pod, Deployment, StatefulSet or DaemonSet is not ready.
-pub fn unready(object: &Value) -> Option<String> {
+pub fn unready(object: &Value) -> Option<Problem> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
     let current = number("/status/observedGeneration") >= number("/metadata/generation");
     let has = |ready: &str, wanted: &str| {
@@ -46,6 +68,8 @@ pub fn unready(object: &Value) -> Option<String> {
         let wanted = number(wanted);
         (!current || ready != wanted).then(|| format!("has {ready} of {wanted} pods ready and up to date"))
     };
+
+    let waiting = |field: &str| text(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
 
     let kind = text(object, "/kind");
     let problem = match kind {
@@ -55,12 +79,16 @@ pub fn unready(object: &Value) -> Option<String> {
         "StatefulSet" => has("/status/readyReplicas", "/spec/replicas"),
         "DaemonSet" => has("/status/numberReady", "/status/desiredNumberScheduled"),
         "Pod" if matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => None,
-        _ => (!is_ready(object)).then(|| {
-            let waiting =
-                |field: &str| text(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
-            format!("is not ready {} {}", waiting("reason"), waiting("message")).trim().to_owned()
-        }),
-    };
+        _ if is_ready(object) => None,
+        _ => Some(format!("is not ready {} {}", waiting("reason"), waiting("message")).trim().to_owned()),
+    }?;
 
-    problem.map(|problem| format!("{kind} {} {problem}", text(object, "/metadata/name")))
+    Some(Problem {
+        message: format!("{kind} {} {problem}", text(object, "/metadata/name")),
+        is_about_pod: kind == "Pod",
+        is_missing_image: matches!(
+            waiting("reason"),
+            "ErrImagePull" | "ErrImageNeverPull" | "ImagePullBackOff"
+        ),
+    })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use scenario::file::{Image, Scenario};
 use scenario::probe::Prober;
-use scenario::readiness::{self, READY_LIMIT, unready};
+use scenario::readiness::{self, Problem, READY_LIMIT, unready};
 use serde_json::Value;
 
 use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, text};
@@ -63,7 +63,7 @@ pub fn wait_until_ready(session: &Session, probers: &[Prober]) -> Result<(), Run
 }
 
 /// The reasons why the cluster has not converged; empty if it has.
-pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, RunError> {
+pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<Problem>, RunError> {
     let nodes = session.nodes_in(&[NodeState::Running]);
     let mut problems = Vec::new();
     for node in &nodes {
@@ -71,7 +71,7 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
         problems.extend(
             membership_problems(&status, &nodes)
                 .into_iter()
-                .map(|problem| format!("{node} reports {problem}")),
+                .map(|problem| Problem::from(format!("{node} reports {problem}"))),
         );
     }
 
@@ -86,9 +86,9 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
         let check = session.cluster.run(&node, &["skein", "net", "check"], b"", COMMAND_LIMIT)?;
         if !check.success() {
             let stdout = check.stdout.trim().replace('\n', "; ");
-            problems.push(format!("skein net check: {stdout}{}", check.stderr.trim()));
+            problems.push(format!("skein net check: {stdout}{}", check.stderr.trim()).into());
         }
-        problems.extend(probers.iter().filter_map(|prober| prober.check(session).err()));
+        problems.extend(probers.iter().filter_map(|prober| prober.check(session).err()).map(Problem::from));
     }
 
     Ok(problems)

@@ -176,8 +176,10 @@ impl Nemesis<'_> {
         let at_ms = self.session.now_ms();
         let mut problems = Vec::new();
         let waited = session.wait("convergence", timeout, || {
-            problems =
-                deploy::problems(session, self.probers).unwrap_or_else(|error| vec![error.to_string()]);
+            problems = match deploy::problems(session, self.probers) {
+                Ok(problems) => problems.iter().map(ToString::to_string).collect(),
+                Err(error) => vec![error.to_string()],
+            };
             Ok(if problems.is_empty() { Ok(()) } else { Err(String::new()) })
         });
 

@@ -22,6 +22,7 @@ use scenario::clock;
 use scenario::cluster::{Applied, Cluster, Failure, NodeState, NodeStatus};
 use scenario::fault::{Fault, Target};
 use scenario::process::{self, End, Output};
+use scenario::readiness::Problem;
 use scenario::report::terminal;
 use scenario::session::{COMMAND_LIMIT, items, text};
 use serde_json::Value;
@@ -233,11 +234,11 @@ impl Installed {
     }
 
     /// Why the run's workloads are not ready, or else the errors of `probe`.
-    pub fn problems(&self, probe: impl FnOnce() -> Vec<String>) -> Result<Vec<String>, Failure> {
+    pub fn problems(&self, probe: impl FnOnce() -> Vec<String>) -> Result<Vec<Problem>, Failure> {
         let pods = self.pods("", COMMAND_LIMIT)?;
         let mut problems = self.wait(COMMAND_LIMIT, self.objects.problems(self.api()))?;
         if problems.is_empty() {
-            problems = probe();
+            problems.extend(probe().into_iter().map(Problem::from));
         }
         if !problems.is_empty() {
             problems.extend(items(&pods["items"]).filter_map(|pod| self.objects.pod_problem(pod)));

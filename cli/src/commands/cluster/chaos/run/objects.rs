@@ -9,7 +9,7 @@ use api::typed::{
     ReplicaSet, Secret, Service, ServiceAccount, StatefulSet,
 };
 use hyper::Method;
-use scenario::readiness::unready;
+use scenario::readiness::{Problem, unready};
 use scenario::session::{items, text};
 use serde_json::{Value, json};
 
@@ -271,7 +271,7 @@ impl Objects {
     }
 
     /// Why the workloads that exist so far are not ready.
-    pub async fn problems(&self, client: &Client) -> Result<Vec<String>, ClientError> {
+    pub async fn problems(&self, client: &Client) -> Result<Vec<Problem>, ClientError> {
         let mut problems = Vec::new();
         for (_, object) in self.planned.iter().filter(|(_, o)| WORKLOADS.iter().any(|kind| is(o, kind))) {
             problems.extend(get(client, object).await?.as_ref().and_then(unready));
@@ -280,7 +280,7 @@ impl Objects {
     }
 
     /// Why the pod is not ready, if its name is that of one of the run's workloads.
-    pub fn pod_problem(&self, pod: &Value) -> Option<String> {
+    pub fn pod_problem(&self, pod: &Value) -> Option<Problem> {
         let namespace = text(pod, "/metadata/namespace");
         let name = text(pod, "/metadata/name");
         self.all()

@@ -141,11 +141,22 @@ fn log_line(line: &str) -> Option<String> {
     let time = words.next()?;
     let level = words.next()?;
 
-    let module = words.next()?;
+    // At debug level, spans such as `pod{name=a/b}:` precede the module. They are left out.
+    let mut module = words.next()?;
+    let has_spans = module.contains('{');
+    if has_spans {
+        while !module.ends_with("}:") {
+            module = words.next()?;
+        }
+        module = words.next()?;
+    }
+
     if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
         return None;
     }
-    if !QUOTING_MODULES.iter().any(|quoting| module.starts_with(quoting)) {
+
+    // A span's fields come from users and could imitate a module, so such a line is always redacted.
+    if !has_spans && !QUOTING_MODULES.iter().any(|quoting| module.starts_with(quoting)) {
         return Some(line.into());
     }
 
@@ -220,6 +231,13 @@ mod tests {
             log(&text),
             format!("{kept}{at}  WARN agent::node::worker::pod_task: failed pod=a/b [redacted]\n")
         );
+    }
+
+    #[test]
+    fn log_keeps_warnings_within_spans() {
+        let start = "2026-01-01T00:00:00.000001Z  WARN";
+        let line = format!("{start} pod{{uid=1 name=a/b}}: agent::store: failed pod=a/b error=secret\n");
+        assert_eq!(log(&line), format!("{start} agent::store: failed pod=a/b [redacted]\n"));
     }
 
     #[test]

@@ -25,6 +25,8 @@ struct Schema<'a> {
     /// The name of the enum, by `TYPE.FIELD`.
     enum_fields: BTreeMap<&'a str, &'a str>,
     optional: BTreeSet<&'a str>,
+    /// The fields that also get a method that returns their JSON.
+    with_json: BTreeSet<&'a str>,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -68,6 +70,7 @@ impl<'a> Schema<'a> {
                 ["kinds", ref names @ ..] => schema.kinds.extend(names),
                 ["view", name] => schema.views.push(name),
                 ["optional", ref fields @ ..] => schema.optional.extend(fields),
+                ["json", ref fields @ ..] => schema.with_json.extend(fields),
                 ["enum", name, ref rest @ ..] => {
                     let mut words = rest.iter().copied();
                     schema.enums.insert(name, words.by_ref().take_while(|word| *word != ":").collect());
@@ -77,9 +80,9 @@ impl<'a> Schema<'a> {
             }
         }
 
-        for path in schema.optional.iter().chain(schema.enum_fields.keys()) {
+        for path in schema.optional.iter().chain(&schema.with_json).chain(schema.enum_fields.keys()) {
             let (name, field) = path.rsplit_once('.').unwrap_or_default();
-            if !schema.types.get(name).is_some_and(|fields| fields.iter().any(|one| one.name == field)) {
+            if !schema.types.get(name).is_some_and(|fields| fields.iter().any(|known| known.name == field)) {
                 return Err(format!("views.schema names the unknown field {path}"));
             }
         }
@@ -140,6 +143,14 @@ impl<'a> Schema<'a> {
                 editors,
                 "#[inline] pub fn {method}<'a>(&mut self) -> Edit<'_, {written}> {{ self.field({key:?}) }}"
             )?;
+
+            if self.with_json.contains(path.as_str()) {
+                let name = method.trim_end_matches('_');
+                writeln!(
+                    getters,
+                    "#[inline] pub fn {name}_json(self) -> &'a Value {{ &self.json()[{key:?}] }}"
+                )?;
+            }
         }
 
         writeln!(code, "/// A view of `{name}`.\npub type {rust}<'a> = View<'a, marker::{rust}>;")?;

@@ -148,10 +148,7 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
         causes.push(Cause::required("spec.dnsNames", "or commonName, ipAddresses, uris or emailAddresses"));
     }
 
-    causes.extend(crate::validate::labels(
-        "spec.secretTemplate.labels",
-        Some(spec.secret_template().labels().json()),
-    ));
+    causes.extend(crate::validate::labels("spec.secretTemplate.labels", spec.secret_template().labels()));
 
     causes
 }

@@ -6,6 +6,7 @@
 //! - An absent string, number or boolean reads as its zero value. Where Kubernetes distinguishes absent from zero
 //!   (`?` in the schema), the method returns an `Option`.
 //! - An absent struct, [`List`] or [`Map`] reads as empty, and `exists()` tells the two apart.
+//! - A field that `views.schema` lists under `json` also has a method that returns it as written: `port_json()`.
 //! - A closed set of strings is an enum, with `Unset` for an absent field and `Other` for any unlisted value.
 //!
 //! An [`Edit`] changes single fields in place and leaves all others, known or not, as they are:

@@ -20,20 +20,23 @@ pub mod rbac;
 pub mod scheduling;
 pub mod service;
 pub mod sets;
+mod values;
 pub mod volume;
 pub mod webhooks;
 pub mod workload;
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::errors::{ApiError, Cause};
 use crate::kind::Kind;
 use crate::object::Object;
 use crate::reference::Reference;
-use crate::typed::Pod;
+use crate::typed::{Image, Map, ObjectMeta, Pod};
 use crate::{containers, names};
+use values::immutable;
+pub use values::immutable_fields;
 
 /// For kinds without specific validation rules.
 pub fn nothing(_object: &Object) -> Vec<Cause> {
@@ -45,17 +48,13 @@ pub fn nothing_changed(_old: &Object, _new: &Object) -> Vec<Cause> {
     Vec::new()
 }
 
-/// The causes for those of these top-level fields that an update changes.
-pub fn immutable_fields(old: &Object, new: &Object, fields: &[&str]) -> Vec<Cause> {
-    let changed = fields.iter().filter(|field| old.0[**field] != new.0[**field]);
-    changed.map(|field| Cause::invalid(field, &new.0[*field], "field is immutable")).collect()
-}
-
 /// Validates an Image's reference.
 pub fn image(object: &Object) -> Vec<Cause> {
-    let name = object.text("/spec/reference");
-    let wrong = Reference::parse(name).err();
-    wrong.map(|why| Cause::invalid("spec.reference", &json!(name), &why.to_string())).into_iter().collect()
+    let name = Image::of(object).spec().reference();
+    match Reference::parse(name) {
+        Ok(_) => Vec::new(),
+        Err(error) => vec![Cause::invalid("spec.reference", &json!(name), &error.to_string())],
+    }
 }
 
 /// Validates a new object.
@@ -81,15 +80,16 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
 
     add_for_other_fields(&mut causes, found);
 
-    for field in ["name", "namespace", "uid", "creationTimestamp"] {
-        if old.0["metadata"][field] != new.0["metadata"][field] {
-            causes.push(Cause::invalid(
-                &format!("metadata.{field}"),
-                &new.0["metadata"][field],
-                "field is immutable",
-            ));
-        }
-    }
+    let before = old.meta();
+    let after = new.meta();
+    causes.extend(immutable("metadata.name", before.name_json(), after.name_json()));
+    causes.extend(immutable("metadata.namespace", before.namespace_json(), after.namespace_json()));
+    causes.extend(immutable("metadata.uid", before.uid_json(), after.uid_json()));
+    causes.extend(immutable(
+        "metadata.creationTimestamp",
+        before.creation_timestamp().json(),
+        after.creation_timestamp().json(),
+    ));
 
     // skein's own finalizers protect data that a node creates while the deletion is in flight.
     let is_added = |name: &&str| !old.finalizers().contains(name) && !name.starts_with("skein.dev/");
@@ -130,21 +130,6 @@ fn without_indexes(cause: &Cause) -> (String, String) {
     (cause.field.replace(|letter: char| letter.is_ascii_digit(), ""), cause.message.clone())
 }
 
-/// The items of a list in a field, with their paths.
-fn items<'a>(
-    at: &str,
-    within: &'a Value,
-    field: &str,
-) -> impl Iterator<Item = (String, &'a Value)> + use<'a> {
-    let at = format!("{at}.{field}");
-    within[field]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .enumerate()
-        .map(move |(index, item)| (format!("{at}[{index}]"), item))
-}
-
 pub(crate) fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
@@ -169,16 +154,9 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         }
     }
 
-    causes.extend(labels("metadata.labels", object.0.pointer("/metadata/labels")));
+    causes.extend(labels("metadata.labels", object.meta().labels()));
 
-    for key in object
-        .0
-        .pointer("/metadata/annotations")
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .map(|(key, _)| key)
-    {
+    for (key, _) in object.meta().annotations().iter() {
         if !names::is_label_key(&key.to_ascii_lowercase()) {
             causes.push(Cause::invalid(
                 "metadata.annotations",
@@ -188,11 +166,16 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         }
     }
 
-    causes.extend(failover_settings("metadata", &object.0["metadata"]));
+    causes.extend(failover_settings("metadata", object.meta()));
 
-    for owner in object.list("/metadata/ownerReferences") {
-        for field in ["apiVersion", "kind", "name", "uid"] {
-            if owner[field].as_str().unwrap_or("").is_empty() {
+    for owner in object.meta().owner_references() {
+        for (field, value) in [
+            ("apiVersion", owner.api_version()),
+            ("kind", owner.kind()),
+            ("name", owner.name()),
+            ("uid", owner.uid()),
+        ] {
+            if value.is_empty() {
                 let at = format!("metadata.ownerReferences.{field}");
                 causes.push(Cause::invalid(&at, &json!(""), "must not be empty"));
             }
@@ -202,11 +185,11 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     causes
 }
 
-fn failover_settings(field: &str, metadata: &Value) -> Vec<Cause> {
+fn failover_settings(field: &str, metadata: ObjectMeta<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
 
     for name in [crate::FENCING, crate::annotations::FAILOVER_DELAY] {
-        if let Some(value) = metadata["annotations"].get(name)
+        if let Some(value) = metadata.annotations().json().get(name)
             && value != "true"
             && value != "false"
         {
@@ -217,10 +200,9 @@ fn failover_settings(field: &str, metadata: &Value) -> Vec<Cause> {
     causes
 }
 
-pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {
-    let pairs = labels.and_then(Value::as_object).into_iter().flatten();
+pub(crate) fn labels<'a>(field: &str, labels: Map<'a, &'a str>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for (key, value) in pairs {
+    for (key, value) in labels.iter() {
         if !names::is_label_key(key) {
             causes.push(Cause::invalid(
                 field,
@@ -229,8 +211,9 @@ pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {
             ));
         }
 
-        if !names::is_label_value(value.as_str().unwrap_or("")) {
-            causes.push(Cause::invalid(field, value, "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', at most 63 characters, and must start and end with an alphanumeric character"));
+        if !names::is_label_value(value) {
+            let why = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', at most 63 characters, and must start and end with an alphanumeric character";
+            causes.push(Cause::invalid(field, &json!(value), why));
         }
     }
 

@@ -2,62 +2,61 @@
 
 use std::ops::RangeInclusive;
 
-use serde_json::Value;
+use serde_json::json;
 
-use super::items;
-use super::pod::one_of;
+use super::values::{items, one_of};
 use crate::errors::Cause;
 use crate::object::Object;
+use crate::typed::HorizontalPodAutoscaler;
 
 const POSITIVE: RangeInclusive<i64> = 1..=i64::MAX;
+const METRIC_TYPES: &[&str] = &["ContainerResource", "External", "Object", "Pods", "Resource"];
 
-fn within(at: &str, parent: &Value, field: &str, range: RangeInclusive<i64>, causes: &mut Vec<Cause>) {
-    if parent[field].as_i64().is_some_and(|number| !range.contains(&number)) {
-        let most =
+fn in_range(at: &str, field: &str, value: Option<i64>, range: RangeInclusive<i64>, causes: &mut Vec<Cause>) {
+    if value.is_some_and(|number| !range.contains(&number)) {
+        let upper_bound =
             if *range.end() < i64::MAX { format!(" and at most {}", range.end()) } else { String::new() };
-        let why = format!("must be at least {}{most}", range.start());
-        causes.push(Cause::invalid(&format!("{at}.{field}"), &parent[field], &why));
+        let why = format!("must be at least {}{upper_bound}", range.start());
+        causes.push(Cause::invalid(&format!("{at}.{field}"), &json!(value), &why));
     }
 }
 
 pub fn check(object: &Object) -> Vec<Cause> {
-    let spec = &object.0["spec"];
+    let spec = HorizontalPodAutoscaler::of(object).spec();
     let mut causes = Vec::new();
-    within("spec", spec, "minReplicas", POSITIVE, &mut causes);
-    within("spec", spec, "maxReplicas", object.int("/spec/minReplicas").max(1)..=i64::MAX, &mut causes);
 
-    for (at, metric) in items("spec", spec, "metrics") {
-        one_of(
-            &at,
-            metric,
-            "type",
-            &["ContainerResource", "External", "Object", "Pods", "Resource"],
-            &mut causes,
-        );
+    let min = spec.min_replicas().unwrap_or(0).max(1);
+    in_range("spec", "minReplicas", spec.min_replicas(), POSITIVE, &mut causes);
+    in_range("spec", "maxReplicas", spec.max_replicas_json().as_i64(), min..=i64::MAX, &mut causes);
 
-        for source in
-            ["resource", "containerResource"].into_iter().filter(|source| metric[*source].is_object())
-        {
+    for (at, metric) in items("spec", "metrics", spec.metrics()) {
+        one_of(&at, "type", metric.type_json().as_str(), METRIC_TYPES, &mut causes);
+
+        for (source, exists, target) in [
+            ("resource", metric.resource().exists(), metric.resource().target()),
+            ("containerResource", metric.container_resource().exists(), metric.container_resource().target()),
+        ] {
             let at = format!("{at}.{source}.target");
-            let target = &metric[source]["target"];
-            within(&at, target, "averageUtilization", POSITIVE, &mut causes);
+            in_range(&at, "averageUtilization", target.average_utilization(), POSITIVE, &mut causes);
 
-            if target["averageUtilization"].is_null() && target["averageValue"].is_null() {
+            if exists && target.average_utilization().is_none() && !target.average_value().exists() {
                 causes.push(Cause::required(&format!("{at}.averageUtilization"), "set it, or averageValue"));
             }
         }
     }
 
-    for direction in ["scaleUp", "scaleDown"] {
+    for (direction, rules) in
+        [("scaleUp", spec.behavior().scale_up()), ("scaleDown", spec.behavior().scale_down())]
+    {
         let at = format!("spec.behavior.{direction}");
-        let rules = &spec["behavior"][direction];
-        within(&at, rules, "stabilizationWindowSeconds", 0..=3600, &mut causes);
-        one_of(&at, rules, "selectPolicy", &["Disabled", "Max", "Min"], &mut causes);
+        let window = rules.stabilization_window_seconds();
+        in_range(&at, "stabilizationWindowSeconds", window, 0..=3600, &mut causes);
+        one_of(&at, "selectPolicy", rules.select_policy(), &["Disabled", "Max", "Min"], &mut causes);
 
-        for (at, policy) in items(&at, rules, "policies") {
-            one_of(&at, policy, "type", &["Percent", "Pods"], &mut causes);
-            within(&at, policy, "value", POSITIVE, &mut causes);
-            within(&at, policy, "periodSeconds", 1..=1800, &mut causes);
+        for (at, policy) in items(&at, "policies", rules.policies()) {
+            one_of(&at, "type", policy.type_json().as_str(), &["Percent", "Pods"], &mut causes);
+            in_range(&at, "value", policy.value_json().as_i64(), POSITIVE, &mut causes);
+            in_range(&at, "periodSeconds", policy.period_seconds_json().as_i64(), 1..=1800, &mut causes);
         }
     }
 
@@ -66,8 +65,6 @@ pub fn check(object: &Object) -> Vec<Cause> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

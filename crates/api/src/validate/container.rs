@@ -1,17 +1,18 @@
 //! Validates a container's probes, hooks, environment and mounts, as Kubernetes does.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::pod::one_of;
-use super::workload::not_negative;
+use super::values::{PORT_RULE, is_port, items, not_negative, one_of};
 use crate::errors::Cause;
 use crate::names;
 use crate::service_accounts::{LIFETIME_RULE, LIFETIMES_S};
-use crate::typed::VolumeProjection;
+use crate::typed::{
+    Container, DownwardAPIVolumeFile, LifecycleHandler, List, MountPropagation, ObjectFieldSelector, Probe,
+    Volume,
+};
 
-const HANDLERS: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 /// Pod fields that an environment variable can reference.
-const OF_VARIABLES: &[&str] = &[
+const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
@@ -23,84 +24,107 @@ const OF_VARIABLES: &[&str] = &[
     "status.podIPs",
 ];
 /// Pod fields that a downward API file can reference.
-const OF_FILES: &[&str] =
+const FILE_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-pub fn probes_and_hooks(at: &str, container: &Value, causes: &mut Vec<Cause>) {
-    for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let at = format!("{at}.{name}");
-        let probe = &container[name];
-        if probe.is_null() {
-            continue;
-        }
+fn probes(container: Container<'_>) -> [(&'static str, Probe<'_>); 3] {
+    [
+        ("livenessProbe", container.liveness_probe()),
+        ("readinessProbe", container.readiness_probe()),
+        ("startupProbe", container.startup_probe()),
+    ]
+}
 
-        handler(&at, probe, causes);
-        let counts = ["initialDelaySeconds", "timeoutSeconds", "periodSeconds"];
-        for field in counts.iter().chain(&["successThreshold", "failureThreshold"]) {
-            not_negative(&format!("{at}.{field}"), &probe[*field], causes);
-        }
+fn hooks(container: Container<'_>) -> [(&'static str, LifecycleHandler<'_>); 2] {
+    let lifecycle = container.lifecycle();
+    [("lifecycle.postStart", lifecycle.post_start()), ("lifecycle.preStop", lifecycle.pre_stop())]
+}
 
-        if name != "readinessProbe" && probe["successThreshold"].as_i64().is_some_and(|count| count > 1) {
+pub fn check_probes_and_hooks(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
+    for (field, probe) in probes(container).into_iter().filter(|(_, probe)| probe.exists()) {
+        let at = format!("{at}.{field}");
+        check_handler(&at, probe, causes);
+
+        not_negative(&at, "initialDelaySeconds", probe.initial_delay_seconds(), causes);
+        not_negative(&at, "timeoutSeconds", probe.timeout_seconds(), causes);
+        not_negative(&at, "periodSeconds", probe.period_seconds(), causes);
+        not_negative(&at, "successThreshold", probe.success_threshold(), causes);
+        not_negative(&at, "failureThreshold", probe.failure_threshold(), causes);
+
+        if field != "readinessProbe" && probe.success_threshold() > 1 {
             let field = format!("{at}.successThreshold");
-            causes.push(Cause::invalid(&field, &probe["successThreshold"], "must be 1"));
+            causes.push(Cause::invalid(&field, &json!(probe.success_threshold()), "must be 1"));
         }
     }
 
-    for name in ["postStart", "preStop"] {
-        let hook = &container["lifecycle"][name];
-        if !hook.is_null() {
-            handler(&format!("{at}.lifecycle.{name}"), hook, causes);
-        }
+    for (field, hook) in hooks(container).into_iter().filter(|(_, hook)| hook.exists()) {
+        check_handler(&format!("{at}.{field}"), Probe::new(hook.json()), causes);
     }
 }
 
 /// Containers that are not part of the pod's steady state cannot have probes or hooks.
-pub fn no_probes_and_hooks(at: &str, container: &Value, causes: &mut Vec<Cause>) {
-    let paths =
-        ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle/postStart", "lifecycle/preStop"];
-    for path in paths.iter().filter(|path| container.pointer(&format!("/{path}")).is_some()) {
-        let why =
-            "may not be set for ephemeral containers, nor for init containers without restartPolicy=Always";
-        causes.push(Cause::forbidden(&format!("{at}.{}", path.replace('/', ".")), why));
+pub fn forbid_probes_and_hooks(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
+    let why = "may not be set for ephemeral containers, nor for init containers without restartPolicy=Always";
+    let probes = probes(container).map(|(field, probe)| (field, probe.exists()));
+    let hooks = hooks(container).map(|(field, hook)| (field, hook.exists()));
+    for (field, exists) in probes.into_iter().chain(hooks) {
+        if exists {
+            causes.push(Cause::forbidden(&format!("{at}.{field}"), why));
+        }
     }
 }
 
-fn handler(at: &str, owner: &Value, causes: &mut Vec<Cause>) {
-    let mut there = HANDLERS.iter().filter(|name| !owner[**name].is_null());
-    let Some(name) = there.next() else {
+/// Validates the handler of a probe or a hook. They have the same handler types, except for `grpc` and `sleep`.
+fn check_handler(at: &str, handler: Probe<'_>, causes: &mut Vec<Cause>) {
+    let types = [
+        ("exec", handler.exec().exists()),
+        ("httpGet", handler.http_get().exists()),
+        ("tcpSocket", handler.tcp_socket().exists()),
+        ("grpc", handler.grpc().exists()),
+        ("sleep", LifecycleHandler::new(handler.json()).sleep().exists()),
+    ];
+    let mut present = types.into_iter().filter_map(|(field, exists)| exists.then_some(field));
+    let Some(first) = present.next() else {
         return causes.push(Cause::required(at, "must specify a handler type"));
     };
 
-    for more in there {
-        causes.push(Cause::forbidden(&format!("{at}.{more}"), "may not specify more than 1 handler type"));
+    for field in present {
+        causes.push(Cause::forbidden(&format!("{at}.{field}"), "may not specify more than 1 handler type"));
     }
 
-    let at = format!("{at}.{name}");
-    let action = &owner[*name];
-    if *name == "exec" && action["command"].as_array().is_none_or(Vec::is_empty) {
-        causes.push(Cause::required(&format!("{at}.command"), ""));
+    let at = format!("{at}.{first}");
+    if handler.exec().exists() {
+        if handler.exec().command().is_empty() {
+            causes.push(Cause::required(&format!("{at}.command"), ""));
+        }
+    } else if handler.http_get().exists() {
+        check_port(&at, handler.http_get().port().as_int(), causes);
+        one_of(&at, "scheme", handler.http_get().scheme(), &["HTTP", "HTTPS"], causes);
+    } else if handler.tcp_socket().exists() {
+        check_port(&at, handler.tcp_socket().port().as_int(), causes);
+    } else {
+        check_port(&at, handler.grpc().port_json().as_i64(), causes);
     }
-
-    if action["port"].as_i64().is_some_and(|port| !(1..=65_535).contains(&port)) {
-        let why = "must be between 1 and 65535, inclusive";
-        causes.push(Cause::invalid(&format!("{at}.port"), &action["port"], why));
-    }
-
-    one_of(&at, action, "scheme", &["HTTP", "HTTPS"], causes);
 }
 
-pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
-    for (index, variable) in container["env"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("{at}.env[{index}]");
-        let name = variable["name"].as_str().unwrap_or("");
+fn check_port(at: &str, port: Option<i64>, causes: &mut Vec<Cause>) {
+    if port.is_some_and(|port| !is_port(port)) {
+        causes.push(Cause::invalid(&format!("{at}.port"), &json!(port), PORT_RULE));
+    }
+}
+
+pub fn check_env(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
+    for (at, variable) in items(at, "env", container.env()) {
+        let name = variable.name();
         if name.is_empty() || name.contains(['=', '\0']) {
             let why = "an environment variable name must not be empty or contain '='";
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
         }
 
-        let Some(source) = variable.get("valueFrom").and_then(Value::as_object) else { continue };
-        let has_value = variable["value"].as_str().is_some_and(|value| !value.is_empty());
-        let why = match (source.len(), has_value) {
+        let source = variable.value_from();
+        let Some(fields) = source.json().as_object() else { continue };
+        let has_value = variable.value().is_some_and(|value| !value.is_empty());
+        let why = match (fields.len(), has_value) {
             (0, _) => {
                 "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`"
             }
@@ -110,33 +134,37 @@ pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
         };
 
         if !why.is_empty() {
-            causes.push(Cause::invalid(&format!("{at}.valueFrom"), &variable["valueFrom"], why));
+            causes.push(Cause::invalid(&format!("{at}.valueFrom"), source.json(), why));
         }
 
-        pod_field(&format!("{at}.valueFrom"), &variable["valueFrom"], OF_VARIABLES, causes);
+        check_field_ref(&format!("{at}.valueFrom"), source.field_ref(), ENV_FIELDS, causes);
     }
 }
 
 /// Validates the files of a downward API volume, and projected tokens.
-pub fn files(at: &str, volume: &Value, causes: &mut Vec<Cause>) {
-    let projected = volume["projected"]["sources"].as_array().into_iter().flatten().enumerate();
-    let projected = projected.map(|(place, source)| (format!("projected.sources[{place}]."), source));
-    for (path, source) in projected.chain([(String::new(), volume)]) {
-        for (index, file) in source["downwardAPI"]["items"].as_array().into_iter().flatten().enumerate() {
-            pod_field(&format!("{at}.{path}downwardAPI.items[{index}]"), file, OF_FILES, causes);
-        }
+pub fn check_files(at: &str, volume: Volume<'_>, causes: &mut Vec<Cause>) {
+    for (at, source) in items(at, "projected.sources", volume.projected().sources()) {
+        check_downward_api(&at, source.downward_api().items(), causes);
 
-        let lifetime = VolumeProjection::new(source).service_account_token().expiration_seconds();
+        let lifetime = source.service_account_token().expiration_seconds();
         if let Some(seconds) = lifetime.filter(|seconds| !LIFETIMES_S.contains(seconds)) {
-            let field = format!("{at}.{path}serviceAccountToken.expirationSeconds");
+            let field = format!("{at}.serviceAccountToken.expirationSeconds");
             causes.push(Cause::invalid(&field, &json!(seconds), LIFETIME_RULE));
         }
+    }
+
+    check_downward_api(at, volume.downward_api().items(), causes);
+}
+
+fn check_downward_api<'a>(at: &str, files: List<'a, DownwardAPIVolumeFile<'a>>, causes: &mut Vec<Cause>) {
+    for (at, file) in items(at, "downwardAPI.items", files) {
+        check_field_ref(&at, file.field_ref(), FILE_FIELDS, causes);
     }
 }
 
 /// Validates a `fieldRef`, if present. Individual labels and annotations are always allowed.
-fn pod_field(at: &str, source: &Value, plain: &[&str], causes: &mut Vec<Cause>) {
-    let Some(path) = source["fieldRef"]["fieldPath"].as_str() else { return };
+fn check_field_ref(at: &str, selector: ObjectFieldSelector<'_>, allowed: &[&str], causes: &mut Vec<Cause>) {
+    let Some(path) = selector.field_path_json().as_str() else { return };
     let field = format!("{at}.fieldRef.fieldPath");
     match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         Some(("metadata.labels" | "metadata.annotations", key)) if names::is_label_key(key) => {}
@@ -145,44 +173,47 @@ fn pod_field(at: &str, source: &Value, plain: &[&str], causes: &mut Vec<Cause>) 
             causes.push(Cause::invalid(&field, &json!(path), why));
         }
         // An old name of spec.nodeName.
-        None if plain.contains(&path) || path == "spec.host" => {}
-        None => causes.push(Cause::not_supported(&field, path, plain)),
+        None if allowed.contains(&path) || path == "spec.host" => {}
+        None => causes.push(Cause::not_supported(&field, path, allowed)),
     }
 }
 
-pub fn mounts(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<Cause>) {
+pub fn check_mounts(at: &str, container: Container<'_>, volumes: &[&str], causes: &mut Vec<Cause>) {
     let mut paths = Vec::new();
-    for (index, mount) in container["volumeMounts"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("{at}.volumeMounts[{index}]");
-        let volume = mount["name"].as_str().unwrap_or("");
-        let path = mount["mountPath"].as_str().unwrap_or("");
-
-        if !volumes.iter().any(|known| known == volume) {
+    for (at, mount) in items(at, "volumeMounts", container.volume_mounts()) {
+        let volume = mount.name();
+        if !volumes.contains(&volume) {
             let message = format!("Not found: \"{volume}\"");
             causes.push(Cause { reason: "FieldValueNotFound", message, field: format!("{at}.name") });
         }
 
-        if paths.contains(&path) {
-            causes.push(Cause::invalid(&format!("{at}.mountPath"), &mount["mountPath"], "must be unique"));
+        if paths.contains(&mount.mount_path()) {
+            causes.push(Cause::invalid(
+                &format!("{at}.mountPath"),
+                mount.mount_path_json(),
+                "must be unique",
+            ));
         }
+        paths.push(mount.mount_path());
 
-        paths.push(path);
-        one_of(&at, mount, "mountPropagation", &["None", "HostToContainer", "Bidirectional"], causes);
-
-        if mount["mountPropagation"] == "Bidirectional" && container["securityContext"]["privileged"] != true
+        let propagation = mount.mount_propagation();
+        one_of(&at, "mountPropagation", propagation, &["None", "HostToContainer", "Bidirectional"], causes);
+        if propagation == MountPropagation::Bidirectional
+            && container.security_context().privileged() != Some(true)
         {
             let why = "Bidirectional needs a privileged container: set securityContext.privileged, or use HostToContainer";
             causes.push(Cause::forbidden(&format!("{at}.mountPropagation"), why));
         }
 
-        for field in ["subPath", "subPathExpr"] {
-            let within = mount[field].as_str().unwrap_or("");
-            let why = match within {
-                _ if within.starts_with('/') => "must be a relative path",
-                _ if within.split('/').any(|part| part == "..") => "must not contain '..'",
-                _ => continue,
+        for (field, path) in [("subPath", mount.sub_path()), ("subPathExpr", mount.sub_path_expr())] {
+            let why = if path.starts_with('/') {
+                "must be a relative path"
+            } else if path.split('/').any(|part| part == "..") {
+                "must not contain '..'"
+            } else {
+                continue;
             };
-            causes.push(Cause::invalid(&format!("{at}.{field}"), &mount[field], why));
+            causes.push(Cause::invalid(&format!("{at}.{field}"), &json!(path), why));
         }
     }
 }
@@ -191,13 +222,16 @@ pub fn mounts(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<
 mod tests {
     use super::super::pod::check_spec;
     use super::*;
+    use crate::typed::PodSpec;
+    use serde_json::Value;
 
     /// The validation errors of a container with these fields.
     fn wrong(fields: Value) -> String {
         let mut container = json!({"name": "a", "image": "x"});
         container.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "emptyDir": {}}]);
-        let causes = check_spec("spec", &json!({"containers": [container], "volumes": volumes}));
+        let causes =
+            check_spec("spec", PodSpec::new(&json!({"containers": [container], "volumes": volumes})));
         let fields = causes.iter().filter_map(|cause| cause.field.strip_prefix("spec.containers[0]."));
         fields.collect::<Vec<_>>().join(" ")
     }
@@ -224,7 +258,7 @@ mod tests {
             let probed =
                 json!({"name": "i", "image": "x", "restartPolicy": policy, "startupProbe": {"exec": run}});
             let spec = json!({"containers": [{"name": "a", "image": "x"}], "initContainers": [probed]});
-            check_spec("spec", &spec).len()
+            check_spec("spec", PodSpec::new(&spec)).len()
         };
         assert_eq!((init(json!("Always")), init(Value::Null)), (0, 1));
     }

@@ -1,74 +1,74 @@
 //! Validates CronJobs: the schedule, the time zone and, with the rules for Jobs, the template.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::job;
-use super::pod::one_of;
-use super::workload::not_negative;
+use super::values::{not_negative, one_of};
 use crate::cron::{self, Schedule};
 use crate::errors::Cause;
 use crate::object::Object;
+use crate::typed::{CronJob, CronJobSpec, Job};
 
 /// A Job's name is eleven characters longer, and becomes a label of its pods.
-const NAME: usize = 52;
-const COUNTS: [&str; 3] = ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"];
+const MAX_NAME_LENGTH: usize = 52;
 
 pub fn check(object: &Object) -> Vec<Cause> {
+    let spec = CronJob::of(object).spec();
     let mut causes = Vec::new();
-    let spec = &object.0["spec"];
 
-    if object.name().len() > NAME {
-        let why = format!("must be no more than {NAME} characters");
+    if object.name().len() > MAX_NAME_LENGTH {
+        let why = format!("must be no more than {MAX_NAME_LENGTH} characters");
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
 
-    schedule(spec, &mut causes);
-    one_of("spec", spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &mut causes);
+    check_schedule(spec, &mut causes);
+    one_of(
+        "spec",
+        "concurrencyPolicy",
+        spec.concurrency_policy(),
+        &["Allow", "Forbid", "Replace"],
+        &mut causes,
+    );
+    not_negative("spec", "startingDeadlineSeconds", spec.starting_deadline_seconds(), &mut causes);
+    not_negative("spec", "successfulJobsHistoryLimit", spec.successful_jobs_history_limit(), &mut causes);
+    not_negative("spec", "failedJobsHistoryLimit", spec.failed_jobs_history_limit(), &mut causes);
 
-    for field in COUNTS.iter() {
-        not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
-    }
-
-    if spec["jobTemplate"]["spec"]["manualSelector"] == true {
-        let why = "the selector is generated for each Job";
+    let template = spec.job_template();
+    let why = "the selector is generated for each Job";
+    if template.spec().manual_selector() == Some(true) {
         causes.push(Cause::forbidden("spec.jobTemplate.spec.manualSelector", why));
     }
-
-    if !spec["jobTemplate"]["spec"]["selector"].is_null() {
-        causes.push(Cause::forbidden(
-            "spec.jobTemplate.spec.selector",
-            "the selector is generated for each Job",
-        ));
+    if template.spec().selector().exists() {
+        causes.push(Cause::forbidden("spec.jobTemplate.spec.selector", why));
     }
 
-    causes.extend(super::labels("spec.jobTemplate.labels", spec.pointer("/jobTemplate/metadata/labels")));
-    causes.extend(template(object));
+    causes.extend(super::labels("spec.jobTemplate.labels", template.metadata().labels()));
+    causes.extend(check_template(object));
     causes
 }
 
-fn schedule(spec: &Value, causes: &mut Vec<Cause>) {
-    let text = spec["schedule"].as_str().unwrap_or("");
-    if text.contains("TZ") {
+fn check_schedule(spec: CronJobSpec<'_>, causes: &mut Vec<Cause>) {
+    if spec.schedule().contains("TZ") {
         let why = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-        causes.push(Cause::invalid("spec.schedule", &spec["schedule"], why));
-    } else if let Err(why) = Schedule::parse(text) {
-        causes.push(Cause::invalid("spec.schedule", &spec["schedule"], &why.to_string()));
+        causes.push(Cause::invalid("spec.schedule", spec.schedule_json(), why));
+    } else if let Err(why) = Schedule::parse(spec.schedule()) {
+        causes.push(Cause::invalid("spec.schedule", spec.schedule_json(), &why.to_string()));
     }
 
-    if spec["timeZone"].as_str().is_some_and(|name| cron::zone(name).is_none()) {
+    if spec.time_zone().is_some_and(|name| cron::zone(name).is_none()) {
         let why = "unknown time zone: use an IANA time zone name, such as Europe/Berlin or Etc/UTC";
-        causes.push(Cause::invalid("spec.timeZone", &spec["timeZone"], why));
+        causes.push(Cause::invalid("spec.timeZone", &json!(spec.time_zone()), why));
     }
 }
 
 /// Validates the Job template with the rules for Jobs.
-fn template(object: &Object) -> Vec<Cause> {
+fn check_template(object: &Object) -> Vec<Cause> {
     let name = format!("{}-{}", object.name(), "0".repeat(8));
-    let mut run =
-        Object(json!({"metadata": {"name": name}, "spec": object.0["spec"]["jobTemplate"]["spec"]}));
-    crate::defaults::apply("batch.v1.Job", &mut run.0);
+    let spec = CronJob::of(object).spec().job_template().spec();
+    let mut job = Object(json!({"metadata": {"name": name}, "spec": spec.json()}));
+    crate::defaults::apply(Job::KIND.type_name, &mut job.0);
 
-    let mut causes = job::check(&run);
+    let mut causes = job::check(&job);
     for cause in &mut causes {
         if let Some(field) = cause.field.strip_prefix("spec.") {
             cause.field = format!("spec.jobTemplate.spec.{field}");

@@ -5,25 +5,22 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::values::immutable;
 use crate::errors::Cause;
 use crate::object::Object;
+use crate::typed::{ConfigMap, Map, Secret};
 
-/// The size limit of one object in bytes, as in Kubernetes.
-const MOST: usize = 1 << 20;
+/// The size limit of one object, as in Kubernetes.
+const MAX_BYTES: usize = 1 << 20;
 
 /// Keys are used as file names.
-fn entries(object: &Object, fields: &[&str]) -> Vec<Cause> {
+fn check_keys<'a>(field: &str, data: Map<'a, &'a str>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for field in fields {
-        for key in object.0.get(*field).and_then(Value::as_object).into_iter().flatten().map(|(key, _)| key) {
-            let plain = key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-            if !plain || key.is_empty() || key.len() > 253 || key == "." || key.starts_with("..") {
-                causes.push(Cause::invalid(
-                    &format!("{field}[{key}]"),
-                    &json!(key),
-                    "a valid config key must consist of alphanumeric characters, '-', '_' or '.'",
-                ));
-            }
+    for (key, _) in data.iter() {
+        let is_plain = key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+        if !is_plain || key.is_empty() || key.len() > 253 || key == "." || key.starts_with("..") {
+            let why = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
+            causes.push(Cause::invalid(&format!("{field}[{key}]"), &json!(key), why));
         }
     }
 
@@ -31,36 +28,46 @@ fn entries(object: &Object, fields: &[&str]) -> Vec<Cause> {
 }
 
 fn too_long(field: &str) -> Cause {
-    let message = format!("Too long: may not be more than {MOST} bytes");
+    let message = format!("Too long: may not be more than {MAX_BYTES} bytes");
     Cause { reason: "FieldValueTooLong", message, field: field.into() }
 }
 
 pub fn config_map(object: &Object) -> Vec<Cause> {
-    let mut causes = entries(object, &["data", "binaryData"]);
-    let length = |field: &str| {
-        let values = object.0[field].as_object().into_iter().flatten();
-        values.filter_map(|(_, value)| value.as_str()).map(str::len).sum::<usize>()
-    };
+    let map = ConfigMap::of(object);
+    let mut causes = check_keys("data", map.data());
+    causes.extend(check_keys("binaryData", map.binary_data()));
 
-    if length("data") + length("binaryData") / 4 * 3 > MOST {
+    let text_length: usize = map.data().iter().map(|(_, text)| text.len()).sum();
+    let base64_length: usize = map.binary_data().iter().map(|(_, text)| text.len()).sum();
+    if text_length + base64_length / 4 * 3 > MAX_BYTES {
         causes.push(too_long(""));
     }
 
     causes
 }
 
-fn frozen(old: &Object, new: &Object, fields: &[&str]) -> Vec<Cause> {
-    let is_frozen = old.0.get("immutable") == Some(&json!(true));
-    let changed = fields.iter().filter(|field| is_frozen && old.0.get(**field) != new.0.get(**field));
-    changed.map(|field| Cause::forbidden(field, "field is immutable when `immutable` is set")).collect()
+/// The causes for an update of an object that has `immutable` set, given whether each field has changed.
+fn forbid_changes(fields: &[(&str, bool)]) -> Vec<Cause> {
+    let changed = fields.iter().filter(|(_, has_changed)| *has_changed);
+    changed.map(|(field, _)| Cause::forbidden(field, "field is immutable when `immutable` is set")).collect()
 }
 
 pub fn config_map_update(old: &Object, new: &Object) -> Vec<Cause> {
-    frozen(old, new, &["data", "binaryData", "immutable"])
+    let old = ConfigMap::of(old);
+    let new = ConfigMap::of(new);
+    if old.immutable() != Some(true) {
+        return Vec::new();
+    }
+
+    forbid_changes(&[
+        ("data", old.data().json() != new.data().json()),
+        ("binaryData", old.binary_data().json() != new.binary_data().json()),
+        ("immutable", old.immutable() != new.immutable()),
+    ])
 }
 
 /// The keys that each Secret type requires: at least one from each group.
-const NEEDED: [(&str, &[&[&str]]); 6] = [
+const REQUIRED_KEYS: [(&str, &[&[&str]]); 6] = [
     ("kubernetes.io/dockerconfigjson", &[&[".dockerconfigjson"]]),
     ("kubernetes.io/dockercfg", &[&[".dockercfg"]]),
     ("kubernetes.io/basic-auth", &[&["username", "password"]]),
@@ -70,24 +77,22 @@ const NEEDED: [(&str, &[&[&str]]); 6] = [
 ];
 
 pub fn secret(object: &Object) -> Vec<Cause> {
-    let mut causes = entries(object, &["data"]);
-    let kind = object.text("/type");
-    let data = &object.0["data"];
+    let kind = Secret::of(object).type_();
+    let data = Secret::of(object).data();
+    let mut causes = check_keys("data", data);
 
-    let needed = NEEDED.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
-    for group in needed.iter().filter(|group| group.iter().all(|key| data[*key].is_null())) {
+    let required = REQUIRED_KEYS.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
+    for group in required.iter().filter(|group| group.iter().all(|key| data.get(key).is_none())) {
         causes.push(Cause::required(&format!("data[{}]", group[0]), ""));
     }
 
     for (key, is_json) in
         [(".dockerconfigjson", kind.ends_with("json")), (".dockercfg", kind.ends_with("cfg"))]
     {
-        let Some(bytes) = data[key].as_str().filter(|_| is_json).and_then(|text| STANDARD.decode(text).ok())
-        else {
-            continue;
-        };
-
-        if serde_json::from_slice::<Value>(&bytes).is_err() {
+        if is_json
+            && let Some(Ok(bytes)) = data.get(key).map(|text| STANDARD.decode(text))
+            && serde_json::from_slice::<Value>(&bytes).is_err()
+        {
             causes.push(Cause::invalid(
                 &format!("data[{key}]"),
                 &json!("<secret contents redacted>"),
@@ -101,8 +106,7 @@ pub fn secret(object: &Object) -> Vec<Cause> {
         causes.push(Cause::required("metadata.annotations[kubernetes.io/service-account.name]", ""));
     }
 
-    let lengths = data.as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str());
-    if lengths.map(|text| text.len() / 4 * 3).sum::<usize>() > MOST {
+    if data.iter().map(|(_, text)| text.len() / 4 * 3).sum::<usize>() > MAX_BYTES {
         causes.push(too_long("data"));
     }
 
@@ -110,10 +114,20 @@ pub fn secret(object: &Object) -> Vec<Cause> {
 }
 
 pub fn secret_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let mut causes = frozen(old, new, &["data", "immutable"]);
-    if old.text("/type") != new.text("/type") {
-        causes.push(Cause::invalid("type", &new.0["type"], "field is immutable"));
+    let old = Secret::of(old);
+    let new = Secret::of(new);
+    let mut causes = Vec::new();
+
+    if old.immutable() == Some(true) {
+        causes = forbid_changes(&[
+            ("data", old.data().json() != new.data().json()),
+            ("immutable", old.immutable() != new.immutable()),
+        ]);
     }
+    if old.type_() != new.type_() {
+        causes.extend(immutable("type", old.type_json(), new.type_json()));
+    }
+
     causes
 }
 

@@ -1,38 +1,36 @@
 //! Validates PodDisruptionBudgets.
 
-use serde_json::Value;
-
-use super::pod::one_of;
+use super::values::one_of;
 use super::workload::share;
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::selector::LabelSelector;
+use crate::typed::PodDisruptionBudget;
 
 pub fn check(object: &Object) -> Vec<Cause> {
+    let spec = PodDisruptionBudget::of(object).spec();
     let mut causes = Vec::new();
-    let spec = &object.0["spec"];
-    if !spec["minAvailable"].is_null() && !spec["maxUnavailable"].is_null() {
+    if spec.min_available().exists() && spec.max_unavailable().exists() {
         let why = "minAvailable and maxUnavailable cannot be both set";
-        causes.push(Cause::invalid("spec", spec, why));
+        causes.push(Cause::invalid("spec", spec.json(), why));
     }
 
-    for field in ["minAvailable", "maxUnavailable"] {
-        let is_share = |value: &Value| {
-            let part = share(value, 100, true);
-            part.is_some_and(|part| value.is_i64() || part <= 100)
-        };
-        if !spec[field].is_null() && !is_share(&spec[field]) {
+    for (field, value) in [("minAvailable", spec.min_available()), ("maxUnavailable", spec.max_unavailable())]
+    {
+        let is_valid =
+            share(value.json(), 100, true).is_some_and(|part| value.as_int().is_some() || part <= 100);
+        if value.exists() && !is_valid {
             let why = "must be a whole number or a percentage from 0% to 100%";
-            causes.push(Cause::invalid(&format!("spec.{field}"), &spec[field], why));
+            causes.push(Cause::invalid(&format!("spec.{field}"), value.json(), why));
         }
     }
 
-    if let Err(error) = LabelSelector::from_object(&spec["selector"]) {
-        causes.push(Cause::invalid("spec.selector", &spec["selector"], &error.to_string()));
+    if let Err(error) = LabelSelector::from_object(spec.selector().json()) {
+        causes.push(Cause::invalid("spec.selector", spec.selector().json(), &error.to_string()));
     }
 
-    let policies = ["IfHealthyBudget", "AlwaysAllow"];
-    one_of("spec", spec, "unhealthyPodEvictionPolicy", &policies, &mut causes);
+    let policy = spec.unhealthy_pod_eviction_policy();
+    one_of("spec", "unhealthyPodEvictionPolicy", policy, &["IfHealthyBudget", "AlwaysAllow"], &mut causes);
     causes
 }
 

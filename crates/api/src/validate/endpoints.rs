@@ -2,48 +2,40 @@
 
 use std::net::Ipv4Addr;
 
-use serde_json::Value;
-
-use super::pod::one_of;
+use super::values::{PORT_RULE, is_port, items, one_of};
 use crate::errors::Cause;
 use crate::object::Object;
+use crate::typed::Endpoints;
 
 pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for (index, subset) in object.list("/subsets").iter().enumerate() {
+    for (index, subset) in Endpoints::of(object).subsets().enumerate() {
         let at = format!("subsets[{index}]");
-        let items =
-            |field: &str| subset[field].as_array().cloned().unwrap_or_default().into_iter().enumerate();
-
-        for field in ["addresses", "notReadyAddresses"] {
-            for (place, address) in items(field) {
-                if let Some(why) = problem(&address["ip"]) {
-                    causes.push(Cause::invalid(&format!("{at}.{field}[{place}].ip"), &address["ip"], why));
-                }
+        let ready = items(&at, "addresses", subset.addresses());
+        let not_ready = items(&at, "notReadyAddresses", subset.not_ready_addresses());
+        for (at, address) in ready.chain(not_ready) {
+            if let Some(why) = address_problem(address.ip()) {
+                causes.push(Cause::invalid(&format!("{at}.ip"), address.ip_json(), why));
             }
         }
 
-        let is_alone = items("ports").len() < 2;
-        for (place, port) in items("ports") {
-            let at = format!("{at}.ports[{place}]");
-            if !(1..=65_535).contains(&port["port"].as_i64().unwrap_or(0)) {
-                let why = "must be between 1 and 65535, inclusive";
-                causes.push(Cause::invalid(&format!("{at}.port"), &port["port"], why));
+        for (at, port) in items(&at, "ports", subset.ports()) {
+            if !is_port(port.port()) {
+                causes.push(Cause::invalid(&format!("{at}.port"), port.port_json(), PORT_RULE));
             }
-
-            if !is_alone && port["name"].as_str().unwrap_or("").is_empty() {
+            if subset.ports().len() > 1 && port.name().is_empty() {
                 causes.push(Cause::required(&format!("{at}.name"), ""));
             }
 
-            one_of(&at, &port, "protocol", &["SCTP", "TCP", "UDP"], &mut causes);
+            one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], &mut causes);
         }
     }
 
     causes
 }
 
-fn problem(ip: &Value) -> Option<&'static str> {
-    match ip.as_str().and_then(|text| text.parse::<Ipv4Addr>().ok()) {
+fn address_problem(ip: &str) -> Option<&'static str> {
+    match ip.parse::<Ipv4Addr>().ok() {
         None => Some("must be a valid IPv4 address"),
         Some(ip) if ip.is_unspecified() => Some("may not be unspecified (0.0.0.0)"),
         Some(ip) if ip.is_loopback() => Some("may not be in the loopback range (127.0.0.0/8)"),

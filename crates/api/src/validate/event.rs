@@ -2,26 +2,38 @@
 
 use serde_json::{Value, json};
 
-use super::pod::one_of;
+use super::values::one_of;
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
+use crate::typed::{Event, EventsEvent};
 
 const MAX_NOTE_BYTES: usize = 1024;
 const MAX_WORD_BYTES: usize = 128;
-const DEPRECATED: [&str; 4] =
-    ["deprecatedFirstTimestamp", "deprecatedLastTimestamp", "deprecatedCount", "deprecatedSource"];
-const FIXED: [&str; 9] = [
-    "action",
-    "eventTime",
-    "note",
-    "reason",
-    "regarding",
-    "related",
-    "reportingController",
-    "reportingInstance",
-    "type",
-];
+
+fn deprecated_fields(event: EventsEvent<'_>) -> [(&'static str, &Value); 4] {
+    [
+        ("deprecatedFirstTimestamp", event.deprecated_first_timestamp().json()),
+        ("deprecatedLastTimestamp", event.deprecated_last_timestamp().json()),
+        ("deprecatedCount", event.deprecated_count_json()),
+        ("deprecatedSource", event.deprecated_source().json()),
+    ]
+}
+
+fn immutable_fields(event: EventsEvent<'_>) -> impl Iterator<Item = (&'static str, &Value)> {
+    let fields = [
+        ("action", event.action_json()),
+        ("eventTime", event.event_time().json()),
+        ("note", event.note_json()),
+        ("reason", event.reason_json()),
+        ("regarding", event.regarding().json()),
+        ("related", event.related().json()),
+        ("reportingController", event.reporting_controller_json()),
+        ("reportingInstance", event.reporting_instance_json()),
+        ("type", event.type_json()),
+    ];
+    fields.into_iter().chain(deprecated_fields(event))
+}
 
 fn is_unset(value: &Value) -> bool {
     value.is_null()
@@ -31,21 +43,32 @@ fn is_unset(value: &Value) -> bool {
 }
 
 /// An event is in the namespace of its object, or in `default` if that has none.
-pub fn check(event: &Object) -> Vec<Cause> {
-    let own = event.namespace();
-    let other = event.text("/involvedObject/namespace");
+pub fn check(object: &Object) -> Vec<Cause> {
+    let event = Event::of(object);
+    let mut causes = Vec::new();
 
-    let is_structured = !event.0["eventTime"].is_null();
-    let fits = match other {
-        "" => own == "default" || (is_structured && own == "kube-system"),
-        _ => own == other || is_structured,
+    let namespace = object.namespace();
+    let involved = event.involved_object().namespace();
+    let is_structured = event.event_time().exists();
+    let is_valid = match involved {
+        "" => namespace == "default" || (is_structured && namespace == "kube-system"),
+        _ => namespace == involved || is_structured,
     };
-    let why = "must be the event's namespace. Events of cluster-wide objects belong in the namespace default";
-    let mut causes =
-        Vec::from_iter((!fits).then(|| Cause::invalid("involvedObject.namespace", &json!(other), why)));
+    if !is_valid {
+        let why =
+            "must be the event's namespace. Events of cluster-wide objects belong in the namespace default";
+        causes.push(Cause::invalid("involvedObject.namespace", &json!(involved), why));
+    }
 
-    for field in ["reportingComponent", "reportingInstance", "action", "reason"] {
-        causes.extend((is_structured && is_unset(&event.0[field])).then(|| Cause::required(field, "")));
+    for (field, value) in [
+        ("reportingComponent", event.reporting_component()),
+        ("reportingInstance", event.reporting_instance()),
+        ("action", event.action()),
+        ("reason", event.reason()),
+    ] {
+        if is_structured && value.is_empty() {
+            causes.push(Cause::required(field, ""));
+        }
     }
 
     causes
@@ -53,24 +76,28 @@ pub fn check(event: &Object) -> Vec<Cause> {
 
 /// Both events are in the form of events.k8s.io/v1. An update may change only the metadata and the series.
 pub fn check_structured(old: Option<&Object>, new: &Object) -> Vec<Cause> {
+    let old = old.map(EventsEvent::of);
+    let new = EventsEvent::of(new);
     let mut causes = Vec::new();
-    let series = &new.0["series"];
-    if !series.is_null() && old.is_none_or(|old| old.0["series"] != *series) {
-        if series["count"].as_i64().unwrap_or(0) < 2 {
-            causes.push(Cause::invalid("series.count", &series["count"], "must be at least 2"));
-        }
 
-        causes.extend(
-            series["lastObservedTime"].is_null().then(|| Cause::required("series.lastObservedTime", "")),
-        );
+    let series = new.series();
+    if series.exists() && old.is_none_or(|old| old.series().json() != series.json()) {
+        if series.count() < 2 {
+            causes.push(Cause::invalid("series.count", series.count_json(), "must be at least 2"));
+        }
+        if !series.last_observed_time().exists() {
+            causes.push(Cause::required("series.lastObservedTime", ""));
+        }
     }
 
     match old {
         None => check_new(new, &mut causes),
         Some(old) => {
-            let changed =
-                FIXED.iter().chain(&DEPRECATED).filter(|field| !is_same(&old.0[**field], &new.0[**field]));
-            causes.extend(changed.map(|field| Cause::invalid(field, &new.0[*field], "field is immutable")));
+            for ((field, before), (_, after)) in immutable_fields(old).zip(immutable_fields(new)) {
+                if !is_same(before, after) {
+                    causes.push(Cause::invalid(field, after, "field is immutable"));
+                }
+            }
         }
     }
 
@@ -86,34 +113,44 @@ fn is_same(old: &Value, new: &Value) -> bool {
     old == new || (is_unset(old) && is_unset(new)) || time(old).is_some_and(|old| Some(old) == time(new))
 }
 
-fn check_new(event: &Object, causes: &mut Vec<Cause>) {
-    let fields = &event.0;
-    for field in ["eventTime", "type", "reportingController", "reportingInstance", "action", "reason"] {
-        causes.extend(is_unset(&fields[field]).then(|| Cause::required(field, "")));
+fn check_new(event: EventsEvent<'_>, causes: &mut Vec<Cause>) {
+    for (field, value) in [
+        ("eventTime", event.event_time().as_str()),
+        ("type", event.type_()),
+        ("reportingController", event.reporting_controller()),
+        ("reportingInstance", event.reporting_instance()),
+        ("action", event.action()),
+        ("reason", event.reason()),
+    ] {
+        if value.is_empty() {
+            causes.push(Cause::required(field, ""));
+        }
     }
 
-    if !is_unset(&fields["type"]) {
-        one_of("", fields, "type", &["Normal", "Warning"], causes);
+    if !event.type_().is_empty() {
+        one_of("", "type", event.type_(), &["Normal", "Warning"], causes);
     }
 
-    let controller = event.text("/reportingController");
+    let controller = event.reporting_controller();
     if !controller.is_empty() && !names::is_label_key(controller) {
         let why = "must be PREFIX/NAME or NAME, where NAME has at most 63 characters";
         causes.push(Cause::invalid("reportingController", &json!(controller), why));
     }
 
-    let words = ["reportingInstance", "action", "reason"].map(|field| (field, MAX_WORD_BYTES));
-    for (field, most) in words.into_iter().chain([("note", MAX_NOTE_BYTES)]) {
-        if fields[field].as_str().is_some_and(|text| text.len() > most) {
-            causes.push(Cause::invalid(field, &json!(""), &format!("may have at most {most} bytes")));
+    for (field, text, max) in [
+        ("reportingInstance", event.reporting_instance(), MAX_WORD_BYTES),
+        ("action", event.action(), MAX_WORD_BYTES),
+        ("reason", event.reason(), MAX_WORD_BYTES),
+        ("note", event.note(), MAX_NOTE_BYTES),
+    ] {
+        if text.len() > max {
+            causes.push(Cause::invalid(field, &json!(""), &format!("may have at most {max} bytes")));
         }
     }
 
-    for field in DEPRECATED.into_iter().filter(|field| !is_unset(&fields[*field])) {
-        causes.push(Cause::invalid(
-            field,
-            &fields[field],
-            "must be unset: it only shows events of the core API",
-        ));
+    for (field, value) in deprecated_fields(event) {
+        if !is_unset(value) {
+            causes.push(Cause::invalid(field, value, "must be unset: it only shows events of the core API"));
+        }
     }
 }

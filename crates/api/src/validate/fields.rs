@@ -11,6 +11,7 @@ use crate::errors::Cause;
 use crate::names::{self, NameForm};
 use crate::quantity::Quantity;
 use crate::schema::{Schema, Shape};
+use crate::typed::{Map, Read};
 
 /// What a value must be. The rule of a list applies to each item.
 #[derive(Clone, Copy)]
@@ -88,13 +89,13 @@ fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, found
             found.basic.push(Cause::invalid(at, value, why));
         }
         (Shape::Quantity, Value::String(text)) => {
-            if let Some(Rule::AtLeast(least)) = rule
-                && Quantity::parse(text).is_ok_and(|amount| amount.0 < least.into())
+            if let Some(Rule::AtLeast(min)) = rule
+                && Quantity::parse(text).is_ok_and(|amount| amount.0 < min.into())
             {
                 found.invalid.push(Cause::invalid(
                     at,
                     value,
-                    if least == 0 { "must not be negative" } else { "must be positive" },
+                    if min == 0 { "must not be negative" } else { "must be positive" },
                 ));
             }
         }
@@ -110,15 +111,15 @@ impl Rule {
             Rule::OneOf(known) if !known.contains(&text) => {
                 return vec![Cause::not_supported(at, text, known)];
             }
-            Rule::AtLeast(least) if number < least => format!("must be greater than or equal to {least}"),
-            Rule::Between(least, most) if !(least..=most).contains(&number) => {
-                format!("must be between {least} and {most}, inclusive")
+            Rule::AtLeast(min) if number < min => format!("must be greater than or equal to {min}"),
+            Rule::Between(min, max) if !(min..=max).contains(&number) => {
+                format!("must be between {min} and {max}, inclusive")
             }
             Rule::Name(form) if let Some(why) = names::problem(form, text) => why.into(),
             Rule::Text(is_valid, why) if !is_valid(text) => why.into(),
             Rule::Port if value.is_number() => return Rule::Between(1, 65_535).check(at, value),
             Rule::Port => return rules::PORT_NAME.check(at, value),
-            Rule::Labels => return super::labels(at, Some(value)),
+            Rule::Labels => return super::labels(at, Map::read(value)),
             Rule::Keys(is_valid, why) => {
                 let keys = value.as_object().into_iter().flatten().map(|(key, _)| key);
                 return keys

@@ -2,86 +2,89 @@
 
 use serde_json::{Value, json};
 
+use super::values::{is_port, items};
 use crate::errors::Cause;
 use crate::names::{self, NameForm};
 use crate::object::Object;
+use crate::typed::{Ingress, IngressBackend, Issuer};
 
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 
 pub fn check(ingress: &Object) -> Vec<Cause> {
+    let spec = Ingress::of(ingress).spec();
     let mut causes = Vec::from_iter(crate::ingress::flag(ingress, crate::ingress::REPLACES_TRAEFIK).err());
-    match ingress.0["spec"].get("defaultBackend") {
-        Some(said) => causes.extend(backend("spec.defaultBackend", said)),
-        None if ingress.list("/spec/rules").is_empty() => causes.push(Cause::invalid(
-            "spec",
-            &Value::Null,
-            "either rules or defaultBackend must be specified",
-        )),
-        None => {}
+    if spec.default_backend().exists() {
+        causes.extend(check_backend("spec.defaultBackend", spec.default_backend()));
+    } else if spec.rules().is_empty() {
+        causes.push(Cause::invalid("spec", &Value::Null, "either rules or defaultBackend must be specified"));
     }
 
-    for (at, rule) in super::items("spec", &ingress.0["spec"], "rules") {
-        causes.extend(host(&format!("{at}.host"), &rule["host"]));
+    for (at, rule) in items("spec", "rules", spec.rules()) {
+        causes.extend(check_host(&format!("{at}.host"), rule.host()));
 
-        for (at, path) in super::items(&format!("{at}.http"), &rule["http"], "paths") {
-            let [text, kind] = ["path", "pathType"].map(|field| path[field].as_str().unwrap_or(""));
-            if !PATH_TYPES.contains(&kind) {
-                causes.push(Cause::not_supported(&format!("{at}.pathType"), kind, &PATH_TYPES));
+        for (at, path) in items(&at, "http.paths", rule.http().paths()) {
+            let text = path.path();
+            let path_type = path.path_type().as_str();
+            if !PATH_TYPES.contains(&path_type) {
+                causes.push(Cause::not_supported(&format!("{at}.pathType"), path_type, &PATH_TYPES));
             }
-            if !text.starts_with('/') && (text, kind) != ("", "ImplementationSpecific") {
+            if !text.starts_with('/') && (text, path_type) != ("", "ImplementationSpecific") {
                 causes.push(Cause::invalid(&format!("{at}.path"), &json!(text), "must begin with /"));
             }
 
-            causes.extend(backend(&format!("{at}.backend"), &path["backend"]));
+            causes.extend(check_backend(&format!("{at}.backend"), path.backend()));
         }
     }
 
-    for (at, tls) in super::items("spec", &ingress.0["spec"], "tls") {
-        causes.extend(super::items(&at, tls, "hosts").filter_map(|(at, name)| host(&at, name)));
+    for (at, tls) in items("spec", "tls", spec.tls()) {
+        causes.extend(items(&at, "hosts", tls.hosts()).filter_map(|(at, host)| check_host(&at, host)));
     }
 
     causes
 }
 
-fn host(at: &str, said: &Value) -> Option<Cause> {
-    let name = said.as_str().filter(|name| !name.is_empty())?;
-    let address = name
-        .parse::<std::net::IpAddr>()
-        .ok()
-        .map(|_| "must be a DNS name: omit the host to match all addresses");
-    let why = address.or(names::problem(NameForm::Subdomain, name.strip_prefix("*.").unwrap_or(name)))?;
+fn check_host(at: &str, host: &str) -> Option<Cause> {
+    if host.is_empty() {
+        return None;
+    }
 
-    Some(Cause::invalid(at, said, why))
+    let why = if host.parse::<std::net::IpAddr>().is_ok() {
+        "must be a DNS name: omit the host to match all addresses"
+    } else {
+        names::problem(NameForm::Subdomain, host.strip_prefix("*.").unwrap_or(host))?
+    };
+    Some(Cause::invalid(at, &json!(host), why))
 }
 
-fn backend(at: &str, said: &Value) -> Option<Cause> {
-    if said["service"].is_null() == said["resource"].is_null() {
+fn check_backend(at: &str, backend: IngressBackend<'_>) -> Option<Cause> {
+    if backend.service().exists() == backend.resource().exists() {
         return Some(Cause::required(at, "must specify either a service or a resource"));
     }
 
-    let port = &said.get("service")?["port"];
-    let name = port["name"].as_str().unwrap_or("");
-    let number = port["number"].as_i64().unwrap_or(0);
-    let is_right = if name.is_empty() { (1..=65535).contains(&number) } else { number == 0 };
-
-    (!is_right).then(|| {
-        Cause::invalid(&format!("{at}.service.port"), port, "must have a name, or a number from 1 to 65535")
-    })
+    let port = backend.service().port();
+    let is_valid = if port.name().is_empty() { is_port(port.number()) } else { port.number() == 0 };
+    let why = "must have a name, or a number from 1 to 65535";
+    (backend.service().exists() && !is_valid)
+        .then(|| Cause::invalid(&format!("{at}.service.port"), port.json(), why))
 }
 
 /// Validates an ACME issuer.
 pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
-    let server = issuer.text("/spec/acme/server");
-    let why = "must be the https:// address of an ACME directory";
-    let wrong =
-        (!server.starts_with("https://")).then(|| Cause::invalid("spec.acme.server", &json!(server), why));
-    let others = super::items("spec.acme", &issuer.0["spec"]["acme"], "solvers")
-        .filter(|(_, solver)| solver["http01"].is_null());
+    let acme = Issuer::of(issuer).spec().acme();
+    let mut causes = Vec::new();
+    for (at, solver) in items("spec.acme", "solvers", acme.solvers()) {
+        if !solver.http01().exists() {
+            causes.push(Cause::required(
+                &format!("{at}.http01"),
+                "HTTP-01 is the only supported challenge type",
+            ));
+        }
+    }
 
-    others
-        .map(|(at, _)| {
-            Cause::required(&format!("{at}.http01"), "HTTP-01 is the only supported challenge type")
-        })
-        .chain(wrong)
-        .collect()
+    if !acme.server().starts_with("https://") {
+        let why = "must be the https:// address of an ACME directory";
+        causes.push(Cause::invalid("spec.acme.server", &json!(acme.server()), why));
+    }
+
+    causes
 }

@@ -2,47 +2,45 @@
 
 use serde_json::{Value, json};
 
-use super::pod::one_of;
-use super::workload::{immutable, not_negative, selects_template, template};
+use super::values::{immutable, items, not_negative, one_of};
+use super::workload::{check_selector, check_template};
 use crate::errors::Cause;
 use crate::indexes::Indexes;
 use crate::names;
 use crate::object::Object;
+use crate::typed::{CompletionMode, Job, JobSpec, Operator, PodReplacementPolicy, PodTemplateSpec, Workload};
 
-const COUNTS: [&str; 7] = [
-    "parallelism",
-    "completions",
-    "backoffLimit",
-    "backoffLimitPerIndex",
-    "maxFailedIndexes",
-    "activeDeadlineSeconds",
-    "ttlSecondsAfterFinished",
-];
 /// The maximum parallelism of an Indexed Job, as in Kubernetes.
-const PARALLEL: i64 = 100_000;
+const MAX_PARALLELISM: i64 = 100_000;
 
 pub fn check(object: &Object) -> Vec<Cause> {
+    let spec = Job::of(object).spec();
     let mut causes = Vec::new();
-    let spec = &object.0["spec"];
 
-    for field in COUNTS.iter() {
-        not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
+    for (field, value) in [
+        ("parallelism", spec.parallelism()),
+        ("completions", spec.completions()),
+        ("backoffLimit", spec.backoff_limit()),
+        ("backoffLimitPerIndex", spec.backoff_limit_per_index()),
+        ("maxFailedIndexes", spec.max_failed_indexes()),
+        ("activeDeadlineSeconds", spec.active_deadline_seconds()),
+        ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished()),
+    ] {
+        not_negative("spec", field, value, &mut causes);
     }
 
-    one_of("spec", spec, "completionMode", &["NonIndexed", "Indexed"], &mut causes);
-    one_of("spec", spec, "podReplacementPolicy", &["TerminatingOrFailed", "Failed"], &mut causes);
-    causes.extend(template(spec));
+    one_of("spec", "completionMode", spec.completion_mode(), &["NonIndexed", "Indexed"], &mut causes);
+    let replacement = spec.pod_replacement_policy();
+    one_of("spec", "podReplacementPolicy", replacement, &["TerminatingOrFailed", "Failed"], &mut causes);
+    causes.extend(check_template("spec.template", spec.template()));
 
-    if spec["manualSelector"] == true {
-        selects_template(spec, &mut causes);
+    if spec.manual_selector() == Some(true) {
+        causes.extend(check_selector(Workload::of(object).spec()));
     }
 
-    let restarts = match (spec["podFailurePolicy"].is_null(), spec["backoffLimitPerIndex"].is_null()) {
-        (true, true) => ["OnFailure", "Never"].as_slice(),
-        _ => &["Never"],
-    };
-    let policy = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
-
+    let needs_failed_pods = spec.pod_failure_policy().exists() || spec.backoff_limit_per_index().is_some();
+    let restarts: &[&str] = if needs_failed_pods { &["Never"] } else { &["OnFailure", "Never"] };
+    let policy = spec.template().spec().restart_policy().as_str();
     if policy == "Always" {
         // This is the default, so the field was probably omitted.
         let why = format!("set it to {}", restarts.join(" or "));
@@ -51,71 +49,95 @@ pub fn check(object: &Object) -> Vec<Cause> {
         causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, restarts));
     }
 
-    if spec["completionMode"] == "Indexed" {
-        indexed(object, spec, &mut causes);
+    if spec.completion_mode() == CompletionMode::Indexed {
+        check_indexed(object, spec, &mut causes);
     } else {
-        for field in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
-            if !spec[field].is_null() {
+        for (field, value) in [
+            ("backoffLimitPerIndex", &json!(spec.backoff_limit_per_index())),
+            ("maxFailedIndexes", &json!(spec.max_failed_indexes())),
+            ("successPolicy", spec.success_policy().json()),
+        ] {
+            if !value.is_null() {
                 causes.push(Cause::invalid(
                     &format!("spec.{field}"),
-                    &spec[field],
+                    value,
                     "requires indexed completion mode",
                 ));
             }
         }
     }
 
-    failure_policy(spec, &mut causes);
+    check_failure_policy(spec, &mut causes);
     causes
 }
 
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let fixed = ["completionMode", "selector", "backoffLimitPerIndex", "podFailurePolicy", "successPolicy"];
-    let mut causes = immutable(old, new, &fixed);
-    let spec = &new.0["spec"];
+    let before = Job::of(old).spec();
+    let after = Job::of(new).spec();
+    let causes = [
+        immutable("spec.completionMode", &before.completion_mode().into(), &after.completion_mode().into()),
+        immutable("spec.selector", before.selector().json(), after.selector().json()),
+        immutable(
+            "spec.backoffLimitPerIndex",
+            &before.backoff_limit_per_index().into(),
+            &after.backoff_limit_per_index().into(),
+        ),
+        immutable(
+            "spec.podFailurePolicy",
+            before.pod_failure_policy().json(),
+            after.pod_failure_policy().json(),
+        ),
+        immutable("spec.successPolicy", before.success_policy().json(), after.success_policy().json()),
+    ];
+    let mut causes: Vec<Cause> = causes.into_iter().flatten().collect();
 
     // A suspended Job that has not started has no pods yet, so its scheduling constraints may change.
-    let waits = old.0["spec"]["suspend"] == true && old.text("/status/startTime").is_empty();
-    let [before, after] = [old, new].map(|job| &job.0["spec"]["template"]);
-    if before != after && waits && placeless(before) == placeless(after) {
-        selects_template(spec, &mut causes);
-    } else {
-        causes.extend(immutable(old, new, &["template"]));
+    let is_waiting = before.suspend() == Some(true) && Job::of(old).status().start_time().as_str().is_empty();
+    if let Some(cause) = immutable("spec.template", before.template().json(), after.template().json()) {
+        if is_waiting && without_scheduling(before.template()) == without_scheduling(after.template()) {
+            causes.extend(check_selector(Workload::of(new).spec()));
+        } else {
+            causes.push(cause);
+        }
     }
 
-    let is_elastic = spec["completionMode"] == "Indexed" && spec["completions"] == spec["parallelism"];
+    let is_elastic =
+        after.completion_mode() == CompletionMode::Indexed && after.completions() == after.parallelism();
     if !is_elastic {
-        causes.extend(immutable(old, new, &["completions"]));
+        causes.extend(immutable(
+            "spec.completions",
+            &before.completions().into(),
+            &after.completions().into(),
+        ));
     }
 
     causes
 }
 
 /// A template without its labels, annotations and node scheduling constraints.
-fn placeless(template: &Value) -> Value {
-    let mut rest = template.clone();
-    for (part, field) in [
-        ("metadata", "labels"),
-        ("metadata", "annotations"),
-        ("spec", "nodeSelector"),
-        ("spec", "tolerations"),
-        ("spec", "schedulingGates"),
-    ] {
-        rest[part][field] = Value::Null;
-    }
+fn without_scheduling(template: PodTemplateSpec<'_>) -> Value {
+    let mut rest = template.json().clone();
+    let mut template = PodTemplateSpec::edit_json(&mut rest);
 
-    rest["spec"]["affinity"]["nodeAffinity"] = Value::Null;
+    // Unlike a removal, this also creates the parents, so that it does not matter whether they existed.
+    template.metadata().labels().set_json(Value::Null);
+    template.metadata().annotations().set_json(Value::Null);
+    template.spec().node_selector().set_json(Value::Null);
+    template.spec().tolerations().set_json(Value::Null);
+    template.spec().scheduling_gates().set_json(Value::Null);
+    template.spec().affinity().node_affinity().set_json(Value::Null);
+
     rest
 }
 
-fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
-    let Some(completions) = spec["completions"].as_i64() else {
+fn check_indexed(object: &Object, spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
+    let Some(completions) = spec.completions() else {
         return causes.push(Cause::required("spec.completions", "when completion mode is Indexed"));
     };
 
-    if spec["parallelism"].as_i64().is_some_and(|parallelism| parallelism > PARALLEL) {
-        let why = format!("must be less than or equal to {PARALLEL} when completion mode is Indexed");
-        causes.push(Cause::invalid("spec.parallelism", &spec["parallelism"], &why));
+    if spec.parallelism() > Some(MAX_PARALLELISM) {
+        let why = format!("must be less than or equal to {MAX_PARALLELISM} when completion mode is Indexed");
+        causes.push(Cause::invalid("spec.parallelism", &json!(spec.parallelism()), &why));
     }
 
     let hostname = format!("{}-{}", object.name(), completions.max(1) - 1);
@@ -126,71 +148,66 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
 
-    if !spec["maxFailedIndexes"].is_null() && spec["backoffLimitPerIndex"].is_null() {
+    if spec.max_failed_indexes().is_some() && spec.backoff_limit_per_index().is_none() {
         causes.push(Cause::required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified"));
     }
 
-    for (place, rule) in spec["successPolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("spec.successPolicy.rules[{place}]");
-        let indexes = &rule["succeededIndexes"];
-
-        let count = &rule["succeededCount"];
-        if indexes.is_null() && count.is_null() {
+    for (at, rule) in items("spec.successPolicy", "rules", spec.success_policy().rules()) {
+        let indexes = rule.succeeded_indexes();
+        let count = rule.succeeded_count();
+        if indexes.is_none() && count.is_none() {
             causes.push(Cause::required(
                 &at,
                 "at least one of succeededCount or succeededIndexes must be specified",
             ));
         }
 
-        let named = indexes.as_str().map(|text| Indexes::parse(text, completions));
-        if named == Some(None) {
+        let parsed = indexes.map(|text| Indexes::parse(text, completions));
+        if parsed == Some(None) {
             let why =
                 "must be indexes and ranges in increasing order, such as 0,2-4, less than `completions`";
-            causes.push(Cause::invalid(&format!("{at}.succeededIndexes"), indexes, why));
+            causes.push(Cause::invalid(&format!("{at}.succeededIndexes"), &json!(indexes), why));
         }
 
-        let most = named.flatten().map_or(completions, |named| named.count());
-        if count.as_i64().is_some_and(|count| count < 1 || count > most) {
-            let why = format!("must be between 1 and {most}");
-            causes.push(Cause::invalid(&format!("{at}.succeededCount"), count, &why));
+        let max = parsed.flatten().map_or(completions, |indexes| indexes.count());
+        if count.is_some_and(|count| count < 1 || count > max) {
+            let why = format!("must be between 1 and {max}");
+            causes.push(Cause::invalid(&format!("{at}.succeededCount"), &json!(count), &why));
         }
     }
 }
 
-fn failure_policy(spec: &Value, causes: &mut Vec<Cause>) {
-    if !spec["podFailurePolicy"].is_null() && spec["podReplacementPolicy"] == "TerminatingOrFailed" {
+fn check_failure_policy(spec: JobSpec<'_>, causes: &mut Vec<Cause>) {
+    let policy = spec.pod_failure_policy();
+    if policy.exists() && spec.pod_replacement_policy() == PodReplacementPolicy::TerminatingOrFailed {
         causes.push(Cause::not_supported("spec.podReplacementPolicy", "TerminatingOrFailed", &["Failed"]));
     }
 
-    let actions: &[&str] = if spec["backoffLimitPerIndex"].is_null() {
+    let actions: &[&str] = if spec.backoff_limit_per_index().is_none() {
         &["Count", "FailJob", "Ignore"]
     } else {
         &["Count", "FailIndex", "FailJob", "Ignore"]
     };
 
-    for (place, rule) in spec["podFailurePolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("spec.podFailurePolicy.rules[{place}]");
-        one_of(&at, rule, "action", actions, causes);
+    for (at, rule) in items("spec.podFailurePolicy", "rules", policy.rules()) {
+        one_of(&at, "action", rule.action(), actions, causes);
 
-        let codes = &rule["onExitCodes"];
-        let has_conditions = rule["onPodConditions"].as_array().is_some_and(|list| !list.is_empty());
-        if codes.is_null() != has_conditions {
-            causes.push(Cause::invalid(
-                &at,
-                rule,
-                "specifying one of OnExitCodes and OnPodConditions is required",
-            ));
+        let codes = rule.on_exit_codes();
+        let has_conditions = !rule.on_pod_conditions().is_empty();
+        if codes.exists() == has_conditions {
+            let why = "specifying one of OnExitCodes and OnPodConditions is required";
+            causes.push(Cause::invalid(&at, rule.json(), why));
         }
 
-        if codes.is_null() {
+        if !codes.exists() {
             continue;
         }
 
-        one_of(&format!("{at}.onExitCodes"), codes, "operator", &["In", "NotIn"], causes);
-        let values = codes["values"].as_array().map(Vec::as_slice).unwrap_or_default();
-        if values.is_empty() || (codes["operator"] == "In" && values.contains(&json!(0))) {
+        one_of(&at, "onExitCodes.operator", codes.operator(), &["In", "NotIn"], causes);
+        let matches_success = codes.operator() == Operator::In && codes.values().any(|code| code == 0);
+        if codes.values().is_empty() || matches_success {
             let why = "must have at least one value, and not 0 for the In operator";
-            causes.push(Cause::invalid(&format!("{at}.onExitCodes.values"), &codes["values"], why));
+            causes.push(Cause::invalid(&format!("{at}.onExitCodes.values"), codes.values().json(), why));
         }
     }
 }

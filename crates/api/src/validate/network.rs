@@ -9,16 +9,15 @@ use crate::network::{
 };
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
+use crate::typed::{AddressPool, Network};
 
 /// Names that are reserved as special values of `skein run --network`.
-const TAKEN: [&str; 3] = ["host", "none", "bridge"];
+const RESERVED_NAMES: [&str; 3] = ["host", "none", "bridge"];
 
 pub fn check(network: &Object) -> Vec<Cause> {
-    let invalid =
-        |field: &str, why: &str| Cause::invalid(&format!("spec.{field}"), &network.0["spec"][field], why);
-
+    let spec = Network::of(network).spec();
     let mut causes = Vec::new();
-    if TAKEN.contains(&network.name()) {
+    if RESERVED_NAMES.contains(&network.name()) {
         let why = "is a reserved value of --network: choose another name";
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), why));
     }
@@ -26,30 +25,33 @@ pub fn check(network: &Object) -> Vec<Cause> {
     if !is_name(network.name()) {
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), NAME));
     }
-    if !(1..1 << 24).contains(&network.int("/spec/vni")) {
-        causes.push(invalid("vni", "a VXLAN ID must be between 1 and 16777215"));
+    if !(1..1 << 24).contains(&spec.vni()) {
+        causes.push(Cause::invalid("spec.vni", spec.vni_json(), "a VXLAN ID must be between 1 and 16777215"));
     }
 
-    let text = network.text("/spec/cidr");
-    match text.parse::<Ipv4Net>() {
-        Err(_) => causes.push(invalid("cidr", "must be an IPv4 CIDR range such as 10.50.0.0/16")),
-        Ok(cidr) if cidr.to_string() != text => {
-            causes.push(invalid("cidr", &format!("must not have host bits set: use {cidr}")))
+    let invalid_cidr = |why: &str| Cause::invalid("spec.cidr", spec.cidr_json(), why);
+    match spec.cidr().parse::<Ipv4Net>() {
+        Err(_) => causes.push(invalid_cidr("must be an IPv4 CIDR range such as 10.50.0.0/16")),
+        Ok(cidr) if cidr.to_string() != spec.cidr() => {
+            causes.push(invalid_cidr(&format!("must not have host bits set: use {cidr}")))
         }
         Ok(cidr) if !(8..=28).contains(&cidr.length()) => {
-            causes.push(invalid("cidr", "must be between /8 and /28"))
+            causes.push(invalid_cidr("must be between /8 and /28"))
         }
         Ok(cidr) => {
-            causes.extend(special(&balancer::range_of(cidr)).map(|why| invalid("cidr", &why)));
-            let gateway = network.text("/spec/gateway");
+            causes.extend(overlap_problem(&balancer::range_of(cidr)).map(|why| invalid_cidr(&why)));
+
+            let gateway = spec.gateway();
             let is_inside = |address: std::net::Ipv4Addr| cidr.address() < address && address < cidr.last();
             if !gateway.is_empty() && !gateway.parse().is_ok_and(is_inside) {
-                causes.push(invalid("gateway", &format!("must be a host address in the subnet {cidr}")));
+                let why = format!("must be a host address in the subnet {cidr}");
+                causes.push(Cause::invalid("spec.gateway", &json!(gateway), &why));
             }
 
             let largest = cidr.length().max(16);
-            if !(largest.into()..=SMALLEST_BLOCK.into()).contains(&network.int("/spec/blockSize")) {
-                causes.push(invalid("blockSize", &format!("must be between {largest} and {SMALLEST_BLOCK}")));
+            if !(largest.into()..=SMALLEST_BLOCK.into()).contains(&spec.block_size()) {
+                let why = format!("must be between {largest} and {SMALLEST_BLOCK}");
+                causes.push(Cause::invalid("spec.blockSize", spec.block_size_json(), &why));
             }
         }
     }
@@ -77,27 +79,33 @@ pub fn check_allowed_sources(namespace: &Object) -> Vec<Cause> {
 }
 
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let why = "a network is immutable: delete and recreate it";
-    (old.0["spec"] != new.0["spec"]).then(|| Cause::forbidden("spec", why)).into_iter().collect()
+    if Network::of(old).spec().json() == Network::of(new).spec().json() {
+        return Vec::new();
+    }
+
+    vec![Cause::forbidden("spec", "a network is immutable: delete and recreate it")]
 }
 
 pub fn check_pool(pool: &Object) -> Vec<Cause> {
-    let all = pool.list("/spec/addresses");
-    let wrong = all.iter().enumerate().filter_map(|(index, text)| {
-        let why = match text.as_str().and_then(balancer::range) {
-            Some(range) => special(&range)?,
-            None => {
-                "must be an IPv4 address, a range such as 192.0.2.100-192.0.2.120, or a CIDR such as 192.0.2.96/28".into()
-            }
-        };
+    let addresses = AddressPool::of(pool).spec().addresses();
+    if addresses.is_empty() {
+        return vec![Cause::required("spec.addresses", "")];
+    }
 
-        Some(Cause::invalid(&format!("spec.addresses[{index}]"), text, &why))
+    let syntax =
+        "must be an IPv4 address, a range such as 192.0.2.100-192.0.2.120, or a CIDR such as 192.0.2.96/28";
+    let causes = super::values::items("spec", "addresses", addresses).filter_map(|(at, text)| {
+        let why = match balancer::range(text) {
+            Some(range) => overlap_problem(&range)?,
+            None => syntax.into(),
+        };
+        Some(Cause::invalid(&at, &json!(text), &why))
     });
 
-    wrong.chain(all.is_empty().then(|| Cause::required("spec.addresses", ""))).collect()
+    causes.collect()
 }
 
-fn special(range: &Range) -> Option<String> {
+fn overlap_problem(range: &Range) -> Option<String> {
     let found = reserved_overlap(range)?;
     Some(format!("overlaps {found}, which is reserved"))
 }

@@ -1,78 +1,82 @@
 //! Validates NetworkPolicies, where a mistake could allow or block more traffic than intended.
 
-use serde_json::Value;
+use serde_json::json;
 
-use super::items;
+use super::values::{items, one_of};
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
 use crate::selector::LabelSelector;
+use crate::typed::{self, IPBlock, List, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 
 pub fn check(policy: &Object) -> Vec<Cause> {
-    let spec = &policy.0["spec"];
-    let mut causes = Vec::from_iter(selector("spec", spec, "podSelector"));
-    causes.extend(
-        items("spec", spec, "policyTypes").filter_map(|(at, said)| one_of(&at, said, &["Ingress", "Egress"])),
-    );
+    let spec = NetworkPolicy::of(policy).spec();
+    let mut causes = Vec::from_iter(check_selector("spec", "podSelector", spec.pod_selector()));
+    for (at, policy_type) in items("spec", "policyTypes", spec.policy_types()) {
+        one_of("", &at, policy_type, &["Ingress", "Egress"], &mut causes);
+    }
 
-    for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
-        for (at, rule) in items("spec", spec, direction) {
-            causes.extend(items(&at, rule, "ports").filter_map(|(at, said)| port(&at, said)));
-            causes.extend(items(&at, rule, peers).filter_map(|(at, said)| peer(&at, said)));
-        }
+    for (at, rule) in items("spec", "ingress", spec.ingress()) {
+        check_ports(&at, rule.ports(), &mut causes);
+        causes.extend(items(&at, "from", rule.from()).filter_map(|(at, peer)| check_peer(&at, peer)));
+    }
+
+    for (at, rule) in items("spec", "egress", spec.egress()) {
+        check_ports(&at, rule.ports(), &mut causes);
+        causes.extend(items(&at, "to", rule.to()).filter_map(|(at, peer)| check_peer(&at, peer)));
     }
 
     causes
 }
 
-fn one_of(at: &str, said: &Value, known: &[&str]) -> Option<Cause> {
-    said.as_str().filter(|word| !known.contains(word)).map(|word| Cause::not_supported(at, word, known))
+fn check_selector(at: &str, field: &str, selector: typed::LabelSelector<'_>) -> Option<Cause> {
+    if !selector.exists() {
+        return None;
+    }
+
+    let error = LabelSelector::from_object(selector.json()).err()?;
+    Some(Cause::invalid(&format!("{at}.{field}"), selector.json(), &error.0))
 }
 
-fn selector(at: &str, within: &Value, field: &str) -> Option<Cause> {
-    let error = LabelSelector::from_object(within.get(field)?).err()?;
-    Some(Cause::invalid(&format!("{at}.{field}"), &within[field], &error.0))
-}
+fn check_ports<'a>(at: &str, ports: List<'a, NetworkPolicyPort<'a>>, causes: &mut Vec<Cause>) {
+    for (at, port) in items(at, "ports", ports) {
+        let invalid_port = |why| Cause::invalid(&format!("{at}.port"), port.port().json(), why);
+        let invalid_end = |why| Cause::invalid(&format!("{at}.endPort"), &json!(port.end_port()), why);
+        let is_quoted = port.port().as_str().is_some_and(|name| !name.contains(char::is_alphabetic));
 
-fn port(at: &str, said: &Value) -> Option<Cause> {
-    let invalid = |field: &str, why| Some(Cause::invalid(&format!("{at}.{field}"), &said[field], why));
-    let is_quoted = said["port"].as_str().is_some_and(|name| !name.contains(char::is_alphabetic));
-    match (said["port"].as_i64(), said["endPort"].as_i64()) {
-        _ if is_quoted => invalid("port", "must be a name, or a number without quotes"),
-        (Some(..=0 | 65536..), _) => invalid("port", "must be between 1 and 65535"),
-        (None, Some(_)) => invalid("endPort", "requires a numeric port"),
-        (Some(first), Some(last)) if !(first..=65535).contains(&last) => {
-            invalid("endPort", "must be between port and 65535")
+        match (port.port().as_int(), port.end_port()) {
+            _ if is_quoted => causes.push(invalid_port("must be a name, or a number without quotes")),
+            (Some(..=0 | 65536..), _) => causes.push(invalid_port("must be between 1 and 65535")),
+            (None, Some(_)) => causes.push(invalid_end("requires a numeric port")),
+            (Some(first), Some(last)) if !(first..=65535).contains(&last) => {
+                causes.push(invalid_end("must be between port and 65535"))
+            }
+            _ => one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes),
         }
-        _ => one_of(&format!("{at}.protocol"), &said["protocol"], &["SCTP", "TCP", "UDP"]),
     }
 }
 
-fn peer(at: &str, said: &Value) -> Option<Cause> {
-    let selectors = ["podSelector", "namespaceSelector"];
-    if said["ipBlock"].is_null() == selectors.iter().all(|field| said[field].is_null()) {
-        return Some(Cause::required(at, "must specify either an ipBlock or selectors"));
+fn check_peer(at: &str, peer: NetworkPolicyPeer<'_>) -> Option<Cause> {
+    let has_selector = peer.pod_selector().exists() || peer.namespace_selector().exists();
+    match (peer.ip_block().exists(), has_selector) {
+        (true, false) => check_ip_block(&format!("{at}.ipBlock"), peer.ip_block()),
+        (false, true) => check_selector(at, "podSelector", peer.pod_selector())
+            .or_else(|| check_selector(at, "namespaceSelector", peer.namespace_selector())),
+        _ => Some(Cause::required(at, "must specify either an ipBlock or selectors")),
     }
+}
 
-    let Some(block) = said.get("ipBlock") else {
-        return selectors.iter().find_map(|field| selector(at, said, field));
-    };
-
+fn check_ip_block(at: &str, block: IPBlock<'_>) -> Option<Cause> {
     // Pods have no IPv6, so such a block matches nothing.
-    let Ok(cidr) = block["cidr"].as_str().filter(|cidr| !cidr.contains(':'))?.parse::<Ipv4Net>() else {
-        return Some(Cause::invalid(
-            &format!("{at}.ipBlock.cidr"),
-            &block["cidr"],
-            "must be a CIDR range such as 192.0.2.0/24",
-        ));
+    let text = block.cidr_json().as_str().filter(|cidr| !cidr.contains(':'))?;
+    let Ok(cidr) = text.parse::<Ipv4Net>() else {
+        let why = "must be a CIDR range such as 192.0.2.0/24";
+        return Some(Cause::invalid(&format!("{at}.cidr"), &json!(text), why));
     };
 
-    let is_within = |said: &Value| {
-        said.as_str()
-            .and_then(|text| text.parse::<Ipv4Net>().ok())
-            .is_some_and(|part| part.length() > cidr.length() && cidr.overlaps(&part))
+    let is_within = |text: &str| {
+        text.parse::<Ipv4Net>().is_ok_and(|part| part.length() > cidr.length() && cidr.overlaps(&part))
     };
-
-    let (at, wrong) = items(&format!("{at}.ipBlock"), block, "except").find(|(_, part)| !is_within(part))?;
-    Some(Cause::invalid(&at, wrong, &format!("must be a range within {cidr}")))
+    let (at, outside) = items(at, "except", block.except()).find(|(_, part)| !is_within(part))?;
+    Some(Cause::invalid(&at, &json!(outside), &format!("must be a range within {cidr}")))
 }

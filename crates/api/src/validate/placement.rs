@@ -1,141 +1,141 @@
 //! Validates a pod's affinity and topology spread constraints. Rules that the scheduler cannot evaluate are
 //! rejected, because they would silently have no effect.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::pod::one_of;
+use super::values::{items, one_of};
 use crate::errors::Cause;
+use crate::typed::{
+    LabelSelector, List, NodeAffinity, NodeSelectorTerm, Operator, PodAffinity, PodAffinityTerm, PodSpec,
+    TopologySpreadConstraint, UnsatisfiableAction,
+};
 
-const OF_LABELS: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist"];
-const OF_NODES: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"];
+const LABEL_OPERATORS: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist"];
+const NODE_OPERATORS: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// Validates the placement rules of the pod spec at `path`.
-pub fn check(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
-    let affinity = &spec["affinity"];
-    let at = format!("{path}.affinity.nodeAffinity");
-    let required = &affinity["nodeAffinity"][REQUIRED];
-    let terms = format!("{at}.{REQUIRED}.nodeSelectorTerms");
+pub fn check(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>) {
+    let affinity = spec.affinity();
+    check_node_affinity(&format!("{path}.affinity.nodeAffinity"), affinity.node_affinity(), causes);
+    check_pod_affinity(&format!("{path}.affinity.podAffinity"), affinity.pod_affinity(), causes);
 
-    if !required.is_null() && items(&required["nodeSelectorTerms"]).is_empty() {
-        causes.push(Cause::required(&terms, "must have at least one node selector term"));
-    }
+    // The two types have the same fields.
+    let anti_affinity = PodAffinity::new(affinity.pod_anti_affinity().json());
+    check_pod_affinity(&format!("{path}.affinity.podAntiAffinity"), anti_affinity, causes);
 
-    for (place, term) in items(&required["nodeSelectorTerms"]).iter().enumerate() {
-        node_term(&format!("{terms}[{place}]"), term, causes);
-    }
-
-    for (place, wish) in items(&affinity["nodeAffinity"][PREFERRED]).iter().enumerate() {
-        let at = format!("{at}.{PREFERRED}[{place}]");
-        weight(&at, wish, causes);
-        node_term(&format!("{at}.preference"), &wish["preference"], causes);
-    }
-
-    for field in ["podAffinity", "podAntiAffinity"] {
-        let at = format!("{path}.affinity.{field}");
-        for (place, term) in items(&affinity[field][REQUIRED]).iter().enumerate() {
-            pod_term(&format!("{at}.{REQUIRED}[{place}]"), term, causes);
-        }
-
-        for (place, wish) in items(&affinity[field][PREFERRED]).iter().enumerate() {
-            let at = format!("{at}.{PREFERRED}[{place}]");
-            weight(&at, wish, causes);
-            pod_term(&format!("{at}.podAffinityTerm"), &wish["podAffinityTerm"], causes);
-        }
-    }
-
-    for (place, constraint) in items(&spec["topologySpreadConstraints"]).iter().enumerate() {
-        spread(&format!("{path}.topologySpreadConstraints[{place}]"), constraint, causes);
+    for (at, constraint) in items(path, "topologySpreadConstraints", spec.topology_spread_constraints()) {
+        check_spread(&at, constraint, causes);
     }
 }
 
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
+fn check_node_affinity(at: &str, affinity: NodeAffinity<'_>, causes: &mut Vec<Cause>) {
+    let required = affinity.required_during_scheduling_ignored_during_execution();
+    let field = format!("{REQUIRED}.nodeSelectorTerms");
+    if required.exists() && required.node_selector_terms().is_empty() {
+        causes.push(Cause::required(&format!("{at}.{field}"), "must have at least one node selector term"));
+    }
 
-fn weight(at: &str, wish: &Value, causes: &mut Vec<Cause>) {
-    if !wish["weight"].as_i64().is_some_and(|weight| (1..=100).contains(&weight)) {
-        causes.push(Cause::invalid(&format!("{at}.weight"), &wish["weight"], "must be in the range 1-100"));
+    for (at, term) in items(at, &field, required.node_selector_terms()) {
+        check_node_term(&at, term, causes);
+    }
+
+    for (at, term) in items(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution()) {
+        check_weight(&at, term.weight_json(), causes);
+        check_node_term(&format!("{at}.preference"), term.preference(), causes);
     }
 }
 
-fn node_term(at: &str, term: &Value, causes: &mut Vec<Cause>) {
-    for field in ["matchExpressions", "matchFields"] {
-        expressions(&format!("{at}.{field}"), &term[field], OF_NODES, causes);
+fn check_pod_affinity(at: &str, affinity: PodAffinity<'_>, causes: &mut Vec<Cause>) {
+    for (at, term) in items(at, REQUIRED, affinity.required_during_scheduling_ignored_during_execution()) {
+        check_pod_term(&at, term, causes);
+    }
+
+    for (at, term) in items(at, PREFERRED, affinity.preferred_during_scheduling_ignored_during_execution()) {
+        check_weight(&at, term.weight_json(), causes);
+        check_pod_term(&format!("{at}.podAffinityTerm"), term.pod_affinity_term(), causes);
     }
 }
 
-fn pod_term(at: &str, term: &Value, causes: &mut Vec<Cause>) {
-    domain(at, term, causes);
-
-    for field in ["labelSelector", "namespaceSelector"] {
-        expressions(
-            &format!("{at}.{field}.matchExpressions"),
-            &term[field]["matchExpressions"],
-            OF_LABELS,
-            causes,
-        );
+fn check_weight(at: &str, weight: &Value, causes: &mut Vec<Cause>) {
+    if !weight.as_i64().is_some_and(|weight| (1..=100).contains(&weight)) {
+        causes.push(Cause::invalid(&format!("{at}.weight"), weight, "must be in the range 1-100"));
     }
 }
 
-fn domain(at: &str, term: &Value, causes: &mut Vec<Cause>) {
-    if term["topologyKey"].as_str().unwrap_or("").is_empty() {
+fn check_node_term(at: &str, term: NodeSelectorTerm<'_>, causes: &mut Vec<Cause>) {
+    let expressions = items(at, "matchExpressions", term.match_expressions());
+    let fields = items(at, "matchFields", term.match_fields());
+    for (at, requirement) in expressions.chain(fields) {
+        check_requirement(&at, requirement.operator(), requirement.values(), NODE_OPERATORS, causes);
+    }
+}
+
+fn check_pod_term(at: &str, term: PodAffinityTerm<'_>, causes: &mut Vec<Cause>) {
+    check_topology_key(at, term.topology_key(), causes);
+    check_selector(&format!("{at}.labelSelector"), term.label_selector(), causes);
+    check_selector(&format!("{at}.namespaceSelector"), term.namespace_selector(), causes);
+}
+
+fn check_topology_key(at: &str, key: &str, causes: &mut Vec<Cause>) {
+    if key.is_empty() {
         causes.push(Cause::required(&format!("{at}.topologyKey"), "can not be empty"));
     }
 }
 
-fn expressions(at: &str, list: &Value, operators: &[&str], causes: &mut Vec<Cause>) {
-    for (place, rule) in items(list).iter().enumerate() {
-        let at = format!("{at}[{place}]");
-        one_of(&at, rule, "operator", operators, causes);
-
-        let operator = rule["operator"].as_str().unwrap_or("");
-        let values = items(&rule["values"]).len();
-        let why = match (operator, values) {
-            ("In" | "NotIn", 0) => "must be specified when `operator` is 'In' or 'NotIn'",
-            ("Exists" | "DoesNotExist", 1..) => {
-                "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"
-            }
-            ("Gt" | "Lt", 0 | 2..) => "must be specified single value when `operator` is 'Lt' or 'Gt'",
-            _ => continue,
-        };
-
-        causes.push(Cause::invalid(&format!("{at}.values"), &rule["values"], why));
+fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
+    for (at, requirement) in items(at, "matchExpressions", selector.match_expressions()) {
+        check_requirement(&at, requirement.operator(), requirement.values(), LABEL_OPERATORS, causes);
     }
 }
 
-fn spread(at: &str, constraint: &Value, causes: &mut Vec<Cause>) {
-    domain(at, constraint, causes);
-    one_of(at, constraint, "whenUnsatisfiable", &["DoNotSchedule", "ScheduleAnyway"], causes);
+fn check_requirement<'a>(
+    at: &str,
+    operator: Operator<'_>,
+    values: List<'a, &'a str>,
+    allowed: &[&str],
+    causes: &mut Vec<Cause>,
+) {
+    one_of(at, "operator", operator, allowed, causes);
 
-    for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-        one_of(at, constraint, field, &["Honor", "Ignore"], causes);
-    }
+    let why = match (operator, values.len()) {
+        (Operator::In | Operator::NotIn, 0) => "must be specified when `operator` is 'In' or 'NotIn'",
+        (Operator::Exists | Operator::DoesNotExist, 1..) => {
+            "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"
+        }
+        (Operator::Gt | Operator::Lt, 0 | 2..) => {
+            "must be specified single value when `operator` is 'Lt' or 'Gt'"
+        }
+        _ => return,
+    };
+    causes.push(Cause::invalid(&format!("{at}.values"), values.json(), why));
+}
 
-    for field in ["maxSkew", "minDomains"] {
-        if constraint[field].as_i64().is_some_and(|number| number < 1) {
-            causes.push(Cause::invalid(
-                &format!("{at}.{field}"),
-                &constraint[field],
-                "must be greater than zero",
-            ));
+fn check_spread(at: &str, constraint: TopologySpreadConstraint<'_>, causes: &mut Vec<Cause>) {
+    let action = constraint.when_unsatisfiable();
+    check_topology_key(at, constraint.topology_key(), causes);
+    one_of(at, "whenUnsatisfiable", action, &["DoNotSchedule", "ScheduleAnyway"], causes);
+    one_of(at, "nodeAffinityPolicy", constraint.node_affinity_policy(), &["Honor", "Ignore"], causes);
+    one_of(at, "nodeTaintsPolicy", constraint.node_taints_policy(), &["Honor", "Ignore"], causes);
+
+    let min_domains = constraint.min_domains();
+    for (field, value) in [("maxSkew", constraint.max_skew_json().as_i64()), ("minDomains", min_domains)] {
+        if value.is_some_and(|number| number < 1) {
+            causes.push(Cause::invalid(&format!("{at}.{field}"), &json!(value), "must be greater than zero"));
         }
     }
 
-    if !constraint["minDomains"].is_null() && constraint["whenUnsatisfiable"] == "ScheduleAnyway" {
+    if min_domains.is_some() && action == UnsatisfiableAction::ScheduleAnyway {
         let why = "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway";
-        causes.push(Cause::invalid(&format!("{at}.minDomains"), &constraint["minDomains"], why));
+        causes.push(Cause::invalid(&format!("{at}.minDomains"), &json!(min_domains), why));
     }
 
-    let selector = &constraint["labelSelector"]["matchExpressions"];
-    expressions(&format!("{at}.labelSelector.matchExpressions"), selector, OF_LABELS, causes);
+    check_selector(&format!("{at}.labelSelector"), constraint.label_selector(), causes);
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
             ),
         ] {
             let mut causes = Vec::new();
-            check("spec", &spec, &mut causes);
+            check("spec", PodSpec::new(&spec), &mut causes);
             let fields: Vec<&str> =
                 causes.iter().filter_map(|cause| cause.field.rsplit('.').next()).collect();
             assert_eq!(fields.join(" "), expected, "{spec}");

@@ -2,15 +2,18 @@
 
 use serde_json::{Value, json};
 
+use super::values::{PORT_RULE, is_port, items, not_negative, one_of};
 use super::{container, placement, scheduling, volume};
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
 use crate::quantity::Quantity;
-use crate::typed::{Container, PodSpec};
+use crate::typed::{
+    Amount, Container, DnsPolicy, List, Pod, PodSpec, Read, ResourceRequirements, RestartPolicy, Toleration,
+};
 
 pub fn check(object: &Object) -> Vec<Cause> {
-    let mut causes = check_spec("spec", &object.0["spec"]);
+    let mut causes = check_spec("spec", Pod::of(object).spec());
     causes.extend(scheduling::check_gated_pod(object));
     causes
 }
@@ -18,9 +21,12 @@ pub fn check(object: &Object) -> Vec<Cause> {
 /// An update may only change images, the grace period and the deadline, add tolerations, and remove
 /// scheduling gates. While the pod has any, it may also narrow the choice of nodes.
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let gates = old.list("/spec/schedulingGates");
-    if let Some(added) = new.list("/spec/schedulingGates").iter().find(|gate| !gates.contains(gate)) {
-        let why = format!("only deletion is allowed, but found new scheduling gate {}", added["name"]);
+    let before = Pod::of(old).spec();
+    let after = Pod::of(new).spec();
+
+    let mut gates = after.scheduling_gates();
+    if let Some(added) = gates.find(|gate| before.scheduling_gates().all(|old| old.json() != gate.json())) {
+        let why = format!("only deletion is allowed, but found new scheduling gate {}", json!(added.name()));
         return vec![Cause::forbidden("spec.schedulingGates", &why)];
     }
 
@@ -29,32 +35,24 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", crate::network::NETWORK), why)];
     }
 
-    let kept = new.list("/spec/tolerations");
-    let is_kept = |old: &Value| {
-        let parts = |toleration: &Value| {
-            ["key", "operator", "value", "effect"]
-                .map(|part| toleration[part].as_str().unwrap_or("").to_string())
-        };
-        kept.iter().any(|new| parts(new) == parts(old))
-    };
-
-    if !old.list("/spec/tolerations").iter().all(is_kept) {
+    if !before.tolerations().all(|old| after.tolerations().any(|new| is_same_toleration(old, new))) {
         return vec![Cause::forbidden(
             "spec.tolerations",
             "an existing toleration may change only in its tolerationSeconds",
         )];
     }
 
-    let placed = old.text("/spec/nodeName");
-    let stays = placed.is_empty() || placed == new.text("/spec/nodeName");
-
-    let before = old.list("/spec/ephemeralContainers");
-    if !new.list("/spec/ephemeralContainers").starts_with(before) {
+    let mut ephemeral = after.ephemeral_containers();
+    if !before.ephemeral_containers().all(|old| ephemeral.next().is_some_and(|new| new.json() == old.json()))
+    {
         let why = "existing ephemeral containers may not be removed or changed";
         return vec![Cause::forbidden("spec.ephemeralContainers", why)];
     }
 
-    if stays && frozen_part(scheduling::narrowed(old, new).as_ref().unwrap_or(old)) == frozen_part(new) {
+    let keeps_node = before.node_name().is_empty() || before.node_name() == after.node_name();
+    if keeps_node
+        && immutable_part(scheduling::narrowed(old, new).as_ref().unwrap_or(old)) == immutable_part(new)
+    {
         return Vec::new();
     }
 
@@ -64,251 +62,233 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     )]
 }
 
-fn frozen_part(object: &Object) -> Value {
-    let mut spec = object.0["spec"].clone();
-    let Value::Object(map) = &mut spec else { return spec };
+/// Ignores `tolerationSeconds`.
+fn is_same_toleration(old: Toleration<'_>, new: Toleration<'_>) -> bool {
+    old.key() == new.key()
+        && old.operator().as_str() == new.operator().as_str()
+        && old.value() == new.value()
+        && old.effect().as_str() == new.effect().as_str()
+}
 
-    let free = [
-        "activeDeadlineSeconds",
-        "tolerations",
-        "terminationGracePeriodSeconds",
-        "nodeName",
-        "schedulingGates",
-        "ephemeralContainers",
-    ];
+fn immutable_part(pod: &Object) -> Value {
+    let mut part = Pod::of(pod).spec().json().clone();
+    let mut spec = PodSpec::edit_json(&mut part);
+    spec.active_deadline_seconds().remove();
+    spec.tolerations().remove();
+    spec.termination_grace_period_seconds().remove();
+    spec.node_name().remove();
+    spec.scheduling_gates().remove();
+    spec.ephemeral_containers().remove();
 
-    for field in free {
-        map.remove(field);
+    for mut container in spec.containers().items() {
+        container.image().remove();
+    }
+    for mut container in spec.init_containers().items() {
+        container.image().remove();
     }
 
-    for list in ["containers", "initContainers"] {
-        for container in map.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            container["image"] = Value::Null;
-        }
-    }
-
-    spec
+    part
 }
 
 /// Validates the pod or template spec at `path`.
-pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
+pub fn check_spec(path: &str, spec: PodSpec<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let containers = spec["containers"].as_array().map(Vec::as_slice).unwrap_or(&[]);
-    if containers.is_empty() {
+    if spec.containers().is_empty() {
         causes.push(Cause::required(&format!("{path}.containers"), ""));
     }
 
-    let volumes = volumes(path, spec, &mut causes);
-    let mut seen: Vec<&str> = Vec::new();
-    for list in ["containers", "initContainers", "ephemeralContainers"] {
-        for (index, container) in spec[list].as_array().into_iter().flatten().enumerate() {
-            let at = format!("{path}.{list}[{index}]");
-            let name = container["name"].as_str().unwrap_or("");
-            if seen.contains(&name) {
-                causes.push(Cause::duplicate(&format!("{at}.name"), name));
-            }
+    let volumes = check_volumes(path, spec, &mut causes);
+    check_containers(path, spec, &volumes, &mut causes);
 
-            seen.push(name);
-            check_container(&at, container, &volumes, &mut causes);
+    let security = spec.security_context();
+    check_id(path, "runAsUser", security.run_as_user(), &mut causes);
+    check_id(path, "runAsGroup", security.run_as_group(), &mut causes);
+    check_id(path, "fsGroup", security.fs_group(), &mut causes);
+    for group in security.supplemental_groups() {
+        check_id(path, "supplementalGroups", Some(group), &mut causes);
+    }
 
-            if list == "containers" || container["restartPolicy"] == "Always" {
-                container::probes_and_hooks(&at, container, &mut causes);
-            } else {
-                container::no_probes_and_hooks(&at, container, &mut causes);
-            }
-
-            identities(&at, container, &mut causes);
+    for (field, name) in [("hostname", spec.hostname()), ("subdomain", spec.subdomain())] {
+        if !name.is_empty()
+            && let Some(why) = names::problem(names::NameForm::Label, name)
+        {
+            causes.push(Cause::invalid(&format!("{path}.{field}"), &json!(name), why));
         }
     }
 
-    identities(path, spec, &mut causes);
-    for field in ["hostname", "subdomain"] {
-        let name = spec[field].as_str().filter(|name| !name.is_empty());
-        if let Some(why) = name.and_then(|name| names::problem(names::NameForm::Label, name)) {
-            causes.push(Cause::invalid(&format!("{path}.{field}"), &spec[field], why));
-        }
-    }
-
-    one_of(path, spec, "restartPolicy", &["Always", "OnFailure", "Never"], &mut causes);
+    one_of(path, "restartPolicy", spec.restart_policy(), &["Always", "OnFailure", "Never"], &mut causes);
 
     // A pod that requests a sandboxed runtime must not run without one.
-    if spec["runtimeClassName"].as_str().is_some_and(|name| !name.is_empty()) {
+    if spec.runtime_class_name().is_some_and(|name| !name.is_empty()) {
         let why = "this release runs all containers with its built-in runtime and has no RuntimeClasses";
         causes.push(Cause::forbidden(&format!("{path}.runtimeClassName"), why));
     }
 
-    if spec["hostUsers"] == false {
+    if spec.host_users() == Some(false) {
         let why =
             "user namespaces are not supported: omit this field, and set runAsUser to run as a non-root user";
         causes.push(Cause::forbidden(&format!("{path}.hostUsers"), why));
     }
 
-    if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {
+    if spec.host_pid() && spec.share_process_namespace() == Some(true) {
         let why = "a pod with hostPID cannot also have its own shared process namespace";
         let field = format!("{path}.shareProcessNamespace");
-        causes.push(Cause::invalid(&field, &spec["shareProcessNamespace"], why));
+        causes.push(Cause::invalid(&field, &json!(true), why));
     }
 
-    one_of(
-        path,
-        spec,
-        "dnsPolicy",
-        &["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"],
-        &mut causes,
-    );
-
-    let has_servers = spec["dnsConfig"]["nameservers"].as_array().is_some_and(|servers| !servers.is_empty());
-    if spec["dnsPolicy"] == "None" && !has_servers {
+    let policies = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
+    one_of(path, "dnsPolicy", spec.dns_policy(), &policies, &mut causes);
+    if spec.dns_policy() == DnsPolicy::None && spec.dns_config().nameservers().is_empty() {
         let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         causes.push(Cause::required(&format!("{path}.dnsConfig.nameservers"), why));
     }
 
-    if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
-        causes.push(Cause::invalid(
-            &format!("{path}.terminationGracePeriodSeconds"),
-            &spec["terminationGracePeriodSeconds"],
-            "must be greater than or equal to 0",
-        ));
-    }
+    not_negative(path, "terminationGracePeriodSeconds", spec.termination_grace_period_seconds(), &mut causes);
 
-    causes.extend(super::labels(&format!("{path}.nodeSelector"), spec.get("nodeSelector")));
+    causes.extend(super::labels(&format!("{path}.nodeSelector"), spec.node_selector()));
     placement::check(path, spec, &mut causes);
-    scheduling::check_spec(path, PodSpec::new(spec), &mut causes);
+    scheduling::check_spec(path, spec, &mut causes);
 
     causes
 }
 
-/// Validates user and group IDs. The kernel reads 4294967295 as "unchanged", which would leave the process as
-/// root.
-fn identities(at: &str, owner: &Value, causes: &mut Vec<Cause>) {
-    let security = &owner["securityContext"];
-    let single = ["runAsUser", "runAsGroup", "fsGroup"].map(|field| (field, &security[field]));
-    let several = security["supplementalGroups"].as_array().into_iter().flatten();
-    for (field, value) in single.into_iter().chain(several.map(|group| ("supplementalGroups", group))) {
-        if value.as_i64().is_some_and(|id| !(0..=i64::from(i32::MAX)).contains(&id)) {
-            let why = "must be between 0 and 2147483647, inclusive";
-            causes.push(Cause::invalid(&format!("{at}.securityContext.{field}"), value, why));
-        }
-    }
-}
-
-pub(super) fn one_of(path: &str, spec: &Value, field: &str, allowed: &[&str], causes: &mut Vec<Cause>) {
-    if let Some(value) = spec[field].as_str()
-        && !allowed.contains(&value)
-    {
-        causes.push(Cause::not_supported(format!("{path}.{field}").trim_start_matches('.'), value, allowed));
+/// Validates a user or group ID. The kernel reads 4294967295 as "unchanged", which would leave the process as root.
+fn check_id(at: &str, field: &str, id: Option<i64>, causes: &mut Vec<Cause>) {
+    if id.is_some_and(|id| !(0..=i64::from(i32::MAX)).contains(&id)) {
+        let why = "must be between 0 and 2147483647, inclusive";
+        causes.push(Cause::invalid(&format!("{at}.securityContext.{field}"), &json!(id), why));
     }
 }
 
 /// Validates the volumes and returns their names.
-fn volumes(path: &str, spec: &Value, causes: &mut Vec<Cause>) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for (index, volume) in spec["volumes"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("{path}.volumes[{index}]");
-        let name = volume["name"].as_str().unwrap_or("").to_string();
-        if let Some(why) = names::problem(names::NameForm::Label, &name) {
+fn check_volumes<'a>(path: &str, spec: PodSpec<'a>, causes: &mut Vec<Cause>) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for (at, volume) in items(path, "volumes", spec.volumes()) {
+        let name = volume.name();
+        if let Some(why) = names::problem(names::NameForm::Label, name) {
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
         }
         if names.contains(&name) {
-            causes.push(Cause::duplicate(&format!("{at}.name"), &name));
+            causes.push(Cause::duplicate(&format!("{at}.name"), name));
         }
+        names.push(name);
 
-        let mut sources =
-            volume.as_object().into_iter().flat_map(|map| map.keys()).filter(|key| *key != "name");
+        let fields = volume.json().as_object().into_iter().flat_map(|map| map.keys());
+        let mut sources = fields.filter(|key| *key != "name");
         let why = "must specify exactly one volume type";
-
         if sources.next().is_none() {
             causes.push(Cause::required(&at, why));
         }
-
         causes.extend(sources.map(|source| Cause::forbidden(&format!("{at}.{source}"), why)));
-        container::files(&at, volume, causes);
-        volume::check_nfs(&at, &volume["nfs"], causes);
 
-        if volume["ephemeral"].is_object() {
+        container::check_files(&at, volume, causes);
+        volume::check_nfs(&at, volume.nfs(), causes);
+
+        if volume.ephemeral().exists() {
             let at = format!("{at}.ephemeral.volumeClaimTemplate.spec");
-            causes.extend(volume::check_claim_spec(&at, &volume["ephemeral"]["volumeClaimTemplate"]["spec"]));
+            causes.extend(volume::check_claim_spec(&at, volume.ephemeral().volume_claim_template().spec()));
         }
-
-        names.push(name);
     }
 
     names
 }
 
-fn check_container(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<Cause>) {
-    let name = container["name"].as_str().unwrap_or("");
+fn check_containers(path: &str, spec: PodSpec<'_>, volumes: &[&str], causes: &mut Vec<Cause>) {
+    // An ephemeral container has all the fields of an ordinary one.
+    let ephemeral = List::read(spec.ephemeral_containers().json());
+    let lists = [
+        ("containers", spec.containers()),
+        ("initContainers", spec.init_containers()),
+        ("ephemeralContainers", ephemeral),
+    ];
+
+    let mut seen = Vec::new();
+    for (field, list) in lists {
+        for (at, container) in items(path, field, list) {
+            let name = container.name();
+            if seen.contains(&name) {
+                causes.push(Cause::duplicate(&format!("{at}.name"), name));
+            }
+            seen.push(name);
+
+            check_container(&at, container, volumes, causes);
+
+            if field == "containers" || container.restart_policy() == RestartPolicy::Always {
+                container::check_probes_and_hooks(&at, container, causes);
+            } else {
+                container::forbid_probes_and_hooks(&at, container, causes);
+            }
+
+            check_id(&at, "runAsUser", container.security_context().run_as_user(), causes);
+            check_id(&at, "runAsGroup", container.security_context().run_as_group(), causes);
+        }
+    }
+}
+
+fn check_container(at: &str, container: Container<'_>, volumes: &[&str], causes: &mut Vec<Cause>) {
+    let name = container.name();
     if let Some(why) = names::problem(names::NameForm::Label, name) {
         causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
     }
-    if container["image"].as_str().unwrap_or("").trim().is_empty() {
+    if container.image().trim().is_empty() {
         causes.push(Cause::required(&format!("{at}.image"), ""));
     }
 
-    one_of(at, container, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], causes);
-    one_of(at, container, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], causes);
-    ports(at, container, causes);
-    container::mounts(at, container, volumes, causes);
-    container::variables(at, container, causes);
-    resources(at, &container["resources"], causes);
-    scheduling::check_resources(at, Container::new(container).resources(), causes);
+    one_of(
+        at,
+        "imagePullPolicy",
+        container.image_pull_policy(),
+        &["Always", "IfNotPresent", "Never"],
+        causes,
+    );
+    let policy = container.termination_message_policy();
+    one_of(at, "terminationMessagePolicy", policy, &["File", "FallbackToLogsOnError"], causes);
+
+    check_ports(at, container, causes);
+    container::check_mounts(at, container, volumes, causes);
+    container::check_env(at, container, causes);
+    check_resources(at, container.resources(), causes);
+    scheduling::check_resources(at, container.resources(), causes);
 }
 
-fn ports(at: &str, container: &Value, causes: &mut Vec<Cause>) {
-    for (index, port) in container["ports"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("{at}.ports[{index}]");
-        if !(1..=65_535).contains(&port["containerPort"].as_i64().unwrap_or(0)) {
+fn check_ports(at: &str, container: Container<'_>, causes: &mut Vec<Cause>) {
+    for (at, port) in items(at, "ports", container.ports()) {
+        if !is_port(port.container_port()) {
             causes.push(Cause::invalid(
                 &format!("{at}.containerPort"),
-                &port["containerPort"],
-                "must be between 1 and 65535, inclusive",
+                port.container_port_json(),
+                PORT_RULE,
             ));
         }
 
         // Clients send zero for an unset port.
-        let host_port = &port["hostPort"];
-        if !host_port.is_null() && !host_port.as_i64().is_some_and(|number| (0..=65_535).contains(&number)) {
-            causes.push(Cause::invalid(
-                &format!("{at}.hostPort"),
-                host_port,
-                "must be between 1 and 65535, inclusive",
-            ));
+        let host_port = port.host_port_json();
+        if !host_port.is_null() && *host_port != 0 && !is_port(port.host_port()) {
+            causes.push(Cause::invalid(&format!("{at}.hostPort"), host_port, PORT_RULE));
         }
 
-        one_of(&at, port, "protocol", &["TCP", "UDP", "SCTP"], causes);
+        one_of(&at, "protocol", port.protocol(), &["TCP", "UDP", "SCTP"], causes);
     }
 }
 
-fn resources(at: &str, resources: &Value, causes: &mut Vec<Cause>) {
-    let amount = |section: &str, name: &str| {
-        resources[section][name].as_str().and_then(|text| Quantity::parse(text).ok())
-    };
+fn check_resources(at: &str, resources: ResourceRequirements<'_>, causes: &mut Vec<Cause>) {
+    let parse = |amount: Amount<'_>| Quantity::parse(amount.json().as_str()?).ok();
 
-    for section in ["limits", "requests"] {
-        for (name, value) in resources[section].as_object().into_iter().flatten() {
-            if amount(section, name).is_some_and(|amount| amount.0 < 0) {
-                causes.push(Cause::invalid(
-                    &format!("{at}.resources.{section}[{name}]"),
-                    value,
-                    "must be greater than or equal to 0",
-                ));
+    for (section, amounts) in [("limits", resources.limits()), ("requests", resources.requests())] {
+        for (name, amount) in amounts.iter() {
+            if parse(amount).is_some_and(|amount| amount.0 < 0) {
+                let why = "must be greater than or equal to 0";
+                causes.push(Cause::invalid(&format!("{at}.resources.{section}[{name}]"), amount.json(), why));
             }
         }
     }
 
-    let written = |amount: &Value| amount.as_str().map_or(amount.to_string(), String::from);
-    for (name, value) in resources["requests"].as_object().into_iter().flatten() {
-        if let (Some(request), Some(limit)) = (amount("requests", name), amount("limits", name))
-            && request > limit
-        {
-            causes.push(Cause::invalid(
-                &format!("{at}.resources.requests"),
-                value,
-                &format!(
-                    "must be less than or equal to {name} limit of {}",
-                    written(&resources["limits"][name])
-                ),
-            ));
+    for (name, request) in resources.requests().iter() {
+        let Some(limit) = resources.limits().get(name) else { continue };
+        if parse(request).zip(parse(limit)).is_some_and(|(request, limit)| request > limit) {
+            let limit = limit.json().as_str().unwrap_or_default();
+            let why = format!("must be less than or equal to {name} limit of {limit}");
+            causes.push(Cause::invalid(&format!("{at}.resources.requests"), request.json(), &why));
         }
     }
 }
@@ -318,7 +298,7 @@ mod tests {
     use super::*;
 
     fn fields(spec: Value) -> Vec<String> {
-        check_spec("spec", &spec).into_iter().map(|cause| cause.field).collect()
+        check_spec("spec", PodSpec::new(&spec)).into_iter().map(|cause| cause.field).collect()
     }
 
     #[test]

@@ -35,8 +35,8 @@ pub fn check_role(object: &Object) -> Vec<Cause> {
 
 fn check_rule(at: &str, rule: PolicyRule<'_>, is_namespaced: bool, causes: &mut Vec<Cause>) {
     // A rule without verbs, groups or resources grants nothing. Earlier releases accepted it, and so does this one.
-    let urls = &rule.json()["nonResourceURLs"];
-    if urls[0].is_null() {
+    let urls = rule.non_resource_urls().json();
+    if rule.non_resource_urls().is_empty() {
         return;
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::pod::one_of;
+use super::values::one_of;
 use crate::errors::Cause;
 use crate::priority::{self, MAX_USER_VALUE, SYSTEM_PREFIX};
 use crate::resources::is_extended;
@@ -52,7 +52,7 @@ pub(super) fn check_spec(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>)
         causes.push(Cause::invalid(&format!("{path}.priorityClassName"), &json!(class), why));
     }
 
-    one_of(path, spec.json(), "preemptionPolicy", POLICIES, causes);
+    one_of(path, "preemptionPolicy", spec.preemption_policy(), POLICIES, causes);
     for (index, name) in spec.readiness_gates().map(|gate| gate.condition_type()).enumerate() {
         if !names::is_label_key(name) {
             let field = format!("{path}.readinessGates[{index}].conditionType");

@@ -2,162 +2,141 @@
 
 use std::ops::RangeInclusive;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::pod::one_of;
+use super::values::{PORT_RULE, immutable, is_port, items, one_of};
 use crate::errors::Cause;
 use crate::names;
-use crate::object::Object;
-use crate::prefix::Ipv4Net;
-
 use crate::network::ANY_NODE_PORT;
 pub use crate::network::NODE_PORTS;
+use crate::object::Object;
+use crate::prefix::Ipv4Net;
+use crate::typed::{Service, ServicePort, ServiceSpec, ServiceType};
 
 pub fn check(object: &Object) -> Vec<Cause> {
+    let spec = Service::of(object).spec();
     let mut causes = Vec::new();
-    let spec = &object.0["spec"];
-    one_of("spec", spec, "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], &mut causes);
-    one_of("spec", spec, "sessionAffinity", &["ClientIP", "None"], &mut causes);
+    one_of(
+        "spec",
+        "type",
+        spec.type_(),
+        &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
+        &mut causes,
+    );
+    one_of("spec", "sessionAffinity", spec.session_affinity(), &["ClientIP", "None"], &mut causes);
 
-    let ports = spec["ports"].as_array().map(Vec::as_slice).unwrap_or(&[]);
-    let headless = spec["clusterIP"] == "None";
-    if spec["type"] == "ExternalName" {
-        let name = object.text("/spec/externalName");
+    if spec.type_() == ServiceType::ExternalName {
+        let name = spec.external_name();
         if names::problem(names::NameForm::Subdomain, name.strip_suffix('.').unwrap_or(name)).is_some() {
-            causes.push(Cause::invalid("spec.externalName", &spec["externalName"], "must be a DNS name"));
+            causes.push(Cause::invalid("spec.externalName", spec.external_name_json(), "must be a DNS name"));
         }
-    } else if ports.is_empty() && !headless {
+    } else if spec.ports().is_empty() && !is_headless(spec) {
         causes.push(Cause::required("spec.ports", ""));
     }
 
-    families(spec, &mut causes);
-    traffic(object, &mut causes);
+    check_ip_families(spec, &mut causes);
+    check_traffic(spec, &mut causes);
 
     let is_any_allowed = object.annotation(ANY_NODE_PORT) == Some("true");
     let node_ports = if is_any_allowed { 1..=65_535 } else { NODE_PORTS };
-    for (index, port) in ports.iter().enumerate() {
-        check_port(index, port, ports, &node_ports, &mut causes);
+    for (index, port) in spec.ports().enumerate() {
+        check_port(spec, index, port, &node_ports, &mut causes);
     }
 
-    causes.extend(super::labels("spec.selector", spec.get("selector")));
+    causes.extend(super::labels("spec.selector", spec.selector()));
     causes
 }
 
+fn is_headless(spec: ServiceSpec<'_>) -> bool {
+    spec.cluster_ip() == "None"
+}
+
 /// Validates the allowed clients, the addresses and the traffic policies.
-fn traffic(service: &Object, causes: &mut Vec<Cause>) {
-    let spec = &service.0["spec"];
-    for policy in ["externalTrafficPolicy", "internalTrafficPolicy"] {
-        one_of("spec", spec, policy, &["Cluster", "Local"], causes);
-    }
+fn check_traffic(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
+    one_of("spec", "externalTrafficPolicy", spec.external_traffic_policy(), &["Cluster", "Local"], causes);
+    one_of("spec", "internalTrafficPolicy", spec.internal_traffic_policy(), &["Cluster", "Local"], causes);
 
-    let seconds = &spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"];
-    if seconds.as_i64().is_some_and(|seconds| !(1..=86_400).contains(&seconds)) {
+    let seconds = spec.session_affinity_config().client_ip().timeout_seconds();
+    if seconds.is_some_and(|seconds| !(1..=86_400).contains(&seconds)) {
         let field = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
-        causes.push(Cause::invalid(field, seconds, "must be between 1 and 86400"));
+        causes.push(Cause::invalid(field, &json!(seconds), "must be between 1 and 86400"));
     }
 
-    if !service.list("/spec/externalIPs").is_empty() {
+    if !spec.external_ips().is_empty() {
         let why = "this field would let any Service intercept traffic to any address (CVE-2020-8554). Use type LoadBalancer with \
             loadBalancerIP, after 'skein address-pool add ADDRESS'";
         causes.push(Cause::forbidden("spec.externalIPs", why));
     }
 
-    if spec["loadBalancerIP"]
-        .as_str()
-        .is_some_and(|text| !text.is_empty() && text.parse::<std::net::IpAddr>().is_err())
-    {
-        causes.push(Cause::invalid(
-            "spec.loadBalancerIP",
-            &spec["loadBalancerIP"],
-            "must be an address such as 192.0.2.100",
-        ));
+    let address = spec.load_balancer_ip();
+    if !address.is_empty() && address.parse::<std::net::IpAddr>().is_err() {
+        let why = "must be an address such as 192.0.2.100";
+        causes.push(Cause::invalid("spec.loadBalancerIP", &json!(address), why));
     }
 
-    for (index, range) in service.list("/spec/loadBalancerSourceRanges").iter().enumerate() {
-        let text = range.as_str().unwrap_or("").trim();
+    for (at, range) in items("spec", "loadBalancerSourceRanges", spec.load_balancer_source_ranges()) {
         // An IPv6 range matches no client here.
-        if text.parse::<Ipv4Net>().is_err() && !text.contains(':') {
-            let field = format!("spec.loadBalancerSourceRanges[{index}]");
-            causes.push(Cause::invalid(&field, range, "must be a CIDR range such as 192.0.2.0/24"));
+        if range.trim().parse::<Ipv4Net>().is_err() && !range.contains(':') {
+            causes.push(Cause::invalid(&at, &json!(range), "must be a CIDR range such as 192.0.2.0/24"));
         }
     }
 
-    if spec["type"] == "LoadBalancer" && spec["clusterIP"] == "None" {
-        causes.push(Cause::invalid(
-            "spec.clusterIP",
-            &spec["clusterIP"],
-            "a LoadBalancer cannot be headless",
-        ));
+    if spec.type_() == ServiceType::LoadBalancer && is_headless(spec) {
+        let why = "a LoadBalancer cannot be headless";
+        causes.push(Cause::invalid("spec.clusterIP", spec.cluster_ip_json(), why));
     }
 }
 
 /// Services have only IPv4 addresses. A headless Service without a selector may declare any IP family.
-fn families(spec: &Value, causes: &mut Vec<Cause>) {
-    let is_selecting = spec["selector"].as_object().is_some_and(|map| !map.is_empty());
-    if spec["type"] == "ExternalName" || (spec["clusterIP"] == "None" && !is_selecting) {
+fn check_ip_families(spec: ServiceSpec<'_>, causes: &mut Vec<Cause>) {
+    if spec.type_() == ServiceType::ExternalName || (is_headless(spec) && spec.selector().is_empty()) {
         return;
     }
 
-    for (index, family) in spec["ipFamilies"].as_array().into_iter().flatten().enumerate() {
+    for (at, family) in items("spec", "ipFamilies", spec.ip_families()) {
         if family != "IPv4" {
-            let why = "not configured on this cluster";
-            causes.push(Cause::invalid(&format!("spec.ipFamilies[{index}]"), family, why));
+            causes.push(Cause::invalid(&at, &json!(family), "not configured on this cluster"));
         }
     }
 
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+    if spec.ip_family_policy() == Some("RequireDualStack") {
         let why = "this cluster is not configured for dual-stack services";
-        causes.push(Cause::invalid("spec.ipFamilyPolicy", &spec["ipFamilyPolicy"], why));
+        causes.push(Cause::invalid("spec.ipFamilyPolicy", &json!(spec.ip_family_policy()), why));
     }
 }
 
 fn check_port(
+    spec: ServiceSpec<'_>,
     index: usize,
-    port: &Value,
-    all: &[Value],
+    port: ServicePort<'_>,
     node_ports: &RangeInclusive<i64>,
     causes: &mut Vec<Cause>,
 ) {
     let at = format!("spec.ports[{index}]");
-    if !(1..=65_535).contains(&port["port"].as_i64().unwrap_or(0)) {
-        causes.push(Cause::invalid(
-            &format!("{at}.port"),
-            &port["port"],
-            "must be between 1 and 65535, inclusive",
-        ));
+    if !is_port(port.port()) {
+        causes.push(Cause::invalid(&format!("{at}.port"), port.port_json(), PORT_RULE));
     }
 
-    let target = &port["targetPort"];
-    let target_fits = target.is_string()
-        || target.is_null()
-        || target.as_i64().is_some_and(|number| (1..=65_535).contains(&number));
-    if !target_fits {
-        causes.push(Cause::invalid(
-            &format!("{at}.targetPort"),
-            target,
-            "must be between 1 and 65535, inclusive",
-        ));
+    let target = port.target_port();
+    if target.exists() && target.as_str().is_none() && !target.as_int().is_some_and(is_port) {
+        causes.push(Cause::invalid(&format!("{at}.targetPort"), target.json(), PORT_RULE));
     }
 
-    one_of(&at, port, "protocol", &["SCTP", "TCP", "UDP"], causes);
-    if all.len() > 1 && port["name"].as_str().unwrap_or("").is_empty() {
+    one_of(&at, "protocol", port.protocol(), &["SCTP", "TCP", "UDP"], causes);
+    if spec.ports().len() > 1 && port.name().is_empty() {
         causes.push(Cause::required(
             &format!("{at}.name"),
             "a service with several ports needs a name for each",
         ));
     }
 
-    let same = |other: &Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
-    if all.iter().take(index).any(same) {
-        causes.push(Cause::duplicate(
-            &at,
-            &format!("{}/{}", port["port"], port["protocol"].as_str().unwrap_or("")),
-        ));
+    let mut earlier = spec.ports().take(index);
+    if earlier.any(|other| other.port_json() == port.port_json() && other.protocol() == port.protocol()) {
+        causes.push(Cause::duplicate(&at, &format!("{}/{}", port.port_json(), port.protocol().as_str())));
     }
 
-    if let Some(node_port) = port["nodePort"].as_i64().filter(|number| *number != 0)
-        && !node_ports.contains(&node_port)
-    {
+    let node_port = port.node_port();
+    if node_port != 0 && !node_ports.contains(&node_port) {
         let why = format!(
             "provided port is not in the valid range. The range of valid ports is {}-{}",
             node_ports.start(),
@@ -168,15 +147,22 @@ fn check_port(
 }
 
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let before = old.text("/spec/clusterIP");
-    let after = new.text("/spec/clusterIP");
-    if !before.is_empty() && before != after && new.text("/spec/type") != "ExternalName" {
-        return vec![Cause::invalid("spec.clusterIP", &json!(after), "field is immutable")];
+    let old = Service::of(old).spec();
+    let new = Service::of(new).spec();
+    if !old.cluster_ip().is_empty()
+        && new.type_() != ServiceType::ExternalName
+        && let Some(cause) = immutable("spec.clusterIP", &old.cluster_ip().into(), &new.cluster_ip().into())
+    {
+        return vec![cause];
     }
 
-    let is_balancer = [old, new].iter().all(|service| service.text("/spec/type") == "LoadBalancer");
-    if is_balancer && !old.text("/spec/loadBalancerClass").is_empty() {
-        return super::workload::immutable(old, new, &["loadBalancerClass"]);
+    let stays_balancer = old.type_() == ServiceType::LoadBalancer && new.type_() == ServiceType::LoadBalancer;
+    if stays_balancer && let Some(class) = old.load_balancer_class().filter(|class| !class.is_empty()) {
+        return Vec::from_iter(immutable(
+            "spec.loadBalancerClass",
+            &class.into(),
+            &new.load_balancer_class().into(),
+        ));
     }
 
     Vec::new()
@@ -185,6 +171,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     #[test]
     fn each_port_is_validated() {

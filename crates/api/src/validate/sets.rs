@@ -3,57 +3,73 @@
 
 use serde_json::{Value, json};
 
-use super::pod::one_of;
+use super::values::{immutable, items, not_negative, one_of};
 use super::volume::check_claim_spec;
-use super::workload::{check_replicas, immutable, not_negative, share};
+use super::workload::{check_replicas, share};
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
+use crate::typed::{
+    ControllerRevision, DaemonSet, IntOrString, StatefulSet, StatefulSetSpec, StrategyType, Volume, Workload,
+    WorkloadSpec,
+};
 
-const STRATEGIES: &[&str] = &["RollingUpdate", "OnDelete"];
+const ROLLING_UPDATE: &str = "spec.updateStrategy.rollingUpdate";
 
 pub fn stateful_set(object: &Object) -> Vec<Cause> {
-    let spec = &object.0["spec"];
-    let mut causes = check_replicas(&with_claims(spec));
+    let spec = StatefulSet::of(object).spec();
+    let mut causes = check_replicas(WorkloadSpec::new(&with_claim_volumes(spec)));
 
     // A negative limit keeps all revisions.
     causes.retain(|cause| cause.field != "spec.revisionHistoryLimit");
-    not_negative("spec.ordinals.start", &spec["ordinals"]["start"], &mut causes);
-    one_of("spec", spec, "podManagementPolicy", &["OrderedReady", "Parallel"], &mut causes);
+    not_negative("spec.ordinals", "start", spec.ordinals().start(), &mut causes);
+    one_of(
+        "spec",
+        "podManagementPolicy",
+        spec.pod_management_policy(),
+        &["OrderedReady", "Parallel"],
+        &mut causes,
+    );
 
-    let policy = &spec["persistentVolumeClaimRetentionPolicy"];
-    for field in ["whenDeleted", "whenScaled"] {
-        let at = "spec.persistentVolumeClaimRetentionPolicy";
-        one_of(at, policy, field, &["Retain", "Delete"], &mut causes);
+    let at = "spec.persistentVolumeClaimRetentionPolicy";
+    let policy = spec.persistent_volume_claim_retention_policy();
+    one_of(at, "whenDeleted", policy.when_deleted(), &["Retain", "Delete"], &mut causes);
+    one_of(at, "whenScaled", policy.when_scaled(), &["Retain", "Delete"], &mut causes);
+
+    let rolling = spec.update_strategy().rolling_update();
+    check_strategy(spec.update_strategy().type_(), rolling.json(), &mut causes);
+    check_share("maxUnavailable", rolling.max_unavailable(), &mut causes);
+    not_negative(ROLLING_UPDATE, "partition", rolling.partition(), &mut causes);
+
+    let max_unavailable = rolling.max_unavailable().json();
+    if share(max_unavailable, 100, true) == Some(0) {
+        causes.push(Cause::invalid(
+            &format!("{ROLLING_UPDATE}.maxUnavailable"),
+            max_unavailable,
+            "cannot be 0",
+        ));
     }
 
-    strategy(spec, &["maxUnavailable"], &mut causes);
-    let rolling = &spec["updateStrategy"]["rollingUpdate"];
-    not_negative("spec.updateStrategy.rollingUpdate.partition", &rolling["partition"], &mut causes);
-
-    if share(&rolling["maxUnavailable"], 100, true) == Some(0) {
-        let at = "spec.updateStrategy.rollingUpdate.maxUnavailable";
-        causes.push(Cause::invalid(at, &rolling["maxUnavailable"], "cannot be 0"));
+    let service = spec.service_name();
+    if !service.is_empty()
+        && let Some(why) = names::problem(names::NameForm::Label, service)
+    {
+        causes.push(Cause::invalid("spec.serviceName", &json!(service), why));
     }
 
-    let service = spec["serviceName"].as_str().filter(|name| !name.is_empty());
-    if let Some(why) = service.and_then(|name| names::problem(names::NameForm::Label, name)) {
-        causes.push(Cause::invalid("spec.serviceName", &spec["serviceName"], why));
+    for (at, claim) in items("spec", "volumeClaimTemplates", spec.volume_claim_templates()) {
+        causes.extend(check_claim_spec(&format!("{at}.spec"), claim.spec()));
     }
 
-    for (index, claim) in spec["volumeClaimTemplates"].as_array().into_iter().flatten().enumerate() {
-        let at = format!("spec.volumeClaimTemplates[{index}].spec");
-        causes.extend(check_claim_spec(&at, &claim["spec"]));
-    }
-
-    named_pods(object, &mut causes);
+    check_pod_names(object, &mut causes);
     causes
 }
 
 /// Pod names are also used as hostnames.
-fn named_pods(object: &Object, causes: &mut Vec<Cause>) {
-    let replicas = object.int("/spec/replicas").clamp(1, i64::from(i32::MAX));
-    let last = format!("{}-{}", object.name(), object.int("/spec/ordinals/start") + replicas - 1);
+fn check_pod_names(object: &Object, causes: &mut Vec<Cause>) {
+    let spec = StatefulSet::of(object).spec();
+    let replicas = spec.replicas().unwrap_or(0).clamp(1, i64::from(i32::MAX));
+    let last = format!("{}-{}", object.name(), spec.ordinals().start() + replicas - 1);
     if !object.name().is_empty() && !names::is_label(&last) {
         let why =
             format!("the last pod would be named {last}, which is not a DNS label of at most 63 characters");
@@ -62,46 +78,70 @@ fn named_pods(object: &Object, causes: &mut Vec<Cause>) {
 }
 
 /// The spec as if its template had the volumes that come from `volumeClaimTemplates`: containers mount them by name.
-fn with_claims(spec: &Value) -> Value {
-    let mut whole = spec.clone();
-    let claims = spec["volumeClaimTemplates"].as_array().into_iter().flatten();
-    let claims = claims.map(|claim| json!({"name": claim["metadata"]["name"], "persistentVolumeClaim": {}}));
-
-    let claims: Vec<Value> = claims.collect();
-    let own = spec["template"]["spec"]["volumes"].as_array().into_iter().flatten();
-    let own = own.filter(|volume| !claims.iter().any(|claim| claim["name"] == volume["name"]));
-    let volumes: Vec<Value> = own.chain(&claims).cloned().collect();
-    if !claims.is_empty() {
-        whole["template"]["spec"]["volumes"] = json!(volumes);
+fn with_claim_volumes(spec: StatefulSetSpec<'_>) -> Value {
+    let mut completed = spec.json().clone();
+    let names: Vec<&Value> =
+        spec.volume_claim_templates().map(|claim| claim.metadata().name_json()).collect();
+    if names.is_empty() {
+        return completed;
     }
 
-    whole
+    let declared = spec.template().spec().volumes().filter(|volume| !names.contains(&volume.name_json()));
+    let claims = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {}}));
+    let volumes: Value = declared.map(Volume::into).chain(claims).collect();
+    StatefulSetSpec::edit_json(&mut completed).template().spec().volumes().set_json(volumes);
+
+    completed
 }
 
 pub fn stateful_set_update(old: &Object, new: &Object) -> Vec<Cause> {
-    immutable(old, new, &["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"])
+    let old = StatefulSet::of(old).spec();
+    let new = StatefulSet::of(new).spec();
+    let causes = [
+        immutable("spec.selector", old.selector().json(), new.selector().json()),
+        immutable("spec.serviceName", old.service_name_json(), new.service_name_json()),
+        immutable(
+            "spec.podManagementPolicy",
+            &old.pod_management_policy().into(),
+            &new.pod_management_policy().into(),
+        ),
+        immutable(
+            "spec.volumeClaimTemplates",
+            old.volume_claim_templates().json(),
+            new.volume_claim_templates().json(),
+        ),
+    ];
+
+    causes.into_iter().flatten().collect()
 }
 
 pub fn daemon_set(object: &Object) -> Vec<Cause> {
-    let spec = &object.0["spec"];
-    let mut causes = check_replicas(spec);
+    let mut causes = check_replicas(Workload::of(object).spec());
 
     // Unlike a StatefulSet, it may keep the settings of rolling updates, which are then ignored.
-    if spec["updateStrategy"]["type"] == "OnDelete" {
+    let strategy = DaemonSet::of(object).spec().update_strategy();
+    if strategy.type_() == StrategyType::OnDelete {
         return causes;
     }
 
-    strategy(spec, &["maxSurge", "maxUnavailable"], &mut causes);
-    let rolling = &spec["updateStrategy"]["rollingUpdate"];
-    let is_set = |field: &str| share(&rolling[field], 100, true).is_some_and(|share| share > 0);
-    let at = "spec.updateStrategy.rollingUpdate";
-    match (is_set("maxSurge"), is_set("maxUnavailable")) {
+    let rolling = strategy.rolling_update();
+    check_strategy(strategy.type_(), rolling.json(), &mut causes);
+    check_share("maxSurge", rolling.max_surge(), &mut causes);
+    check_share("maxUnavailable", rolling.max_unavailable(), &mut causes);
+
+    let is_positive = |value: IntOrString<'_>| share(value.json(), 100, true).is_some_and(|share| share > 0);
+    match (is_positive(rolling.max_surge()), is_positive(rolling.max_unavailable())) {
         (true, true) => {
             let why = "may not be set when maxUnavailable is non-zero";
-            causes.push(Cause::invalid(&format!("{at}.maxSurge"), &rolling["maxSurge"], why));
+            causes.push(Cause::invalid(
+                &format!("{ROLLING_UPDATE}.maxSurge"),
+                rolling.max_surge().json(),
+                why,
+            ));
         }
-        (false, false) if !rolling.is_null() => {
-            causes.push(Cause::required(&format!("{at}.maxUnavailable"), "cannot be 0 when maxSurge is 0"));
+        (false, false) if rolling.exists() => {
+            let why = "cannot be 0 when maxSurge is 0";
+            causes.push(Cause::required(&format!("{ROLLING_UPDATE}.maxUnavailable"), why));
         }
         _ => {}
     }
@@ -109,39 +149,39 @@ pub fn daemon_set(object: &Object) -> Vec<Cause> {
     causes
 }
 
-/// Validates the update strategy's type, and the number-or-percentage fields listed in `shares`.
-fn strategy(spec: &Value, shares: &[&str], causes: &mut Vec<Cause>) {
-    let strategy = &spec["updateStrategy"];
-    one_of("spec.updateStrategy", strategy, "type", STRATEGIES, causes);
+fn check_strategy(type_: StrategyType<'_>, rolling_update: &Value, causes: &mut Vec<Cause>) {
+    one_of("spec.updateStrategy", "type", type_, &["RollingUpdate", "OnDelete"], causes);
 
-    let rolling = &strategy["rollingUpdate"];
-    if strategy["type"] == "OnDelete" && !rolling.is_null() {
+    if type_ == StrategyType::OnDelete && !rolling_update.is_null() {
         let why = "only allowed for updateStrategy 'RollingUpdate'";
-        causes.push(Cause::invalid("spec.updateStrategy.rollingUpdate", rolling, why));
+        causes.push(Cause::invalid(ROLLING_UPDATE, rolling_update, why));
     }
+}
 
-    for field in shares.iter().filter(|field| !rolling[**field].is_null()) {
-        let is_percentage = rolling[*field].is_string();
-        if share(&rolling[*field], 100, true).is_none_or(|share| is_percentage && share > 100) {
-            let why = "must be a whole number or a percentage up to 100%";
-            let at = format!("spec.updateStrategy.rollingUpdate.{field}");
-            causes.push(Cause::invalid(&at, &rolling[*field], why));
-        }
+/// Validates a number or percentage in the settings of rolling updates.
+fn check_share(field: &str, value: IntOrString<'_>, causes: &mut Vec<Cause>) {
+    let is_percentage = value.as_str().is_some();
+    if value.exists() && share(value.json(), 100, true).is_none_or(|share| is_percentage && share > 100) {
+        let why = "must be a whole number or a percentage up to 100%";
+        causes.push(Cause::invalid(&format!("{ROLLING_UPDATE}.{field}"), value.json(), why));
     }
 }
 
 pub fn controller_revision(object: &Object) -> Vec<Cause> {
+    let revision = ControllerRevision::of(object);
     let mut causes = Vec::new();
-    if object.0["data"].is_null() {
+    if !revision.data().exists() {
         causes.push(Cause::required("data", "data is mandatory"));
     }
 
-    not_negative("revision", &object.0["revision"], &mut causes);
+    not_negative("", "revision", revision.revision(), &mut causes);
     causes
 }
 
 pub fn controller_revision_update(old: &Object, new: &Object) -> Vec<Cause> {
-    super::immutable_fields(old, new, &["data"])
+    let old = ControllerRevision::of(old);
+    let new = ControllerRevision::of(new);
+    Vec::from_iter(immutable("data", old.data().json(), new.data().json()))
 }
 
 #[cfg(test)]

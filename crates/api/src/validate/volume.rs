@@ -3,16 +3,20 @@
 
 use serde_json::{Value, json};
 
-use super::pod::one_of;
+use super::values::{immutable, one_of};
 use crate::errors::Cause;
 use crate::nfs;
 use crate::object::Object;
 use crate::quantity::Quantity;
+use crate::typed::{
+    AccessMode, Amount, CSIDriver, List, Map, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
+    PersistentVolumeClaimSpec, PersistentVolumeSpec, StorageClass, VolumeMode,
+};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
 pub fn check_claim(object: &Object) -> Vec<Cause> {
-    let mut causes = check_claim_spec("spec", &object.0["spec"]);
+    let mut causes = check_claim_spec("spec", PersistentVolumeClaim::of(object).spec());
     if let Some(text) = object.annotation(nfs::ANNOTATION)
         && let Err(why) = nfs::volume_spec(&nfs::options_of(&object.0).unwrap_or_default())
     {
@@ -26,47 +30,56 @@ pub fn check_claim(object: &Object) -> Vec<Cause> {
     causes
 }
 
-/// Validates the `nfs` source, which may be null, of the volume at `path`.
-pub fn check_nfs(path: &str, source: &Value, causes: &mut Vec<Cause>) {
-    let text = |field: &str| source[field].as_str().unwrap_or("");
-    let found =
-        [("server", nfs::server(text("server")).err()), ("path", nfs::check_path(text("path")).err())];
-    for (field, why) in found.into_iter().filter(|_| !source.is_null()) {
-        let at = format!("{path}.nfs.{field}");
-        if text(field).is_empty() {
-            causes.push(Cause::required(&at, ""));
-        }
+/// Validates the `nfs` source, if any, of the volume at `path`.
+pub fn check_nfs(path: &str, source: NFSVolumeSource<'_>, causes: &mut Vec<Cause>) {
+    if !source.exists() {
+        return;
+    }
 
-        let why = why.filter(|_| field == "path" || !text(field).is_empty());
-        causes.extend(why.map(|why| Cause::invalid(&at, &json!(text(field)), why)));
+    let at = format!("{path}.nfs.server");
+    if source.server().is_empty() {
+        causes.push(Cause::required(&at, ""));
+    } else if let Err(why) = nfs::server(source.server()) {
+        causes.push(Cause::invalid(&at, &json!(source.server()), why));
+    }
+
+    let at = format!("{path}.nfs.path");
+    if source.path().is_empty() {
+        causes.push(Cause::required(&at, ""));
+    }
+    if let Err(why) = nfs::check_path(source.path()) {
+        causes.push(Cause::invalid(&at, &json!(source.path()), why));
     }
 }
 
 /// Validates the claim or claim template spec at `path`.
-pub fn check_claim_spec(path: &str, spec: &Value) -> Vec<Cause> {
+pub fn check_claim_spec(path: &str, spec: PersistentVolumeClaimSpec<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    modes(path, spec, &mut causes);
-    size(&format!("{path}.resources"), "requests", &spec["resources"]["requests"], &mut causes);
+    check_modes(path, spec.access_modes(), spec.volume_mode(), &mut causes);
+    check_size(&format!("{path}.resources.requests"), spec.resources().requests(), &mut causes);
     causes
 }
 
 /// An update may only change a claim's size, or set its class if it has none.
 pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let frozen = |object: &Object| {
-        let mut spec = object.0["spec"].clone();
-        spec["resources"]["requests"] = Value::Null;
+    let before = PersistentVolumeClaim::of(old).spec();
+    let after = PersistentVolumeClaim::of(new).spec();
+    let immutable_part = |spec: PersistentVolumeClaimSpec<'_>| {
+        let mut part = spec.json().clone();
+        let mut spec = PersistentVolumeClaimSpec::edit_json(&mut part);
+        spec.resources().requests().set_json(Value::Null);
 
-        if old.0["spec"]["storageClassName"].is_null() {
-            spec["storageClassName"] = Value::Null;
+        if before.storage_class_name().is_none() {
+            spec.storage_class_name().remove();
         }
-        if old.text("/spec/volumeName").is_empty() {
-            spec["volumeName"] = Value::Null;
+        if before.volume_name().is_empty() {
+            spec.volume_name().remove();
         }
 
-        spec
+        part
     };
 
-    if frozen(old) != frozen(new) {
+    if immutable_part(before) != immutable_part(after) {
         let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         return vec![Cause::forbidden("spec", why)];
     }
@@ -76,9 +89,8 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", nfs::ANNOTATION), why)];
     }
 
-    let asked = |object: &Object| amount(&object.0["spec"]["resources"]["requests"]);
     let field = "spec.resources.requests.storage";
-    if asked(new) < asked(old) {
+    if storage(after.resources().requests()) < storage(before.resources().requests()) {
         vec![Cause::forbidden(field, "field can not be less than previous value")]
     } else {
         Vec::new()
@@ -87,26 +99,25 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
 
 pub fn check_volume(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let spec = &object.0["spec"];
-    modes("spec", spec, &mut causes);
-    size("spec", "capacity", &spec["capacity"], &mut causes);
-    one_of("spec", spec, "persistentVolumeReclaimPolicy", &["Delete", "Retain"], &mut causes);
+    let spec = PersistentVolume::of(object).spec();
+    check_modes("spec", spec.access_modes(), spec.volume_mode(), &mut causes);
+    check_size("spec.capacity", spec.capacity(), &mut causes);
 
-    let places = ["hostPath", "local", "nfs", "csi"].map(|kind| (kind, &spec[kind]));
-    let mut places = places.into_iter().filter(|(_, place)| !place.is_null());
-    match (places.next(), places.next()) {
-        (Some(("csi", _)), None) => {}
-        (Some(("nfs", source)), None) => {
-            check_nfs("spec", source, &mut causes);
-            if let Err(why) =
-                nfs::mount_options(object.list("/spec/mountOptions").iter().filter_map(Value::as_str))
-            {
-                causes.push(Cause::invalid("spec.mountOptions", &spec["mountOptions"], &why));
+    let policy = spec.persistent_volume_reclaim_policy();
+    one_of("spec", "persistentVolumeReclaimPolicy", policy, &["Delete", "Retain"], &mut causes);
+
+    let mut present = sources(spec).into_iter().filter(|(_, source)| !source.is_null());
+    match (present.next(), present.next()) {
+        (Some(_), None) if spec.csi().exists() => {}
+        (Some(_), None) if spec.nfs().exists() => {
+            check_nfs("spec", spec.nfs(), &mut causes);
+            if let Err(why) = nfs::mount_options(spec.mount_options()) {
+                causes.push(Cause::invalid("spec.mountOptions", spec.mount_options().json(), &why));
             }
         }
-        (Some((kind, place)), None) => {
-            let path = place["path"].as_str().unwrap_or("");
-            if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        (Some((kind, _)), None) => {
+            let path = if spec.local().exists() { spec.local().path() } else { spec.host_path().path() };
+            if !is_absolute_path(path) {
                 let why = "must be an absolute path without '..'";
                 causes.push(Cause::invalid(&format!("spec.{kind}.path"), &json!(path), why));
             }
@@ -120,53 +131,60 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
         }
     }
 
-    if !spec["local"].is_null() && spec["nodeAffinity"]["required"].is_null() {
+    if spec.local().exists() && !spec.node_affinity().required().exists() {
         causes.push(Cause::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
 
     causes
 }
 
+fn sources(spec: PersistentVolumeSpec<'_>) -> [(&'static str, &Value); 4] {
+    [
+        ("hostPath", spec.host_path().json()),
+        ("local", spec.local().json()),
+        ("nfs", spec.nfs().json()),
+        ("csi", spec.csi().json()),
+    ]
+}
+
+/// Whether the path is absolute and has no `..`.
+fn is_absolute_path(path: &str) -> bool {
+    path.starts_with('/') && path.split('/').all(|part| part != "..")
+}
+
 /// A volume's location is immutable.
 pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let changed = |fields: &[&str]| fields.iter().any(|field| old.0["spec"][field] != new.0["spec"][field]);
+    let old = PersistentVolume::of(old).spec();
+    let new = PersistentVolume::of(new).spec();
     let mut causes = Vec::new();
-    if changed(&["hostPath", "local", "nfs", "csi"]) {
+    if sources(old) != sources(new) {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.push(Cause::forbidden("spec.persistentvolumesource", why));
     }
 
-    for (field, may_come) in [("nodeAffinity", true), ("volumeMode", false)] {
-        if changed(&[field]) && !(may_come && old.0["spec"][field].is_null()) {
-            causes.push(Cause::invalid(
-                &format!("spec.{field}"),
-                &new.0["spec"][field],
-                "field is immutable",
-            ));
-        }
+    if old.node_affinity().exists() {
+        causes.extend(immutable("spec.nodeAffinity", old.node_affinity().json(), new.node_affinity().json()));
     }
+    causes.extend(immutable("spec.volumeMode", &old.volume_mode().into(), &new.volume_mode().into()));
 
     causes
 }
 
 pub fn check_class(object: &Object) -> Vec<Cause> {
+    let class = StorageClass::of(object);
     let mut causes = Vec::new();
-    if object.text("/provisioner").is_empty() {
+    if class.provisioner().is_empty() {
         causes.push(Cause::required("provisioner", ""));
     }
 
-    for (field, allowed) in [
-        ("reclaimPolicy", ["Delete", "Retain"]),
-        ("volumeBindingMode", ["Immediate", "WaitForFirstConsumer"]),
-    ] {
-        if !allowed.contains(&object.text(&format!("/{field}"))) {
-            causes.push(Cause::not_supported(field, object.text(&format!("/{field}")), &allowed));
-        }
-    }
+    one_of("", "reclaimPolicy", class.reclaim_policy().as_str(), &["Delete", "Retain"], &mut causes);
+    let mode = class.volume_binding_mode().as_str();
+    one_of("", "volumeBindingMode", mode, &["Immediate", "WaitForFirstConsumer"], &mut causes);
 
-    let path = &object.0["parameters"]["path"];
-    if path.as_str().is_some_and(|path| !path.starts_with('/') || path.split('/').any(|part| part == "..")) {
-        causes.push(Cause::invalid("parameters.path", path, "must be an absolute path without '..'"));
+    if let Some(path) = class.parameters().get("path")
+        && !is_absolute_path(path)
+    {
+        causes.push(Cause::invalid("parameters.path", &json!(path), "must be an absolute path without '..'"));
     }
 
     causes
@@ -174,50 +192,74 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
 
 /// The fields that determine how volumes are provisioned are immutable.
 pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let fields = ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"];
-    let changed = fields.into_iter().filter(|field| old.0[field] != new.0[field]);
-    changed
-        .map(|field| {
-            Cause::forbidden(field, "updates to this field are forbidden: create another StorageClass")
-        })
-        .collect()
+    let old = StorageClass::of(old);
+    let new = StorageClass::of(new);
+    let fields = [
+        ("parameters", old.parameters().json() != new.parameters().json()),
+        ("provisioner", old.provisioner() != new.provisioner()),
+        ("reclaimPolicy", old.reclaim_policy() != new.reclaim_policy()),
+        ("volumeBindingMode", old.volume_binding_mode() != new.volume_binding_mode()),
+    ];
+
+    let why = "updates to this field are forbidden: create another StorageClass";
+    let changed = fields.into_iter().filter(|(_, has_changed)| *has_changed);
+    changed.map(|(field, _)| Cause::forbidden(field, why)).collect()
 }
 
 pub fn check_driver_update(old: &Object, new: &Object) -> Vec<Cause> {
-    super::workload::immutable(old, new, &["attachRequired", "volumeLifecycleModes"])
+    let old = CSIDriver::of(old).spec();
+    let new = CSIDriver::of(new).spec();
+    let causes = [
+        immutable("spec.attachRequired", &old.attach_required().into(), &new.attach_required().into()),
+        immutable(
+            "spec.volumeLifecycleModes",
+            old.volume_lifecycle_modes().json(),
+            new.volume_lifecycle_modes().json(),
+        ),
+    ];
+
+    causes.into_iter().flatten().collect()
 }
 
-fn modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
+fn check_modes<'a>(
+    path: &str,
+    mut access_modes: List<'a, AccessMode<'a>>,
+    volume_mode: VolumeMode<'_>,
+    causes: &mut Vec<Cause>,
+) {
     let field = format!("{path}.accessModes");
-    let modes = spec["accessModes"].as_array().cloned().unwrap_or_default();
-    if modes.is_empty() {
+    if access_modes.is_empty() {
         causes.push(Cause::required(&field, "at least 1 access mode is required"));
     }
 
-    for mode in modes.iter().filter_map(Value::as_str).filter(|mode| !MODES.contains(mode)) {
-        causes.push(Cause::not_supported(&field, mode, &MODES));
+    for mode in access_modes.clone() {
+        one_of(path, "accessModes", mode, &MODES, causes);
     }
 
-    if modes.len() > 1 && modes.contains(&json!("ReadWriteOncePod")) {
+    if access_modes.len() > 1 && access_modes.any(|mode| mode == AccessMode::ReadWriteOncePod) {
         causes.push(Cause::forbidden(&field, "may not use ReadWriteOncePod with other access modes"));
     }
 
-    if !matches!(spec["volumeMode"].as_str(), None | Some("Filesystem")) {
+    if !matches!(volume_mode, VolumeMode::Unset | VolumeMode::Filesystem) {
         let why = "raw block volumes are not supported: omit this field";
-        causes.push(Cause::invalid(&format!("{path}.volumeMode"), &spec["volumeMode"], why));
+        causes.push(Cause::invalid(&format!("{path}.volumeMode"), &volume_mode.into(), why));
     }
 }
 
-fn amount(amounts: &Value) -> Quantity {
-    amounts["storage"].as_str().and_then(|text| Quantity::parse(text).ok()).unwrap_or_default()
+/// Zero if the amount is absent or invalid.
+fn storage<'a>(amounts: Map<'a, Amount<'a>>) -> Quantity {
+    let text = amounts.get("storage").and_then(|amount| amount.json().as_str());
+    text.and_then(|text| Quantity::parse(text).ok()).unwrap_or_default()
 }
 
-fn size(path: &str, field: &str, amounts: &Value, causes: &mut Vec<Cause>) {
-    let field = format!("{path}.{field}[storage]");
-    if amounts["storage"].is_null() {
-        causes.push(Cause::required(&field, ""));
-    } else if amount(amounts) <= Quantity(0) {
-        causes.push(Cause::invalid(&field, &amounts["storage"], "must be greater than zero"));
+fn check_size<'a>(path: &str, amounts: Map<'a, Amount<'a>>, causes: &mut Vec<Cause>) {
+    let field = format!("{path}[storage]");
+    match amounts.get("storage") {
+        None => causes.push(Cause::required(&field, "")),
+        Some(amount) if storage(amounts) <= Quantity(0) => {
+            causes.push(Cause::invalid(&field, amount.json(), "must be greater than zero"))
+        }
+        Some(_) => {}
     }
 }
 
@@ -254,7 +296,7 @@ mod tests {
             json!({"name": "v", "ephemeral": {"volumeClaimTemplate": claim(json!({"accessModes": []})).0}});
         let pod = json!({"containers": [{"name": "c", "image": "x"}], "volumes": [own]});
         let wrong = "spec.volumes[0].ephemeral.volumeClaimTemplate.spec.accessModes";
-        assert_eq!(fields(super::super::pod::check_spec("spec", &pod)), [wrong]);
+        assert_eq!(fields(super::super::pod::check_spec("spec", crate::typed::PodSpec::new(&pod))), [wrong]);
     }
 
     #[test]

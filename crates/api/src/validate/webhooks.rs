@@ -61,7 +61,7 @@ fn check_webhook(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
 
     check_selector(&format!("{at}.namespaceSelector"), webhook.namespace_selector(), causes);
     check_selector(&format!("{at}.objectSelector"), webhook.object_selector(), causes);
-    causes.extend(check_client_config(&format!("{at}.clientConfig"), webhook.client_config().json()));
+    causes.extend(check_client_config(&format!("{at}.clientConfig"), webhook.client_config()));
     check_conditions(&format!("{at}.matchConditions"), webhook, causes);
 
     let field = format!("{at}.admissionReviewVersions");
@@ -110,7 +110,7 @@ fn check_rule(at: &str, rule: RuleWithOperations<'_>, causes: &mut Vec<Cause>) {
 }
 
 fn check_selector(at: &str, selector: LabelSelector<'_>, causes: &mut Vec<Cause>) {
-    causes.extend(super::labels(&format!("{at}.matchLabels"), Some(selector.match_labels().json())));
+    causes.extend(super::labels(&format!("{at}.matchLabels"), selector.match_labels()));
 
     for (index, expression) in selector.match_expressions().enumerate() {
         let at = format!("{at}.matchExpressions[{index}]");
@@ -166,9 +166,7 @@ fn check_conditions(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Checks the `clientConfig` of an admission or conversion webhook.
-pub fn check_client_config(at: &str, config: &Value) -> Vec<Cause> {
-    let config = WebhookClientConfig::new(config);
+fn check_client_config(at: &str, config: WebhookClientConfig<'_>) -> Vec<Cause> {
     match (config.url(), config.service().exists()) {
         (Some(url), false) => {
             let why = Url::parse(url).err();
@@ -225,20 +223,25 @@ pub fn check_api_service(object: &Object) -> Vec<Cause> {
     let is_version = names::problem(NameForm::ServiceLabel, version).is_none();
     require(is_version, "spec.version", json!(version), "must be a DNS label that starts with a letter");
 
-    for (field, value, most) in [
+    for (field, value, max) in [
         ("spec.groupPriorityMinimum", spec.group_priority_minimum(), 20_000),
         ("spec.versionPriority", spec.version_priority(), 1_000),
     ] {
-        require((1..=most).contains(&value), field, json!(value), &format!("must be between 1 and {most}"));
+        require((1..=max).contains(&value), field, json!(value), &format!("must be between 1 and {max}"));
     }
 
     let has_bundle = !spec.ca_bundle().is_empty();
-    let skips = spec.insecure_skip_tlsverify();
+    let skips_verification = spec.insecure_skip_tlsverify();
     let has_service = spec.service().exists();
     require(has_service || !has_bundle, "spec.caBundle", json!("..."), "needs spec.service");
 
     let why = "needs spec.service, and cannot be combined with spec.caBundle";
-    require(!skips || (has_service && !has_bundle), "spec.insecureSkipTLSVerify", json!(true), why);
+    require(
+        !skips_verification || (has_service && !has_bundle),
+        "spec.insecureSkipTLSVerify",
+        json!(true),
+        why,
+    );
 
     if has_service {
         causes.extend(check_service("spec.service", ServiceReference::new(spec.service().json())));

@@ -3,79 +3,82 @@
 use serde_json::{Value, json};
 
 use super::pod;
+use super::values::{immutable, not_negative, one_of};
 use crate::errors::Cause;
 use crate::object::Object;
 use crate::selector::LabelSelector;
+use crate::typed::{
+    Deployment, PodTemplate, PodTemplateSpec, ReplicationController, RestartPolicy, StrategyType, Workload,
+    WorkloadSpec,
+};
 
 pub fn check_deployment(object: &Object) -> Vec<Cause> {
     let mut causes = check_replica_set(object);
-    let spec = &object.0["spec"];
-    pod::one_of("spec.strategy", &spec["strategy"], "type", &["Recreate", "RollingUpdate"], &mut causes);
+    let strategy = Deployment::of(object).spec().strategy();
+    one_of("spec.strategy", "type", strategy.type_(), &["Recreate", "RollingUpdate"], &mut causes);
 
-    let rolling = &spec["strategy"]["rollingUpdate"];
-    if spec["strategy"]["type"] == "Recreate" && !rolling.is_null() {
+    let rolling = strategy.rolling_update();
+    if strategy.type_() == StrategyType::Recreate && rolling.exists() {
         let why = "may not be specified when strategy `type` is 'Recreate'";
         causes.push(Cause::forbidden("spec.strategy.rollingUpdate", why));
     }
 
-    for field in ["maxSurge", "maxUnavailable"] {
-        if !rolling[field].is_null() && share(&rolling[field], 100, true).is_none() {
-            causes.push(Cause::invalid(
-                &format!("spec.strategy.rollingUpdate.{field}"),
-                &rolling[field],
-                "must be a whole number or a percentage such as 25%",
-            ));
+    let max_surge = rolling.max_surge().json();
+    let max_unavailable = rolling.max_unavailable().json();
+    for (field, value) in [("maxSurge", max_surge), ("maxUnavailable", max_unavailable)] {
+        if !value.is_null() && share(value, 100, true).is_none() {
+            let why = "must be a whole number or a percentage such as 25%";
+            causes.push(Cause::invalid(&format!("spec.strategy.rollingUpdate.{field}"), value, why));
         }
     }
 
-    if share(&rolling["maxSurge"], 100, true) == Some(0)
-        && share(&rolling["maxUnavailable"], 100, false) == Some(0)
-    {
-        causes.push(Cause::invalid(
-            "spec.strategy.rollingUpdate.maxUnavailable",
-            &rolling["maxUnavailable"],
-            "may not be 0 when `maxSurge` is 0",
-        ));
+    if share(max_surge, 100, true) == Some(0) && share(max_unavailable, 100, false) == Some(0) {
+        let why = "may not be 0 when `maxSurge` is 0";
+        causes.push(Cause::invalid("spec.strategy.rollingUpdate.maxUnavailable", max_unavailable, why));
     }
 
     causes
 }
 
 pub fn check_replica_set(object: &Object) -> Vec<Cause> {
-    check_replicas(&object.0["spec"])
+    check_replicas(Workload::of(object).spec())
 }
 
 /// Its selector is a plain map, and may change.
 pub fn check_replication_controller(object: &Object) -> Vec<Cause> {
-    let mut spec = object.0["spec"].clone();
-    if spec["template"].is_null() {
+    let spec = ReplicationController::of(object).spec();
+    if !spec.template().exists() {
         return vec![Cause::required("spec.template", "")];
     }
 
-    spec["selector"] = json!({"matchLabels": spec["selector"].take()});
-    check_replicas(&spec)
+    let mut converted = spec.json().clone();
+    WorkloadSpec::edit_json(&mut converted)
+        .selector()
+        .set_json(json!({"matchLabels": spec.selector().json()}));
+    check_replicas(WorkloadSpec::new(&converted))
 }
 
 pub fn check_pod_template(object: &Object) -> Vec<Cause> {
-    template_at("template", &object.0["template"])
+    check_template("template", PodTemplate::of(object).template())
 }
 
 /// The checks shared by all workloads that keep pods running.
-pub(super) fn check_replicas(spec: &Value) -> Vec<Cause> {
+pub(super) fn check_replicas(spec: WorkloadSpec<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for field in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
-        not_negative(&format!("spec.{field}"), &spec[field], &mut causes);
+    not_negative("spec", "replicas", spec.replicas(), &mut causes);
+    not_negative("spec", "minReadySeconds", spec.min_ready_seconds(), &mut causes);
+    not_negative("spec", "revisionHistoryLimit", spec.revision_history_limit(), &mut causes);
+
+    causes.extend(check_selector(spec));
+    causes.extend(check_template("spec.template", spec.template()));
+
+    let pod = spec.template().spec();
+    if pod.restart_policy() != RestartPolicy::Always {
+        let policy = pod.restart_policy().as_str();
+        causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, &["Always"]));
     }
 
-    selects_template(spec, &mut causes);
-    causes.extend(template(spec));
-
-    if spec["template"]["spec"]["restartPolicy"] != "Always" {
-        let value = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
-        causes.push(Cause::not_supported("spec.template.spec.restartPolicy", value, &["Always"]));
-    }
-
-    if !spec["template"]["spec"]["activeDeadlineSeconds"].is_null() {
+    if pod.active_deadline_seconds().is_some() {
         let why = "pods that are replaced when they end cannot have a deadline: use a Job";
         causes.push(Cause::forbidden("spec.template.spec.activeDeadlineSeconds", why));
     }
@@ -84,54 +87,34 @@ pub(super) fn check_replicas(spec: &Value) -> Vec<Cause> {
 }
 
 pub fn check_selector_update(old: &Object, new: &Object) -> Vec<Cause> {
-    immutable(old, new, &["selector"])
+    let old = Workload::of(old).spec();
+    let new = Workload::of(new).spec();
+    Vec::from_iter(immutable("spec.selector", old.selector().json(), new.selector().json()))
 }
 
-pub(super) fn immutable(old: &Object, new: &Object, fields: &[&str]) -> Vec<Cause> {
-    let changed = fields.iter().filter(|field| old.0["spec"][**field] != new.0["spec"][**field]);
-    changed
-        .map(|field| Cause::invalid(&format!("spec.{field}"), &new.0["spec"][*field], "field is immutable"))
-        .collect()
-}
-
-pub(super) fn template(spec: &Value) -> Vec<Cause> {
-    template_at("spec.template", &spec["template"])
-}
-
-fn template_at(path: &str, template: &Value) -> Vec<Cause> {
-    let mut causes = super::labels(&format!("{path}.labels"), template["metadata"].get("labels"));
-    causes.extend(super::failover_settings(&format!("{path}.metadata"), &template["metadata"]));
-    causes.extend(pod::check_spec(&format!("{path}.spec"), &template["spec"]));
+pub(super) fn check_template(path: &str, template: PodTemplateSpec<'_>) -> Vec<Cause> {
+    let mut causes = super::labels(&format!("{path}.labels"), template.metadata().labels());
+    causes.extend(super::failover_settings(&format!("{path}.metadata"), template.metadata()));
+    causes.extend(pod::check_spec(&format!("{path}.spec"), template.spec()));
     causes
 }
 
-pub(super) fn selects_template(spec: &Value, causes: &mut Vec<Cause>) {
-    match LabelSelector::from_object(&spec["selector"]) {
-        Err(error) => causes.push(Cause::invalid("spec.selector", &spec["selector"], &error.to_string())),
-        Ok(selector) if selector.is_empty() => {
-            causes.push(Cause::invalid(
-                "spec.selector",
-                &spec["selector"],
-                "empty selector is invalid: it would select every pod",
-            ));
-        }
-        Ok(selector) => {
-            let labels = spec.pointer("/template/metadata/labels");
-            if !selector.matches(labels.and_then(Value::as_object)) {
-                let shown = labels.cloned().unwrap_or(json!({}));
-                causes.push(Cause::invalid(
-                    "spec.template.metadata.labels",
-                    &shown,
-                    "`selector` does not match template `labels`",
-                ));
-            }
-        }
-    }
-}
+/// The selector must be valid, and select the template's pods.
+pub(super) fn check_selector(spec: WorkloadSpec<'_>) -> Option<Cause> {
+    let invalid = |why: &str| Some(Cause::invalid("spec.selector", spec.selector().json(), why));
+    let labels = spec.template().metadata().labels();
 
-pub(super) fn not_negative(field: &str, value: &Value, causes: &mut Vec<Cause>) {
-    if value.as_i64().is_some_and(|number| number < 0) {
-        causes.push(Cause::invalid(field, value, "must be greater than or equal to 0"));
+    match LabelSelector::from_object(spec.selector().json()) {
+        Err(error) => invalid(&error.to_string()),
+        Ok(selector) if selector.is_empty() => {
+            invalid("empty selector is invalid: it would select every pod")
+        }
+        Ok(selector) if selector.matches(labels.as_object()) => None,
+        Ok(_) => {
+            let shown = if labels.exists() { labels.into() } else { json!({}) };
+            let why = "`selector` does not match template `labels`";
+            Some(Cause::invalid("spec.template.metadata.labels", &shown, why))
+        }
     }
 }
 

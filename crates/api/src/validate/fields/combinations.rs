@@ -1,175 +1,231 @@
 //! The rules for combinations of fields within one type.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde_json::Value;
 
 use crate::names::{self, NameForm};
+use crate::typed::{self, AddressType, CompletionMode, ServiceType, TolerationOperator};
 
 /// The field at which a combination of fields is wrong, and why. An empty name stands for the whole value.
-pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static str)> {
-    let has = |field: &str| !value[field].is_null() && value[field] != "";
-    let list = |field: &str| value[field].as_array().map_or(&[][..], Vec::as_slice);
-    let repeats_all = |field: &str, keys: &[&str]| {
-        let mut seen = std::collections::BTreeSet::new();
-        let items = list(field).iter().filter(|item| !item[keys[0]].is_null());
-        items
-            .map(|item| Vec::from_iter(keys.iter().map(|key| item[key].to_string())))
-            .any(|item| !seen.insert(item))
-    };
+type Problem = (&'static str, &'static str);
 
-    let repeats = |field: &str, key: &str| repeats_all(field, &[key]);
-    let count = |fields: &[&str]| fields.iter().filter(|field| has(field)).count();
-    let text = |field: &str| value[field].as_str().unwrap_or("");
-    Some(match type_name {
-        "meta.v1.ObjectMeta"
-            if list("ownerReferences").iter().filter(|owner| owner["controller"] == true).count() > 1 =>
-        {
-            ("ownerReferences", "only one owner can be the controller")
+const DUPLICATE_PORT_NAME: Problem = ("ports", "must have different names");
+
+pub fn of_type(type_name: &str, value: &Value) -> Option<Problem> {
+    match type_name {
+        "meta.v1.ObjectMeta" => {
+            let owners = typed::ObjectMeta::new(value).owner_references();
+            let controllers = owners.filter(|owner| owner.is_controller()).count();
+            (controllers > 1).then_some(("ownerReferences", "only one owner can be the controller"))
         }
-        "meta.v1.LabelSelectorRequirement"
-            if text("operator").ends_with("In") == list("values").is_empty() =>
-        {
-            ("values", "must be set for the operators In and NotIn, and only for them")
+        "meta.v1.LabelSelectorRequirement" => {
+            let requirement = typed::LabelSelectorRequirement::new(value);
+            (requirement.operator().as_str().ends_with("In") == requirement.values().is_empty())
+                .then_some(("values", "must be set for the operators In and NotIn, and only for them"))
         }
-        "core.v1.Toleration" if !has("key") && text("operator") != "Exists" => {
-            ("operator", "must be Exists when `key` is empty")
+        "core.v1.Toleration" => toleration(typed::Toleration::new(value)),
+        "core.v1.Container" => container(typed::Container::new(value)),
+        "core.v1.PodSecurityContext" => {
+            let sysctls = typed::PodSecurityContext::new(value).sysctls();
+            has_duplicates(sysctls.filter_map(|sysctl| sysctl.name_json().as_str()))
+                .then_some(("sysctls", "must have different names"))
         }
-        "core.v1.Toleration" if has("value") && text("operator") == "Exists" => {
-            ("operator", "must not be Exists when `value` is set")
+        "core.v1.PodDNSConfig" => {
+            let servers = typed::PodDNSConfig::new(value).nameservers();
+            (servers.len() > 3).then_some(("nameservers", "may have at most 3 items"))
         }
-        "core.v1.Container" | "core.v1.ServiceSpec" if repeats("ports", "name") => {
-            ("ports", "must have different names")
+        "core.v1.SeccompProfile" | "core.v1.AppArmorProfile" => {
+            // The two types have the same fields.
+            let profile = typed::SeccompProfile::new(value);
+            (is_set(profile.localhost_profile()) != (profile.type_() == typed::SeccompType::Localhost))
+                .then_some(("localhostProfile", "must be set for the type Localhost, and only for it"))
         }
-        "core.v1.PodSecurityContext" if repeats("sysctls", "name") => {
-            ("sysctls", "must have different names")
+        "core.v1.EnvFromSource" => {
+            let source = typed::EnvFromSource::new(value);
+            (source.config_map_ref().exists() == source.secret_ref().exists())
+                .then_some(("", "must have either configMapRef or secretRef"))
         }
-        "core.v1.PodDNSConfig" if list("nameservers").len() > 3 => {
-            ("nameservers", "may have at most 3 items")
+        "core.v1.DownwardAPIVolumeFile" => {
+            let file = typed::DownwardAPIVolumeFile::new(value);
+            (file.field_ref().exists() == file.resource_field_ref().exists())
+                .then_some(("", "must have either fieldRef or resourceFieldRef"))
         }
-        "core.v1.SeccompProfile" | "core.v1.AppArmorProfile"
-            if has("localhostProfile") != (text("type") == "Localhost") =>
-        {
-            ("localhostProfile", "must be set for the type Localhost, and only for it")
+        "core.v1.VolumeProjection" => {
+            (value.as_object()?.len() > 1).then_some(("", "may have only one source"))
         }
-        "core.v1.EnvFromSource" if count(&["configMapRef", "secretRef"]) != 1 => {
-            ("", "must have either configMapRef or secretRef")
+        "core.v1.VolumeMount" => {
+            let mount = typed::VolumeMount::new(value);
+            (!mount.sub_path().is_empty() && !mount.sub_path_expr().is_empty())
+                .then_some(("subPathExpr", "cannot be set together with subPath"))
         }
-        "core.v1.DownwardAPIVolumeFile" if count(&["fieldRef", "resourceFieldRef"]) != 1 => {
-            ("", "must have either fieldRef or resourceFieldRef")
+        "core.v1.EndpointSubset" => {
+            let subset = typed::EndpointSubset::new(value);
+            (subset.addresses().is_empty() && subset.not_ready_addresses().is_empty())
+                .then_some(("", "must have addresses or notReadyAddresses"))
         }
-        "core.v1.VolumeProjection" if value.as_object().is_some_and(|sources| sources.len() > 1) => {
-            ("", "may have only one source")
+        "core.v1.ConfigMap" => {
+            let map = typed::ConfigMap::new(value);
+            let overlaps = map.binary_data().iter().any(|(key, _)| map.data().get(key).is_some());
+            overlaps.then_some(("", "a key cannot be in both data and binaryData"))
         }
-        "core.v1.VolumeMount" if count(&["subPath", "subPathExpr"]) > 1 => {
-            ("subPathExpr", "cannot be set together with subPath")
+        "core.v1.PodSpec" => pod(typed::PodSpec::new(value)),
+        "core.v1.SecurityContext" => {
+            let security = typed::SecurityContext::new(value);
+            (security.privileged() == Some(true) && security.allow_privilege_escalation() == Some(false))
+                .then_some(("allowPrivilegeEscalation", "cannot be false in a privileged container"))
         }
-        "core.v1.EndpointSubset" if list("addresses").is_empty() && list("notReadyAddresses").is_empty() => {
-            ("", "must have addresses or notReadyAddresses")
+        "core.v1.ResourceFieldSelector" => {
+            let selector = typed::ResourceFieldSelector::new(value);
+            let divisor = selector.divisor().json();
+            let why = "must be 1 or 1m for cpu, and 1 or a single unit such as 1Mi for other resources";
+            let is_valid = is_divisor(selector.resource(), divisor.as_str().unwrap_or(""));
+            (has_amount(selector.divisor()) && !is_valid).then_some(("divisor", why))
         }
-        "core.v1.ConfigMap"
-            if value["binaryData"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .any(|(key, _)| value["data"].get(key).is_some()) =>
-        {
-            ("", "a key cannot be in both data and binaryData")
+        "core.v1.NodeSpec" => {
+            let taints = typed::NodeSpec::new(value).taints();
+            let keys = taints.filter_map(|taint| Some((taint.key_json().as_str()?, taint.effect().as_str())));
+            has_duplicates(keys).then_some(("taints", "must differ in key or effect"))
         }
-        "core.v1.PodSpec"
-            if repeats_all("topologySpreadConstraints", &["topologyKey", "whenUnsatisfiable"]) =>
-        {
-            ("topologySpreadConstraints", "must differ in topologyKey or whenUnsatisfiable")
+        "core.v1.VolumeNodeAffinity" => {
+            let required = typed::VolumeNodeAffinity::new(value).required();
+            (!required.exists()).then_some(("required", "must be set"))
         }
-        "core.v1.PodSpec" if list("containers").iter().any(|container| sleeps_too_long(container, value)) => {
-            ("terminationGracePeriodSeconds", "must be at least as long as the sleep of a lifecycle hook")
+        "core.v1.PersistentVolumeSpec" => {
+            let capacity = typed::PersistentVolumeSpec::new(value).capacity();
+            (capacity.as_object()?.len() > 1).then_some(("capacity", "may have only storage"))
         }
-        "core.v1.Container" if !value["readinessProbe"]["terminationGracePeriodSeconds"].is_null() => {
-            ("readinessProbe", "cannot have terminationGracePeriodSeconds")
+        "core.v1.ServiceSpec" => service(typed::ServiceSpec::new(value)),
+        "discovery.v1.EndpointSlice" => endpoint_slice(typed::EndpointSlice::new(value)),
+        "apps.v1.RollingUpdateDeployment" => {
+            let text = typed::RollingUpdateDeployment::new(value).max_unavailable().as_str()?;
+            let percent: i64 = text.strip_suffix('%')?.parse().ok()?;
+            (percent > 100).then_some(("maxUnavailable", "must not be greater than 100%"))
         }
-        "core.v1.SecurityContext"
-            if value["privileged"] == true && value["allowPrivilegeEscalation"] == false =>
-        {
-            ("allowPrivilegeEscalation", "cannot be false in a privileged container")
+        "batch.v1.JobSpec" => job(typed::JobSpec::new(value)),
+        "batch.v1.PodFailurePolicyOnExitCodesRequirement" => {
+            let codes = typed::PodFailurePolicyOnExitCodesRequirement::new(value).values();
+            (!codes.is_sorted_by(|code, next| code < next))
+                .then_some(("values", "must be in increasing order"))
         }
-        "core.v1.ResourceFieldSelector"
-            if has("divisor") && !is_divisor(text("resource"), text("divisor")) =>
-        {
-            ("divisor", "must be 1 or 1m for cpu, and 1 or a single unit such as 1Mi for other resources")
+        "autoscaling.v2.MetricSpec" => (!has_source(typed::MetricSpec::new(value)))
+            .then_some(("type", "requires the field of the same name")),
+        "autoscaling.v2.MetricTarget" => {
+            let target = typed::MetricTarget::new(value);
+            (has_amount(target.average_value()) && target.average_utilization().is_some())
+                .then_some(("averageValue", "cannot be set together with averageUtilization"))
         }
-        "core.v1.NodeSpec" if repeats_all("taints", &["key", "effect"]) => {
-            ("taints", "must differ in key or effect")
+        "rbac.v1.Subject" => {
+            let subject = typed::Subject::new(value);
+            (subject.kind() == "ServiceAccount"
+                && names::problem(NameForm::Subdomain, subject.name()).is_some())
+            .then_some(("name", "must be the name of a ServiceAccount"))
         }
-        "core.v1.VolumeNodeAffinity" if !has("required") => ("required", "must be set"),
-        "core.v1.PersistentVolumeSpec" if value["capacity"].as_object().is_some_and(|all| all.len() > 1) => {
-            ("capacity", "may have only storage")
-        }
-        "core.v1.ServiceSpec"
-            if text("type") != "LoadBalancer"
-                && count(&["allocateLoadBalancerNodePorts", "loadBalancerClass"]) > 0 =>
-        {
-            ("type", "must be LoadBalancer if allocateLoadBalancerNodePorts or loadBalancerClass is set")
-        }
-        "core.v1.ServiceSpec"
-            if has("externalTrafficPolicy") && !["NodePort", "LoadBalancer"].contains(&text("type")) =>
-        {
-            ("externalTrafficPolicy", "requires the type NodePort or LoadBalancer")
-        }
-        "discovery.v1.EndpointSlice" if repeats("ports", "name") => ("ports", "must have different names"),
-        "discovery.v1.EndpointSlice"
-            if !list("endpoints").iter().all(|endpoint| has_addresses_of(text("addressType"), endpoint)) =>
-        {
-            ("addressType", "must be the type of all addresses of the endpoints")
-        }
-        "apps.v1.RollingUpdateDeployment"
-            if text("maxUnavailable").strip_suffix('%').and_then(|part| part.parse::<i64>().ok())
-                > Some(100) =>
-        {
-            ("maxUnavailable", "must not be greater than 100%")
-        }
-        "batch.v1.JobSpec" if text("completionMode") == "Indexed" && !has("completions") => {
-            ("completions", "must be set when completionMode is Indexed")
-        }
-        "batch.v1.JobSpec"
-            if !value["podFailurePolicy"]["rules"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .all(|rule| names_own_container(rule, value)) =>
-        {
-            ("podFailurePolicy", "a containerName must be that of a container of the template")
-        }
-        "batch.v1.PodFailurePolicyOnExitCodesRequirement"
-            if !list("values").is_sorted_by(|one, next| one.as_i64() < next.as_i64()) =>
-        {
-            ("values", "must be in increasing order")
-        }
-        "autoscaling.v2.MetricSpec"
-            if !has(
-                &(text("type").get(..1).unwrap_or("").to_lowercase() + text("type").get(1..).unwrap_or(""))
-            ) =>
-        {
-            ("type", "requires the field of the same name")
-        }
-        "autoscaling.v2.MetricTarget" if count(&["averageValue", "averageUtilization"]) > 1 => {
-            ("averageValue", "cannot be set together with averageUtilization")
-        }
-        "rbac.v1.Subject"
-            if text("kind") == "ServiceAccount"
-                && names::problem(NameForm::Subdomain, text("name")).is_some() =>
-        {
-            ("name", "must be the name of a ServiceAccount")
-        }
-        _ => return None,
-    })
+        _ => None,
+    }
 }
 
-fn sleeps_too_long(container: &Value, pod: &Value) -> bool {
-    let seconds =
-        ["postStart", "preStop"].map(|hook| container["lifecycle"][hook]["sleep"]["seconds"].as_i64());
-    pod["terminationGracePeriodSeconds"]
-        .as_i64()
-        .is_some_and(|grace| seconds.iter().any(|sleep| *sleep > Some(grace)))
+fn toleration(toleration: typed::Toleration<'_>) -> Option<Problem> {
+    if toleration.operator() == TolerationOperator::Exists {
+        (!toleration.value().is_empty()).then_some(("operator", "must not be Exists when `value` is set"))
+    } else {
+        toleration.key().is_empty().then_some(("operator", "must be Exists when `key` is empty"))
+    }
+}
+
+fn container(container: typed::Container<'_>) -> Option<Problem> {
+    if has_duplicates(container.ports().filter_map(|port| port.name_json().as_str())) {
+        return Some(DUPLICATE_PORT_NAME);
+    }
+
+    let has_grace_period = container.readiness_probe().termination_grace_period_seconds().is_some();
+    has_grace_period.then_some(("readinessProbe", "cannot have terminationGracePeriodSeconds"))
+}
+
+fn pod(spec: typed::PodSpec<'_>) -> Option<Problem> {
+    let constraints = spec.topology_spread_constraints().filter_map(|constraint| {
+        Some((constraint.topology_key_json().as_str()?, constraint.when_unsatisfiable().as_str()))
+    });
+    if has_duplicates(constraints) {
+        return Some(("topologySpreadConstraints", "must differ in topologyKey or whenUnsatisfiable"));
+    }
+
+    let grace = spec.termination_grace_period_seconds()?;
+    let lifecycles = spec.containers().map(|container| container.lifecycle());
+    let mut hooks = lifecycles.flat_map(|lifecycle| [lifecycle.post_start(), lifecycle.pre_stop()]);
+    let why = "must be at least as long as the sleep of a lifecycle hook";
+    hooks.any(|hook| hook.sleep().seconds() > Some(grace)).then_some(("terminationGracePeriodSeconds", why))
+}
+
+fn service(spec: typed::ServiceSpec<'_>) -> Option<Problem> {
+    if has_duplicates(spec.ports().filter_map(|port| port.name_json().as_str())) {
+        return Some(DUPLICATE_PORT_NAME);
+    }
+
+    let has_balancer_fields =
+        spec.allocate_load_balancer_node_ports().is_some() || is_set(spec.load_balancer_class());
+    if has_balancer_fields && spec.type_() != ServiceType::LoadBalancer {
+        let why = "must be LoadBalancer if allocateLoadBalancerNodePorts or loadBalancerClass is set";
+        return Some(("type", why));
+    }
+
+    let is_external = matches!(spec.type_(), ServiceType::NodePort | ServiceType::LoadBalancer);
+    (!is_external && !spec.external_traffic_policy().as_str().is_empty())
+        .then_some(("externalTrafficPolicy", "requires the type NodePort or LoadBalancer"))
+}
+
+fn endpoint_slice(slice: typed::EndpointSlice<'_>) -> Option<Problem> {
+    if has_duplicates(slice.ports().filter_map(|port| port.name())) {
+        return Some(DUPLICATE_PORT_NAME);
+    }
+
+    let mut addresses = slice.endpoints().flat_map(|endpoint| endpoint.addresses());
+    let is_valid = addresses.all(|address| match slice.address_type() {
+        AddressType::IPv4 => address.parse::<Ipv4Addr>().is_ok(),
+        AddressType::IPv6 => address.parse::<Ipv6Addr>().is_ok(),
+        _ => true,
+    });
+    (!is_valid).then_some(("addressType", "must be the type of all addresses of the endpoints"))
+}
+
+fn job(spec: typed::JobSpec<'_>) -> Option<Problem> {
+    if spec.completion_mode() == CompletionMode::Indexed && spec.completions().is_none() {
+        return Some(("completions", "must be set when completionMode is Indexed"));
+    }
+
+    let pod = spec.template().spec();
+    let is_container =
+        |name| pod.containers().chain(pod.init_containers()).any(|container| container.name() == name);
+    let mut names =
+        spec.pod_failure_policy().rules().filter_map(|rule| rule.on_exit_codes().container_name());
+    (!names.all(is_container))
+        .then_some(("podFailurePolicy", "a containerName must be that of a container of the template"))
+}
+
+/// Whether the field that the metric's type names is set.
+fn has_source(metric: typed::MetricSpec<'_>) -> bool {
+    match metric.type_() {
+        "ContainerResource" => metric.container_resource().exists(),
+        "External" => metric.external().exists(),
+        "Object" => metric.object().exists(),
+        "Pods" => metric.pods().exists(),
+        "Resource" => metric.resource().exists(),
+        _ => false,
+    }
+}
+
+fn is_set(text: Option<&str>) -> bool {
+    text.is_some_and(|text| !text.is_empty())
+}
+
+fn has_amount(amount: typed::Amount<'_>) -> bool {
+    amount.exists() && *amount.json() != ""
+}
+
+fn has_duplicates<T: Ord>(mut items: impl Iterator<Item = T>) -> bool {
+    let mut seen = BTreeSet::new();
+    items.any(|item| !seen.insert(item))
 }
 
 fn is_divisor(resource: &str, divisor: &str) -> bool {
@@ -179,19 +235,4 @@ fn is_divisor(resource: &str, divisor: &str) -> bool {
         &["", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
     };
     divisor == "0" || divisor.strip_prefix('1').is_some_and(|unit| units.contains(&unit))
-}
-
-fn has_addresses_of(address_type: &str, endpoint: &Value) -> bool {
-    let mut addresses = endpoint["addresses"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    addresses.all(|address| match address_type {
-        "IPv4" => address.parse::<Ipv4Addr>().is_ok(),
-        "IPv6" => address.parse::<Ipv6Addr>().is_ok(),
-        _ => true,
-    })
-}
-
-fn names_own_container(rule: &Value, job: &Value) -> bool {
-    let lists = ["containers", "initContainers"].map(|list| job["template"]["spec"][list].as_array());
-    let name = &rule["onExitCodes"]["containerName"];
-    name.is_null() || lists.into_iter().flatten().flatten().any(|container| container["name"] == *name)
 }

@@ -4,9 +4,9 @@
 //! Rules for specific kinds are in [`super::rules`].
 
 use api::kinds::Kind;
+use api::typed::{AnyObject, Pod};
 use api::{Object, duration};
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::Part;
 use super::model::Model;
@@ -14,29 +14,27 @@ use super::rules::Rules;
 
 /// Sets the server-managed fields of a new object.
 pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Timestamp, uid: &str) {
-    let counts_generation = kind.counts_generation;
-    let metadata = object.metadata_mut();
+    let mut metadata = object.edit_meta();
+    metadata.resource_version().remove();
+    metadata.self_link().remove();
+    metadata.deletion_timestamp().remove();
+    metadata.deletion_grace_period_seconds().remove();
+    metadata.generation().remove();
 
-    for field in
-        ["resourceVersion", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "generation"]
-    {
-        metadata.remove(field);
-    }
-
-    metadata.insert("uid".into(), json!(uid));
-    metadata.insert("creationTimestamp".into(), json!(duration::rfc3339(now)));
+    metadata.uid().set(uid);
+    metadata.creation_timestamp().set(&duration::rfc3339(now));
 
     if kind.namespaced {
-        metadata.insert("namespace".into(), json!(namespace));
+        metadata.namespace().set(namespace);
     } else {
-        metadata.remove("namespace");
+        metadata.namespace().remove();
     }
 
-    if counts_generation {
-        metadata.insert("generation".into(), json!(1));
+    if kind.counts_generation {
+        metadata.generation().set(1);
     }
     if kind.is_custom() && kind.has_status() {
-        object.0.as_object_mut().map(|map| map.remove("status"));
+        AnyObject::edit(object).status().remove();
     }
 
     (Rules::of(kind).prepare)(object);
@@ -46,15 +44,8 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
 pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object) {
     let kind = model.kind;
     if part == Part::Status {
-        let status = new.0.get("status").cloned();
         let mut kept = old.clone();
-        match status {
-            Some(status) => kept.0["status"] = status,
-            None => {
-                kept.0.as_object_mut().map(|map| map.remove("status"));
-            }
-        }
-
+        copy_status(new, &mut kept);
         super::rules::take_annotations(kind, old, new, &mut kept);
         *new = kept;
 
@@ -66,28 +57,23 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     }
 
     if part == Part::EphemeralContainers {
-        let added = new.0["spec"]["ephemeralContainers"].take();
+        let containers = Pod::edit(new).spec().ephemeral_containers().json_mut().take();
         *new = old.clone();
-        new.0["spec"]["ephemeralContainers"] = added;
+        Pod::edit(new).spec().ephemeral_containers().set_json(containers);
         model.default_update(old, new);
 
-        if old.0["spec"] != new.0["spec"] {
-            new.set(&["metadata", "generation"], json!(old.generation() + 1));
+        if Pod::of(old).spec().json() != Pod::of(new).spec().json() {
+            new.edit_meta().generation().set(old.generation() + 1);
         }
 
         return;
     }
 
     if kind.has_status() {
-        match old.0.get("status") {
-            Some(status) => new.0["status"] = status.clone(),
-            None => {
-                new.0.as_object_mut().map(|map| map.remove("status"));
-            }
-        }
+        copy_status(old, new);
     }
 
-    let old_metadata = &old.0["metadata"];
+    let old_metadata = old.meta().json();
     for field in [
         "name",
         "namespace",
@@ -109,13 +95,23 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     model.default_update(old, new);
 
     if kind.counts_generation && model.is_new_generation(old, new) {
-        new.set(&["metadata", "generation"], json!(old.generation() + 1));
+        new.edit_meta().generation().set(old.generation() + 1);
+    }
+}
+
+/// A custom resource's status may be an explicit null, which is copied too.
+fn copy_status(from: &Object, to: &mut Object) {
+    let status = from.0.as_object().and_then(|fields| fields.get("status"));
+    match status {
+        Some(status) => AnyObject::edit(to).status().set_json(status.clone()),
+        None => _ = AnyObject::edit(to).status().remove(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn omitting_a_default_does_not_increment_the_generation() {

@@ -5,10 +5,9 @@
 
 use api::errors::ApiError;
 use api::selector::LabelSelector;
-use api::typed::PodDisruptionBudget;
+use api::typed::{ConditionStatus, Pod, PodDisruptionBudget, PodPhase, UnhealthyPodEvictionPolicy};
 use api::{Object, keys};
 use raft_store::View;
-use serde_json::json;
 
 use crate::store::{TransactionBuilder, decode_object};
 
@@ -29,11 +28,13 @@ pub fn write(plan: TransactionBuilder, budget: Object) -> TransactionBuilder {
 
 fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Object>, ApiError> {
     // Evicting a pod that is not running disrupts nothing.
-    if pod.is_deleting() || pod.text("/status/phase") != "Running" {
+    if pod.is_deleting() || Pod::of(pod).status().phase() != PodPhase::Running {
         return Ok(None);
     }
 
-    budgets.retain(|budget| LabelSelector::of_budget(budget).is_some_and(|one| one.matches(pod.labels())));
+    budgets.retain(|budget| {
+        LabelSelector::of_budget(budget).is_some_and(|selector| selector.matches(pod.labels()))
+    });
     let Some(mut budget) = budgets.pop() else { return Ok(None) };
 
     if !budgets.is_empty() {
@@ -42,19 +43,20 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
     }
 
     let name = budget.name();
-    let status = |field: &str| budget.int(&format!("/status/{field}"));
-    let healthy = status("currentHealthy");
-    let needed = status("desiredHealthy");
-    let allowed = status("disruptionsAllowed");
+    let status = PodDisruptionBudget::of(&budget).status();
+    let healthy = status.current_healthy();
+    let needed = status.desired_healthy();
+    let allowed = status.disruptions_allowed();
 
-    let conditions = pod.list("/status/conditions");
-    let is_ready = conditions.iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
-    let always = budget.text("/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow";
-    if !is_ready && (always || (healthy >= needed && needed > 0)) {
+    let mut conditions = Pod::of(pod).status().conditions();
+    let is_ready = conditions
+        .any(|condition| condition.type_() == "Ready" && condition.status() == ConditionStatus::True);
+    let policy = PodDisruptionBudget::of(&budget).spec().unhealthy_pod_eviction_policy();
+    if !is_ready && (policy == UnhealthyPodEvictionPolicy::AlwaysAllow || (healthy >= needed && needed > 0)) {
         return Ok(None);
     }
 
-    if status("observedGeneration") < budget.generation() {
+    if status.observed_generation() < budget.generation() {
         let why = format!("The disruption budget {name} is still being processed by the server.");
         return Err(ApiError::Disruption(why));
     }
@@ -65,7 +67,7 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
         return Err(ApiError::Disruption(why));
     }
 
-    budget.set(&["status", "disruptionsAllowed"], json!(allowed - 1));
+    PodDisruptionBudget::edit(&mut budget).status().disruptions_allowed().set(allowed - 1);
     Ok(Some(budget))
 }
 
@@ -78,6 +80,7 @@ pub fn contended() -> ApiError {
 mod tests {
     use super::*;
     use serde_json::Value;
+    use serde_json::json;
 
     fn pod(phase: &str, ready: &str) -> Object {
         let conditions = json!([{"type": "Ready", "status": ready}]);

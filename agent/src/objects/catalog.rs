@@ -95,7 +95,7 @@ impl Definition {
         let compile = |entry: Entry| {
             let whole = decode_object(&entry)?;
             let versions = CustomResourceDefinition::of(&whole).spec().versions().map(|version| {
-                let source = &version.schema().json()["openAPIV3Schema"];
+                let source = version.schema().open_apiv3schema().json();
                 let schema = Schema::compile(source);
                 let topology = Topology::from_open_api(source);
                 (version.name().into(), Version { schema, columns: Columns::of(version), topology })

@@ -10,7 +10,6 @@ use api::errors::ApiError;
 use api::typed::{Pod, PodPhase};
 use control::features;
 use nix::sys::signal::Signal;
-use serde_json::json;
 
 use super::guards::pod_security;
 use super::{Freshness, Objects, Target, volume_writers, write_error};
@@ -93,10 +92,7 @@ pub async fn submit(
         match objects.transact_charged(plan, write).await? {
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),
-            Ok(revision) => {
-                new.set(&["metadata", "resourceVersion"], json!(revision.0.to_string()));
-                return Ok(new);
-            }
+            Ok(revision) => return Ok(new.with_resource_version(revision.0)),
         }
     }
 
@@ -139,13 +135,13 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
 fn note(pod: &mut Object, name: &str, value: Option<impl ToString>) {
     match value {
         Some(value) => pod.set_annotation(name, &value.to_string()),
-        None => drop(pod.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(name))),
+        None => _ = pod.edit_meta().annotations().key(name).remove(),
     }
 }
 
 fn stop(pod: &mut Object, seconds: Option<u64>, verb: &str, signal: i32) {
-    let own = pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs();
-    note(pod, STOPPED, Some(seconds.unwrap_or(own)));
+    let default = Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0).unsigned_abs();
+    note(pod, STOPPED, Some(seconds.unwrap_or(default)));
     Request::record(pod, verb, signal);
 }
 
@@ -186,6 +182,7 @@ pub fn signal(text: &str) -> Result<i32, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     const START: Action = Action::Start { attached: false };
 

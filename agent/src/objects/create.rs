@@ -6,7 +6,6 @@ use api::kinds::Kind;
 use api::webhooks::Operation;
 use api::{Object, idle, keys};
 use raft_store::View;
-use serde_json::json;
 
 use super::container_claims::Locks;
 use super::guards::Write;
@@ -44,16 +43,15 @@ impl Objects {
         self.track(&model, options, None, &mut object);
 
         // If both are set, the name takes precedence.
-        let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
-        let generated = prefix.to_string();
+        let name_prefix =
+            if object.name().is_empty() { object.meta().generate_name() } else { "" }.to_string();
         let opener = self.opener(kind).await?;
         let hooks = self.admission(&model, Operation::Create, namespace, options);
 
         let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
         while let Some(attempt) = attempts.next().await {
-            if object.name().is_empty() && !generated.is_empty() {
-                object
-                    .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
+            if object.name().is_empty() && !name_prefix.is_empty() {
+                object.edit_meta().name().set(&api::names::generate(&name_prefix, clock::random_u64()));
             }
 
             let view = self.view_with_namespace(kind, namespace).await?;
@@ -63,7 +61,7 @@ impl Objects {
             admission::prepare_create(kind, namespace, &mut new, clock::agreed(), &clock::uuid());
             model.default(&mut new);
 
-            let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
+            let allocations = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
                 Err(_) if attempt == 0 => {
                     // What is allocated in the local view may have been released since.
                     self.view(Freshness::Linearizable).await?;
@@ -73,25 +71,25 @@ impl Objects {
             };
 
             model.validate(None, &new, Part::Main).await?;
-            for caller in self.caller.iter() {
+            if let Some(caller) = &self.caller {
                 caller.notes().created = Some(new.name().into());
             }
 
             let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
-            let extra = match self.check(&hooks, write, extra).await {
+            let checked = match self.check(&hooks, write, allocations).await {
                 // A rejection must not rest on a stale view.
                 Err(_) if attempt == 0 => {
                     self.view(Freshness::Linearizable).await?;
                     continue;
                 }
-                checked => checked?,
+                result => result?,
             };
 
-            let extra = model.expect_open(&view, locks.take(&view, extra))?;
+            let locked = model.expect_open(&view, locks.take(&view, checked))?;
             let stored = commit::encode(&opener, &*model.stored(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
 
-            let mut plan = extra.expect_absent(&key).put(&key, stored);
+            let mut plan = locked.expect_absent(&key).put(&key, stored);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
                 let key = keys::object(namespace::kind(), "", namespace);
@@ -107,14 +105,14 @@ impl Objects {
                 Err(TransactError::CompareFailed { key: failed, .. })
                     if failed.0.as_ref() == key.as_bytes() =>
                 {
-                    if generated.is_empty() {
+                    if name_prefix.is_empty() {
                         return Err(ApiError::AlreadyExists {
                             resource: kind.resource(),
                             name: new.name().into(),
                         });
                     }
 
-                    object.metadata_mut().remove("name");
+                    object.edit_meta().name().remove();
                 }
                 // The namespace is gone, or an address was allocated concurrently. Retry with a newer view.
                 Err(TransactError::CompareFailed { .. }) => {

@@ -20,18 +20,20 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     status::record_storage_version(new);
     let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
 
-    let suffix = format!(".{}", new.text("/spec/group"));
+    let name = CustomResourceDefinition::of(new).spec().group();
+    let suffix = format!(".{name}");
     let entries =
         view.prefix(prefix.as_bytes(), None).filter(|entry| entry.key().ends_with(suffix.as_bytes()));
     let others: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
     let group: Vec<&Object> =
-        others.iter().filter(|other| other.text("/spec/group") == new.text("/spec/group")).collect();
+        others.iter().filter(|other| CustomResourceDefinition::of(other).spec().group() == name).collect();
     status::accept_names(new, &group, &duration::rfc3339(clock::agreed()));
 }
 
 pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
-    let group = definition.text("/spec/group");
-    let plural = definition.text("/spec/names/plural");
+    let spec = CustomResourceDefinition::of(definition).spec();
+    let group = spec.group();
+    let plural = spec.names().plural();
     let built_in = api::kinds::Registry::builtin().by_plural(group, plural).filter(|_| group == CERT_MANAGER);
     let is_new = view.get(definitions::key(group, plural).as_bytes()).is_none();
     let in_use = built_in
@@ -40,7 +42,7 @@ pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
     let warning = |kind: &api::Kind| {
         format!("skein no longer acts on {}: cert-manager must now renew their certificates", kind.plural)
     };
-    let alternative = api::alternatives::warning(group, definition.text("/spec/names/kind"));
+    let alternative = api::alternatives::warning(group, spec.names().kind());
 
     in_use.map(warning).into_iter().chain(alternative).collect()
 }

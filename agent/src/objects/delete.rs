@@ -3,12 +3,12 @@
 
 use api::errors::{ApiError, deleted_status};
 use api::kinds::Kind;
-use api::typed::Pod;
+use api::typed::{self, Pod};
 use api::webhooks::Operation;
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::debug;
 
 use super::rules::Rules;
@@ -37,16 +37,15 @@ impl DeleteOptions {
 
     /// Parses the body of a DELETE. The server overrides the result with the query parameters.
     pub fn from_body(body: &Value) -> DeleteOptions {
-        let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).map(String::from);
+        let body = typed::DeleteOptions::new(body);
+        let legacy_policy =
+            body.orphan_dependents().map(|orphans| if orphans { "Orphan" } else { "Background" });
+
         DeleteOptions {
-            grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-            propagation: text("/propagationPolicy").or_else(|| {
-                body["orphanDependents"]
-                    .as_bool()
-                    .map(|orphans| if orphans { "Orphan" } else { "Background" }.into())
-            }),
-            uid: text("/preconditions/uid"),
-            resource_version: text("/preconditions/resourceVersion"),
+            grace_period_seconds: body.grace_period_seconds(),
+            propagation: body.propagation_policy().or(legacy_policy).map(String::from),
+            uid: body.preconditions().uid().map(String::from),
+            resource_version: body.preconditions().resource_version().map(String::from),
             ..DeleteOptions::default()
         }
     }
@@ -77,22 +76,20 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
     if let Some(name) = finalizer
         && !kept.finalizers().contains(&name)
     {
-        let mut list: Vec<Value> = kept.list("/metadata/finalizers").to_vec();
-        list.push(json!(name));
-        kept.set(&["metadata", "finalizers"], json!(list));
+        kept.edit_meta().finalizers().push(name);
     }
 
     let rules = Rules::of(kind);
     let grace = (rules.grace)(object, options);
-    let earlier = kept.0.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64);
+    let earlier = kept.meta().deletion_grace_period_seconds();
     if !kept.is_deleting() || earlier.is_some_and(|earlier| grace < earlier) {
         if !kept.is_deleting() && kind.counts_generation {
-            kept.set(&["metadata", "generation"], json!(object.generation() + 1));
+            kept.edit_meta().generation().set(object.generation() + 1);
         }
 
         let end = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
-        kept.set(&["metadata", "deletionTimestamp"], json!(duration::rfc3339(end)));
-        kept.set(&["metadata", "deletionGracePeriodSeconds"], json!(grace));
+        kept.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
+        kept.edit_meta().deletion_grace_period_seconds().set(grace);
     }
 
     if kept.finalizers().is_empty() && !(rules.outlives_finalizers)(&kept) {
@@ -250,6 +247,7 @@ fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOpti
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn pod(node: &str, phase: &str) -> Object {
         Object(

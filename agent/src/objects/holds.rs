@@ -49,7 +49,7 @@ pub fn record(view: &View, digest: &str) -> Option<Object> {
 /// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.
 pub fn take(pod: &Object, view: &View) -> TransactionBuilder {
     match containers::image(pod).and_then(|digest| record(view, digest)) {
-        Some(image) => TransactionBuilder::new().put(&key(image.text("/spec/digest")), image.to_vec()),
+        Some(image) => TransactionBuilder::new().put(&key(Image::of(&image).spec().digest()), image.to_vec()),
         None => TransactionBuilder::new(),
     }
 }

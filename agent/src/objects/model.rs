@@ -11,7 +11,7 @@ use api::document::Document;
 use api::errors::{ApiError, Cause};
 use api::kinds::Kind;
 use api::managed::Topology;
-use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
+use api::typed::{AnyObject, CustomResourceDefinition, CustomResourceDefinitionVersion};
 use api::{Object, canonical, defaults, tables, validate};
 use control::features;
 use jiff::Timestamp;
@@ -280,8 +280,8 @@ fn decode_with(
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
 
-    let version = body["apiVersion"].as_str().unwrap_or("");
-    let name = body["kind"].as_str().unwrap_or("");
+    let version = AnyObject::new(&body).api_version();
+    let name = AnyObject::new(&body).kind();
     if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
         return Err(ApiError::BadRequest(format!(
             "{name} in version \"{version}\" cannot be handled as a {}: this path accepts {} {}",
@@ -291,8 +291,8 @@ fn decode_with(
         )));
     }
 
-    body["apiVersion"] = json!(kind.api_version());
-    body["kind"] = json!(kind.kind);
+    AnyObject::edit_json(&mut body).api_version().set(&kind.api_version());
+    AnyObject::edit_json(&mut body).kind().set(kind.kind);
 
     let mut object = Object(body);
     let found = decode(&mut object);

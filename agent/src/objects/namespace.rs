@@ -2,6 +2,7 @@
 
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::typed::{Namespace, NamespacePhase};
 use api::{Object, keys};
 use raft_store::View;
 use serde_json::json;
@@ -19,7 +20,7 @@ pub fn kind() -> &'static Kind {
 pub fn prepare(object: &mut Object) {
     let name = object.name().to_string();
     object.set_label("kubernetes.io/metadata.name", &name);
-    object.0["status"] = json!({"phase": "Active"});
+    Namespace::edit(object).status().set_json(json!({"phase": NamespacePhase::Active.as_str()}));
 }
 
 /// Selectors rely on the label with a namespace's name, so an update can neither change nor remove it.
@@ -30,8 +31,8 @@ pub fn preserve(old: &Object, new: &mut Object) {
 /// In Kubernetes, the label is a default, whereas the finalizer is added later and has no owner.
 pub fn as_requested(request: &Object, defaulted: &mut Object) {
     preserve(request, defaulted);
-    if request.0["spec"].get("finalizers").is_none() {
-        defaulted.0["spec"] = json!({});
+    if !Namespace::of(request).spec().finalizers().exists() {
+        Namespace::edit(defaulted).spec().set_json(json!({}));
     }
 }
 

@@ -13,7 +13,6 @@ use api::prefix::Ipv4Net;
 use api::{Object, keys, typed};
 use control::features;
 use raft_store::View;
-use serde_json::json;
 
 use crate::identity::{roster, stored_network};
 use crate::store::{TransactionBuilder, read_unversioned, shared_object};
@@ -24,11 +23,23 @@ const MAX_NETWORKS: usize = 200;
 
 /// Fields that an update omits keep their allocated values.
 pub fn keep_allocated(old: &Object, new: &mut Object) {
-    for field in ["cidr", "vni", "blockSize"] {
-        if new.0["spec"].get(field).is_none() {
-            new.set(&["spec", field], old.0["spec"][field].clone());
-        }
+    let old = typed::Network::of(old).spec();
+    let mut new = typed::Network::edit(new);
+    let mut spec = new.spec();
+
+    if spec.view().cidr_json().is_null() {
+        spec.cidr().set_json(old.cidr_json().clone());
     }
+    if spec.view().vni_json().is_null() {
+        spec.vni().set_json(old.vni_json().clone());
+    }
+    if spec.view().block_size_json().is_null() {
+        spec.block_size().set_json(old.block_size_json().clone());
+    }
+}
+
+fn spec(network: &Object) -> typed::NetworkSpec<'_> {
+    typed::Network::of(network).spec()
 }
 
 /// Allocates what a new network does not specify. `subnets` are this machine's, by interface.
@@ -38,13 +49,13 @@ pub fn allocate(
     subnets: &[(String, Ipv4Net)],
 ) -> Result<TransactionBuilder, ApiError> {
     let plan = lock_ranges(view)?;
-    let has_gateway = !object.text("/spec/gateway").is_empty();
-    if (has_gateway || object.0["spec"]["internal"] == true) && view.version() < features::CONTAINERS {
+    let has_gateway = !spec(object).gateway().is_empty();
+    if (has_gateway || spec(object).internal()) && view.version() < features::CONTAINERS {
         let why = "--internal and --gateway require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
 
-    if has_gateway && object.text("/spec/cidr").is_empty() {
+    if has_gateway && spec(object).cidr().is_empty() {
         return Err(invalid(object, "gateway", "needs a range: specify it with --subnet"));
     }
 
@@ -71,7 +82,7 @@ pub fn allocate(
     );
 
     let clash = |cidr: Ipv4Net| taken.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
-    if object.text("/spec/cidr").is_empty() {
+    if spec(object).cidr().is_empty() {
         let private = (44..=255).map(|second| [10, second]).chain((20..32).map(|second| [172, second]));
         let free = private
             .map(|[a, b]| Ipv4Net::around([a, b, 0, 0].into(), 16))
@@ -79,19 +90,20 @@ pub fn allocate(
         let free = free.ok_or_else(|| {
             invalid(object, "cidr", "no private /16 is free: specify a range with --subnet")
         })?;
-        object.set(&["spec", "cidr"], json!(free.to_string()));
+        typed::Network::edit(object).spec().cidr().set(&free.to_string());
     }
 
     let owner = |vni: i64| others.iter().find(|other| i64::from(other.vni) == vni);
-    if object.0["spec"].get("vni").is_none() {
-        object.set(&["spec", "vni"], json!((DEFAULT_VNI.into()..).find(|vni| owner(*vni).is_none())));
+    if spec(object).vni_json().is_null() {
+        let free = (DEFAULT_VNI.into()..).find(|vni| owner(*vni).is_none());
+        typed::Network::edit(object).spec().vni().set_if_present(free);
     }
-    if let Some(other) = owner(object.int("/spec/vni")) {
+    if let Some(other) = owner(spec(object).vni()) {
         return Err(invalid(object, "vni", &format!("is already used by network {}", other.name)));
     }
 
     // Validation reports the invalid CIDR.
-    let Ok(cidr) = object.text("/spec/cidr").parse() else { return Ok(plan) };
+    let Ok(cidr) = spec(object).cidr().parse() else { return Ok(plan) };
 
     if let Some((_, used_by)) = clash(cidr) {
         return Err(invalid(
@@ -101,16 +113,17 @@ pub fn allocate(
         ));
     }
 
-    let machines = roster::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
-    if object.0["spec"].get("blockSize").is_none() {
-        object.set(&["spec", "blockSize"], json!(network::block_size(cidr, machines)));
+    let node_count =
+        roster::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
+    if spec(object).block_size_json().is_null() {
+        typed::Network::edit(object).spec().block_size().set(network::block_size(cidr, node_count).into());
     }
 
-    match Network::of(object).map(|network| network.machines()).filter(|capacity| *capacity < machines) {
+    match Network::of(object).map(|network| network.machines()).filter(|capacity| *capacity < node_count) {
         Some(capacity) => Err(invalid(
             object,
             "cidr",
-            &format!("has addresses for only {capacity} of {machines} nodes: choose a larger range"),
+            &format!("has addresses for only {capacity} of {node_count} nodes: choose a larger range"),
         )),
         None => Ok(plan),
     }
@@ -167,7 +180,7 @@ pub fn users(object: &Object, view: &View) -> Vec<String> {
     let pods = all(view, typed::Pod::KIND).filter(|pod| {
         let has_address = sandbox::addresses(pod).into_iter().any(|address| network.cidr.contains(address));
         // The status of a stopped container still shows the networks that it has left since.
-        let is_up = !matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
+        let is_up = !typed::Pod::of(pod).has_ended();
         match Sandbox::of(pod).unwrap_or_default().networks {
             Some(all) => all.iter().any(|endpoint| endpoint.network == network.name) || has_address && is_up,
             None => has_address || names(pod),
@@ -296,7 +309,7 @@ pub fn title(object: &Object) -> String {
 }
 
 fn invalid(object: &Object, field: &str, why: &str) -> ApiError {
-    let causes = vec![Cause::invalid(&format!("spec.{field}"), &object.0["spec"][field], why)];
+    let causes = vec![Cause::invalid(&format!("spec.{field}"), &spec(object).json()[field], why)];
     ApiError::Invalid {
         kind: object.kind().into(),
         group: "skein.dev".into(),

@@ -6,6 +6,7 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::managed::{self, Scope, Topology, Writer};
+use api::typed::AnyObject;
 use api::{Object, idle};
 use control::features;
 use serde_json::{Map, Value};
@@ -188,7 +189,8 @@ impl Objects {
 
 /// An applied configuration must say what it is for.
 pub fn check_type(api_version: &str, kind: &str, config: &Value) -> Result<(), ApiError> {
-    if config["apiVersion"] == api_version && config["kind"] == kind {
+    let config = AnyObject::new(config);
+    if config.api_version() == api_version && config.kind() == kind {
         return Ok(());
     }
 

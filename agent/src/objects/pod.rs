@@ -1,18 +1,19 @@
 //! API rules for pods: their initial status, their service account, their grace period, and the condition that
 //! records an eviction.
 
-use api::typed::ServiceAccount;
+use api::typed::{ConditionStatus, Pod, ServiceAccount};
 use api::{Object, duration, first_status, keys, service_accounts};
 use control::features;
 use jiff::Timestamp;
 use raft_store::View;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::delete::DeleteOptions;
 use crate::store::{TransactionBuilder, shared_object};
 
 pub fn prepare(object: &mut Object) {
-    object.0["status"] = first_status::of_pod(object);
+    let status = first_status::of_pod(object);
+    Pod::edit(object).status().set_json(status);
 }
 
 /// Gives a new pod its account's token. The write fails if this view's account is outdated.
@@ -45,62 +46,58 @@ pub fn missing_account(pod: &Object, namespace: &str, view: &View) -> Vec<String
 
 /// Ephemeral containers can be added only through their subresource.
 pub fn keep_ephemeral_containers(old: &Object, new: &mut Object) {
-    match old.0.pointer("/spec/ephemeralContainers") {
-        Some(containers) => new.set(&["spec", "ephemeralContainers"], containers.clone()),
-        None => drop(new.0["spec"].as_object_mut().map(|spec| spec.remove("ephemeralContainers"))),
+    let containers = Pod::of(old).spec().ephemeral_containers();
+    if containers.exists() {
+        Pod::edit(new).spec().ephemeral_containers().set(containers);
+    } else {
+        Pod::edit(new).spec().ephemeral_containers().remove();
     }
 }
 
 /// A pod is kept until its node confirms that it has stopped, unless it has no node or no grace period.
 pub fn outlives_finalizers(object: &Object) -> bool {
-    !object.text("/spec/nodeName").is_empty()
-        && object.0.pointer("/metadata/deletionGracePeriodSeconds") != Some(&json!(0))
-}
-
-fn has_ended(pod: &Object) -> bool {
-    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+    !Pod::of(object).spec().node_name().is_empty() && object.meta().deletion_grace_period_seconds() != Some(0)
 }
 
 /// A pod's grace period in seconds. Zero if it has no node.
 pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
-    if pod.text("/spec/nodeName").is_empty() {
+    if Pod::of(pod).spec().node_name().is_empty() {
         return 0;
     }
 
-    let requested = options
-        .grace_period_seconds
-        .or_else(|| pod.0.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64));
+    let requested =
+        options.grace_period_seconds.or_else(|| Pod::of(pod).spec().termination_grace_period_seconds());
 
     // Only a forced deletion may free the place of a pod that could be exclusive before its node has stopped it.
-    let waits =
-        options.grace_period_seconds.is_none() && !has_ended(pod) && control::fencing::may_be_exclusive(pod);
+    let waits = options.grace_period_seconds.is_none()
+        && !Pod::of(pod).has_ended()
+        && control::fencing::may_be_exclusive(pod);
     let grace = requested.unwrap_or(30).max(i64::from(waits));
 
     // A finished pod needs no time to stop, but its node still has to clean up, so it gets the shortest
     // nonzero grace period.
-    if has_ended(pod) && grace > 0 { 1 } else { grace }
+    if Pod::of(pod).has_ended() && grace > 0 { 1 } else { grace }
 }
 
 /// Records that an unfinished pod was interrupted, and whether by an eviction: its Job counts it accordingly.
 pub fn mark_interrupted(pod: &mut Object, options: &DeleteOptions, now: Timestamp) {
     const NAME: &str = "DisruptionTarget";
 
-    if has_ended(pod) {
+    if Pod::of(pod).has_ended() {
         return;
     }
 
     control::job_tracking::mark_interrupted(pod, !options.evicts && options.grace_period_seconds == Some(0));
-    let mut conditions = pod.list("/status/conditions").to_vec();
-
-    let is_marked = conditions.iter().any(|found| found["type"] == NAME && found["status"] == "True");
+    let mut conditions = Pod::of(pod).status().conditions();
+    let is_marked =
+        conditions.any(|condition| condition.type_() == NAME && condition.status() == ConditionStatus::True);
     if !options.evicts || is_marked {
         return;
     }
 
-    conditions.retain(|condition| condition["type"] != NAME);
-    conditions.push(json!({
+    let condition = json!({
         "type": NAME, "status": "True", "lastTransitionTime": duration::rfc3339(now),
         "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
-    }));
-    pod.set(&["status", "conditions"], json!(conditions));
+    });
+    Pod::edit(pod).status().conditions().retain(|condition| condition.type_() != NAME).push(condition);
 }

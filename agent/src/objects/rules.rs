@@ -6,11 +6,12 @@ use api::cron::SINCE;
 use api::errors::ApiError;
 use api::ingress::proxies;
 use api::kinds::{GroupKind, Kind};
-use api::{Object, defaults, duration, typed};
+use api::typed::{self, NamespacePhase};
+use api::{Object, defaults, duration};
 use control::features;
 use jiff::Timestamp;
 use raft_store::View;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::delete::DeleteOptions;
 use super::ingress::{
@@ -65,10 +66,7 @@ const BASE: Rules = Rules {
     as_requested: |_, _| {},
     preserve: |_, _| {},
     allocate: |_, _, _, _| Ok(TransactionBuilder::new()),
-    warnings: |object, _, _| {
-        let group = object.0["apiVersion"].as_str().unwrap_or("");
-        Vec::from_iter(api::alternatives::warning(group, object.kind()))
-    },
+    warnings: |object, _, _| Vec::from_iter(api::alternatives::warning(object.api_version(), object.kind())),
     allocations: |_| Vec::new(),
     on_removal: |_, _, plan| Ok(plan),
     is_deletable: |_| true,
@@ -101,7 +99,7 @@ static RULES: [Rules; 34] = [
     },
     Rules {
         kind: typed::Ingress::ID,
-        prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
+        prepare: |object| set_status(object, json!({"loadBalancer": {}})),
         allocate: |old, new, view, _| Ok(admit_ingress(old, new, view)),
         warnings: |object, namespace, view| {
             [ingress::Routes::faults_of(object.clone()), network::shared_hosts(object, namespace, view)]
@@ -161,8 +159,8 @@ static RULES: [Rules; 34] = [
         },
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),
         on_terminating: |object, _, _| {
-            object.set(&["status", "phase"], json!("Terminating"));
-            object.metadata_mut().remove("deletionGracePeriodSeconds");
+            typed::Namespace::edit(object).status().phase().set(NamespacePhase::Terminating);
+            object.edit_meta().deletion_grace_period_seconds().remove();
         },
         outlives_finalizers: |_| true,
         ..BASE
@@ -191,7 +189,7 @@ static RULES: [Rules; 34] = [
     },
     Rules {
         kind: typed::Service::ID,
-        prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
+        prepare: |object| set_status(object, json!({"loadBalancer": {}})),
         as_requested: service::omit_ip_families,
         preserve: service::keep_addresses,
         allocate: service::allocate,
@@ -209,15 +207,15 @@ static RULES: [Rules; 34] = [
         preserve: |_, new| secret::merge_string_data(new),
         ..BASE
     },
-    Rules { kind: typed::Deployment::ID, prepare: |object| object.0["status"] = json!({}), ..BASE },
+    Rules { kind: typed::Deployment::ID, prepare: |object| set_status(object, json!({})), ..BASE },
     Rules {
         kind: typed::ReplicaSet::ID,
-        prepare: |object| object.0["status"] = json!({"replicas": 0}),
+        prepare: |object| set_status(object, json!({"replicas": 0})),
         ..BASE
     },
     Rules {
         kind: typed::ReplicationController::ID,
-        prepare: |object| object.0["status"] = json!({"replicas": 0}),
+        prepare: |object| set_status(object, json!({"replicas": 0})),
         allocate: after_upgrade,
         propagation: "Orphan",
         ..BASE
@@ -226,21 +224,22 @@ static RULES: [Rules; 34] = [
     Rules { kind: typed::CSIDriver::ID, allocate: after_upgrade, ..BASE },
     Rules {
         kind: typed::StatefulSet::ID,
-        prepare: |object| object.0["status"] = json!({"availableReplicas": 0, "replicas": 0}),
+        prepare: |object| set_status(object, json!({"availableReplicas": 0, "replicas": 0})),
         ..BASE
     },
-    Rules { kind: typed::DaemonSet::ID, prepare: daemon_set, ..BASE },
+    Rules { kind: typed::DaemonSet::ID, prepare: prepare_daemon_set, ..BASE },
     Rules {
         kind: typed::PersistentVolumeClaim::ID,
-        prepare: |claim| pending(claim, "kubernetes.io/pvc-protection"),
+        prepare: |claim| prepare_storage(claim, "kubernetes.io/pvc-protection"),
         referred_to_as: references::to_claim,
         ..BASE
     },
     Rules {
         kind: typed::PersistentVolume::ID,
         prepare: |volume| {
-            pending(volume, "kubernetes.io/pv-protection");
-            volume.set(&["status", "lastPhaseTransitionTime"], json!(duration::rfc3339(clock::agreed())));
+            prepare_storage(volume, "kubernetes.io/pv-protection");
+            let now = duration::rfc3339(clock::agreed());
+            typed::PersistentVolume::edit(volume).status().last_phase_transition_time().set(&now);
         },
         ..BASE
     },
@@ -249,22 +248,22 @@ static RULES: [Rules; 34] = [
         kind: typed::Job::ID,
         prepare: |object| {
             defaults::select_pods(object);
-            object.0["status"] = json!({});
+            set_status(object, json!({}));
         },
         ..BASE
     },
     Rules {
         kind: typed::CronJob::ID,
-        prepare: |object| object.0["status"] = json!({}),
+        prepare: |object| set_status(object, json!({})),
         preserve: |old, new| keep_schedule(old, new, clock::agreed()),
         ..BASE
     },
     Rules {
         kind: typed::HorizontalPodAutoscaler::ID,
-        prepare: |object| object.0["status"] = json!({"currentMetrics": null, "desiredReplicas": 0}),
+        prepare: |object| set_status(object, json!({"currentMetrics": null, "desiredReplicas": 0})),
         ..BASE
     },
-    Rules { kind: typed::PodDisruptionBudget::ID, prepare: disruption_budget, ..BASE },
+    Rules { kind: typed::PodDisruptionBudget::ID, prepare: prepare_disruption_budget, ..BASE },
     Rules {
         kind: typed::PriorityClass::ID,
         allocate: |old, new, view, _| priority::admit_class(old, new, view),
@@ -275,14 +274,14 @@ static RULES: [Rules; 34] = [
     Rules { kind: typed::ValidatingWebhookConfiguration::ID, allocate: after_upgrade, ..BASE },
     Rules {
         kind: typed::APIService::ID,
-        prepare: |object| object.0["status"] = json!({}),
+        prepare: |object| set_status(object, json!({})),
         allocate: after_upgrade,
         warnings: |object, _, _| built_in_api(object),
         ..BASE
     },
     Rules {
         kind: typed::ResourceQuota::ID,
-        prepare: |object| object.0["status"] = json!({}),
+        prepare: |object| set_status(object, json!({})),
         warnings: super::quota::warnings,
         ..BASE
     },
@@ -290,10 +289,18 @@ static RULES: [Rules; 34] = [
     BASE,
 ];
 
+fn set_status(object: &mut Object, status: Value) {
+    typed::AnyObject::edit(object).status().set_json(status);
+}
+
 fn built_in_api(service: &Object) -> Vec<String> {
     let spec = typed::APIService::of(service).spec();
-    let mut kinds = api::kinds::builtin().filter(|_| spec.service().exists());
-    let found = kinds.find(|kind| (kind.group, kind.version) == (spec.group(), spec.version()));
+    if !spec.service().exists() {
+        return Vec::new();
+    }
+
+    let found =
+        api::kinds::builtin().find(|kind| (kind.group, kind.version) == (spec.group(), spec.version()));
     Vec::from_iter(
         found.map(|kind| format!("spec.service has no effect: skein serves {} itself", kind.api_version())),
     )
@@ -327,31 +334,35 @@ fn after_upgrade(
     Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
 }
 
-fn disruption_budget(object: &mut Object) {
-    let counts = ["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"];
-    object.0["status"] = counts.iter().map(|count| ((*count).to_string(), json!(0))).collect();
+fn prepare_disruption_budget(object: &mut Object) {
+    let status =
+        json!({"currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0, "expectedPods": 0});
+    set_status(object, status);
 }
 
 /// Records when a CronJob's schedule last changed.
 fn keep_schedule(old: &Object, new: &mut Object, now: Timestamp) {
-    let is_same = ["schedule", "timeZone"].iter().all(|field| old.0["spec"][*field] == new.0["spec"][*field]);
+    let before = typed::CronJob::of(old).spec();
+    let after = typed::CronJob::of(new).spec();
+    let is_same = before.schedule() == after.schedule() && before.time_zone() == after.time_zone();
+
     let since = if is_same { old.annotation(SINCE).map(String::from) } else { Some(duration::rfc3339(now)) };
     if let Some(since) = since {
-        new.set(&["metadata", "annotations", SINCE], json!(since));
+        new.set_annotation(SINCE, &since);
     }
 }
 
-fn daemon_set(object: &mut Object) {
+fn prepare_daemon_set(object: &mut Object) {
     let counts = ["currentNumberScheduled", "desiredNumberScheduled", "numberMisscheduled", "numberReady"];
-    object.0["status"] = counts.iter().map(|count| ((*count).to_string(), json!(0))).collect();
+    set_status(object, counts.into_iter().map(|count| (count, 0)).collect());
 }
 
 /// The finalizer keeps a claim or volume while it is in use.
-fn pending(object: &mut Object, finalizer: &str) {
+fn prepare_storage(object: &mut Object, finalizer: &str) {
     if !object.finalizers().contains(&finalizer) {
         object.edit_meta().finalizers().push(finalizer);
     }
-    object.0["status"] = json!({"phase": "Pending"});
+    set_status(object, json!({"phase": "Pending"}));
 }
 
 impl Rules {

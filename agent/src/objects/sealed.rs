@@ -116,7 +116,7 @@ impl Opener {
 
 /// The object's key in the store, which binds the ciphertext to this object.
 fn context(object: &Object) -> String {
-    let kind = Kind::of(object.text("/apiVersion"), object.kind());
+    let kind = Kind::of(object.api_version(), object.kind());
     kind.map(|kind| keys::object(kind, object.namespace(), object.name())).unwrap_or_default()
 }
 

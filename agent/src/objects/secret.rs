@@ -5,7 +5,7 @@ use api::service_accounts::SECRET_TYPE;
 use api::typed::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// `stringData` is write-only, and overrides `data`.
 pub fn merge_string_data(object: &mut Object) {
@@ -14,7 +14,7 @@ pub fn merge_string_data(object: &mut Object) {
     };
 
     for (key, value) in text {
-        object.set(&["data", &key], json!(STANDARD.encode(value.as_str().unwrap_or(""))));
+        Secret::edit(object).data().key(&key).set(&STANDARD.encode(value.as_str().unwrap_or("")));
     }
 }
 
@@ -33,6 +33,7 @@ pub fn token(secret: &Object) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn string_data_is_merged_into_data_and_overrides_it() {

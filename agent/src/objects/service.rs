@@ -6,10 +6,11 @@ use api::Object;
 use api::balancer::HOLDER;
 use api::balancer::request::{self, Request};
 use api::errors::{ApiError, Cause};
+use api::typed::{Service, ServicePort, ServiceSpec, ServiceType};
 use api::validate::service::NODE_PORTS;
 use control::features;
 use raft_store::View;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::identity::stored_network;
 use crate::store::TransactionBuilder;
@@ -18,6 +19,11 @@ use crate::store::TransactionBuilder;
 const ADDRESSES: &str = "a/ip/";
 /// The prefix of the records that prevent a node port from being allocated twice.
 const PORTS: &str = "a/port/";
+const SERVERS_SCHEME: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
+
+fn spec(service: &Object) -> ServiceSpec<'_> {
+    Service::of(service).spec()
+}
 
 /// An update that omits a Service's addresses keeps the existing ones.
 pub fn keep_addresses(old: &Object, new: &mut Object) {
@@ -28,22 +34,19 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
     request::mark_movable(old, new);
     drop_fields_of_old_type(old, new);
 
-    if new.text("/spec/type") == "ExternalName" {
+    if spec(new).type_() == ServiceType::ExternalName {
         return;
     }
 
-    for field in ["clusterIP", "clusterIPs"] {
-        let absent =
-            matches!(new.0["spec"].get(field), None | Some(Value::Null)) || new.0["spec"][field] == "";
-        if let (true, Some(value)) = (absent, old.0["spec"].get(field)) {
-            new.0["spec"][field] = value.clone();
-        }
+    if spec(new).cluster_ip().is_empty() {
+        Service::edit(new).spec().cluster_ip().set_if_present(spec(old).cluster_ip_json().as_str());
+    }
+    if !spec(new).cluster_ips().exists() {
+        Service::edit(new).spec().cluster_ips().set_if_present(spec(old).cluster_ips());
     }
 
     keep_node_ports(old, new);
 }
-
-const SERVERS_SCHEME: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 
 fn has_api_address(service: &Object, view: &View) -> bool {
     api::api_address::is_service(service) && control::api_service::setting(view).address.is_some()
@@ -86,26 +89,56 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
 
 /// Kubernetes chooses the IP families together with the addresses, so their defaults have no owner.
 pub fn omit_ip_families(request: &Object, defaulted: &mut Object) {
-    let Some(spec) = defaulted.0.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    spec.retain(|field, _| !field.starts_with("ipFamil") || request.0["spec"].get(field).is_some());
+    if !spec(request).ip_families().exists() {
+        Service::edit(defaulted).spec().ip_families().remove();
+    }
+    if spec(request).ip_family_policy().is_none() {
+        Service::edit(defaulted).spec().ip_family_policy().remove();
+    }
+}
+
+fn has_node_ports(type_: ServiceType<'_>) -> bool {
+    matches!(type_, ServiceType::NodePort | ServiceType::LoadBalancer)
+}
+
+fn has_cluster_ip(type_: ServiceType<'_>) -> bool {
+    has_node_ports(type_)
+        || matches!(type_, ServiceType::ClusterIP | ServiceType::Unset | ServiceType::Other(""))
 }
 
 /// A change of type removes the fields that only the old type has, unless the same request changes them.
 fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
-    const EXTERNAL: &[&str] = &["NodePort", "LoadBalancer"];
-    const WITH_ADDRESS: &[&str] = &["", "ClusterIP", "NodePort", "LoadBalancer"];
+    let request = spec(new).json().clone();
+    let before = spec(old);
+    let after = ServiceSpec::new(&request);
+    let mut service = Service::edit(new);
+    let mut spec = service.spec();
 
-    for (field, types) in [
-        ("allocateLoadBalancerNodePorts", ["LoadBalancer"].as_slice()),
-        ("loadBalancerClass", &["LoadBalancer"]),
-        ("externalTrafficPolicy", EXTERNAL),
-        ("internalTrafficPolicy", WITH_ADDRESS),
-        ("ipFamilies", WITH_ADDRESS),
-        ("ipFamilyPolicy", WITH_ADDRESS),
-    ] {
-        let [had, has] = [old, &*new].map(|service| types.contains(&service.text("/spec/type")));
-        if had && !has && old.0["spec"][field] == new.0["spec"][field] {
-            new.0["spec"].as_object_mut().map(|spec| spec.remove(field));
+    if before.type_() == ServiceType::LoadBalancer && after.type_() != ServiceType::LoadBalancer {
+        if before.allocate_load_balancer_node_ports() == after.allocate_load_balancer_node_ports() {
+            spec.allocate_load_balancer_node_ports().remove();
+        }
+        if before.load_balancer_class() == after.load_balancer_class() {
+            spec.load_balancer_class().remove();
+        }
+    }
+
+    if has_node_ports(before.type_())
+        && !has_node_ports(after.type_())
+        && before.external_traffic_policy() == after.external_traffic_policy()
+    {
+        spec.external_traffic_policy().remove();
+    }
+
+    if has_cluster_ip(before.type_()) && !has_cluster_ip(after.type_()) {
+        if before.internal_traffic_policy() == after.internal_traffic_policy() {
+            spec.internal_traffic_policy().remove();
+        }
+        if before.ip_families().json() == after.ip_families().json() {
+            spec.ip_families().remove();
+        }
+        if before.ip_family_policy() == after.ip_family_policy() {
+            spec.ip_family_policy().remove();
         }
     }
 }
@@ -114,13 +147,13 @@ fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
 /// to that port.
 fn keep_node_ports(old: &Object, new: &mut Object) {
     let requested = node_ports(new);
-    let name = |port: &Value| port["name"].as_str().unwrap_or("").to_string();
-    for port in ports_mut(new) {
-        let same = old.list("/spec/ports").iter().find(|old| name(old) == name(port));
-        let previous =
-            same.and_then(|old| old["nodePort"].as_i64()).filter(|previous| !requested.contains(previous));
-        if let (true, Some(previous)) = (port["nodePort"].as_i64().unwrap_or(0) == 0, previous) {
-            port["nodePort"] = json!(previous);
+    for mut port in Service::edit(new).spec().ports().items() {
+        let same = spec(old).ports().find(|old| old.name() == port.view().name());
+        if port.view().node_port() == 0
+            && let Some(previous) = same.and_then(|old| old.node_port_json().as_i64())
+            && !requested.contains(&previous)
+        {
+            port.node_port().set(previous);
         }
     }
 }
@@ -134,39 +167,36 @@ pub fn allocate(
 ) -> Result<TransactionBuilder, ApiError> {
     let owner = format!("{}/{}", object.namespace(), object.name());
     let mut plan = TransactionBuilder::new();
-    let is_external_name = object.text("/spec/type") == "ExternalName";
+    let is_external_name = spec(object).type_() == ServiceType::ExternalName;
     if is_external_name {
         // It gets no address, even if one was requested, and releases any that it had.
-        for field in ["clusterIP", "clusterIPs"] {
-            object.0["spec"].as_object_mut().map(|spec| spec.remove(field));
-        }
+        Service::edit(object).spec().cluster_ip().remove();
+        Service::edit(object).spec().cluster_ips().remove();
 
-        let previous = old
-            .map(|old| old.text("/spec/clusterIP"))
-            .filter(|previous| !previous.is_empty() && *previous != "None");
-        plan =
-            previous.into_iter().fold(plan, |plan, previous| plan.delete(&format!("{ADDRESSES}{previous}")));
+        if let Some(key) = old.and_then(address_key) {
+            plan = plan.delete(&key);
+        }
     }
 
-    let wants_address = !is_external_name && object.text("/spec/clusterIP") != "None";
-    if wants_address && old.is_none_or(|old| old.text("/spec/clusterIP").is_empty()) {
+    let wants_address = !is_external_name && spec(object).cluster_ip() != "None";
+    if wants_address && old.is_none_or(|old| spec(old).cluster_ip().is_empty()) {
         let address = choose_address(object, view, random)?;
-        object.set(&["spec", "clusterIP"], json!(address));
+        Service::edit(object).spec().cluster_ip().set(&address);
         let key = format!("{ADDRESSES}{address}");
         plan = plan.expect_absent(&key).put(&key, &owner);
     }
 
-    if !object.text("/spec/clusterIP").is_empty() {
-        let address = object.text("/spec/clusterIP").to_string();
-        object.set(&["spec", "clusterIPs"], json!([address]));
+    if !spec(object).cluster_ip().is_empty() {
+        let addresses = json!([spec(object).cluster_ip()]);
+        Service::edit(object).spec().cluster_ips().set_json(addresses);
     }
 
     let before: Vec<i64> = old.map(node_ports).unwrap_or_default();
-    if matches!(object.text("/spec/type"), "NodePort" | "LoadBalancer") {
+    if has_node_ports(spec(object).type_()) {
         plan = choose_ports(object, &before, view, random, &owner, plan)?;
     } else {
-        for port in ports_mut(object) {
-            port.as_object_mut().map(|map| map.remove("nodePort"));
+        for mut port in Service::edit(object).spec().ports().items() {
+            port.node_port().remove();
         }
     }
 
@@ -180,19 +210,21 @@ pub fn allocate(
 
 /// The keys of its allocation records.
 pub fn allocations(service: &Object) -> Vec<String> {
-    let address =
-        Some(service.text("/spec/clusterIP")).filter(|address| !address.is_empty() && *address != "None");
-    let address = address.map(|address| format!("{ADDRESSES}{address}"));
-    address.into_iter().chain(node_ports(service).iter().map(|port| format!("{PORTS}{port}"))).collect()
+    let ports = node_ports(service).into_iter().map(|port| format!("{PORTS}{port}"));
+    address_key(service).into_iter().chain(ports).collect()
 }
 
-fn ports_mut(service: &mut Object) -> impl Iterator<Item = &mut Value> {
-    service.0.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
+/// The key of the record of its cluster IP, if it has one.
+fn address_key(service: &Object) -> Option<String> {
+    match spec(service).cluster_ip() {
+        "" | "None" => None,
+        address => Some(format!("{ADDRESSES}{address}")),
+    }
 }
 
 /// The node ports that a service holds, each once.
 fn node_ports(service: &Object) -> Vec<i64> {
-    let ports = service.list("/spec/ports").iter().filter_map(|port| port["nodePort"].as_i64());
+    let ports = spec(service).ports().map(ServicePort::node_port);
     ports.filter(|port| *port > 0).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }
 
@@ -208,7 +240,7 @@ fn invalid(object: &Object, cause: Cause) -> ApiError {
 fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Result<String, ApiError> {
     let free = |address: &str| view.get(format!("{ADDRESSES}{address}").as_bytes()).is_none();
     let network = stored_network(view);
-    let requested = object.text("/spec/clusterIP");
+    let requested = spec(object).cluster_ip();
     let range = network.service_cidr;
 
     if !requested.is_empty() {
@@ -248,22 +280,24 @@ fn choose_ports(
     view: &View,
     random: &dyn Fn() -> u64,
     owner: &str,
-    plan: TransactionBuilder,
+    mut plan: TransactionBuilder,
 ) -> Result<TransactionBuilder, ApiError> {
-    let mut plan = plan;
+    let spec = spec(object);
     let mut taken = node_ports(object);
     let span = NODE_PORTS.end() - NODE_PORTS.start() + 1;
-    let mut ports = object.0["spec"]["ports"].as_array().cloned().unwrap_or_default();
-    for (index, port) in ports.iter_mut().enumerate() {
-        let requested = port["nodePort"].as_i64().filter(|port| *port > 0);
+
+    let mut ports: Vec<_> = spec.ports().map(|port| port.json().clone()).collect();
+    for (index, port) in spec.ports().enumerate() {
+        let requested = Some(port.node_port()).filter(|number| *number > 0);
         let free = |number: i64| view.get(format!("{PORTS}{number}").as_bytes()).is_none();
         let chosen = match requested {
             Some(number) if before.contains(&number) => continue,
             // A TCP and a UDP port may share one.
             Some(number)
-                if object.list("/spec/ports")[..index]
-                    .iter()
-                    .any(|other| other["nodePort"] == number && other["protocol"] != port["protocol"]) =>
+                if spec
+                    .ports()
+                    .take(index)
+                    .any(|other| other.node_port() == number && other.protocol() != port.protocol()) =>
             {
                 continue;
             }
@@ -275,8 +309,8 @@ fn choose_ports(
                     Cause::invalid(&field, &json!(number), "provided port is already allocated"),
                 ));
             }
-            None if object.text("/spec/type") == "LoadBalancer"
-                && object.0["spec"]["allocateLoadBalancerNodePorts"] == false =>
+            None if spec.type_() == ServiceType::LoadBalancer
+                && spec.allocate_load_balancer_node_ports() == Some(false) =>
             {
                 continue;
             }
@@ -290,19 +324,20 @@ fn choose_ports(
         };
 
         taken.push(chosen);
-        port["nodePort"] = json!(chosen);
+        ServicePort::edit_json(&mut ports[index]).node_port().set(chosen);
 
         let key = format!("{PORTS}{chosen}");
         plan = plan.expect_absent(&key).put(&key, owner);
     }
 
-    object.0["spec"]["ports"] = json!(ports);
+    Service::edit(object).spec().ports().set_json(ports);
     Ok(plan)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     #[test]
     fn a_port_keeps_its_node_port_by_name() {

@@ -35,9 +35,10 @@ fn is_claim_of_replica(set: &Object, claim: &str) -> bool {
         return false;
     }
 
-    let first = set.int("/spec/ordinals/start");
-    let ordinals = first..first + set.int("/spec/replicas");
-    StatefulSet::of(set).spec().volume_claim_templates().any(|template| {
+    let spec = StatefulSet::of(set).spec();
+    let first = spec.ordinals().start();
+    let ordinals = first..first + spec.replicas().unwrap_or(0);
+    spec.volume_claim_templates().any(|template| {
         let prefix = format!("{}-{}-", template.metadata().name(), set.name());
         let ordinal = claim.strip_prefix(&prefix).and_then(|ordinal| ordinal.parse::<i64>().ok());
         ordinal.is_some_and(|ordinal| ordinals.contains(&ordinal))

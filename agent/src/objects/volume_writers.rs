@@ -10,7 +10,7 @@ use api::containers::{self, CONTAINER, names};
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::pod_security::{all_containers, template};
-use api::typed::{Deployment, Job, Pod, PodPhase, PodTemplateSpec, ReplicaSet};
+use api::typed::{ConditionStatus, Deployment, Job, Pod, PodPhase, PodTemplateSpec, ReplicaSet, Workload};
 use docker_compat::progress::{Status, is_current, status_of};
 use docker_compat::stack::STACK;
 use raft_store::View;
@@ -106,9 +106,9 @@ fn is_idle(kind: &Kind, object: &Object) -> bool {
             matches!(status_of(&object.0), Status::Created) || (has_ended() && !awaits_start)
         }
         Pod::ID => has_ended(),
-        Deployment::ID | ReplicaSet::ID => object.int("/spec/replicas") == 0,
-        Job::ID => object.list("/status/conditions").iter().any(|condition| {
-            matches!(condition["type"].as_str(), Some("Complete" | "Failed")) && condition["status"] == "True"
+        Deployment::ID | ReplicaSet::ID => Workload::of(object).spec().replicas() == 0,
+        Job::ID => Job::of(object).status().conditions().any(|condition| {
+            matches!(condition.type_(), "Complete" | "Failed") && condition.status() == ConditionStatus::True
         }),
         _ => !USER_KINDS.contains(&kind),
     }

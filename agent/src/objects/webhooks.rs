@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::typed::{LimitRange, MutatingWebhookConfiguration, Pod, Secret, ValidatingWebhookConfiguration};
+use api::typed::{
+    LimitRange, MutatingWebhookConfiguration, Pod, Scale, Secret, ValidatingWebhookConfiguration,
+};
 use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, limit_range};
 use control::features;
@@ -133,7 +135,7 @@ impl Admission<'_> {
         let old = old.map(|old| self.scale_of(old));
         let mut scale = self.scale_of(new);
         self.run_mutating(view, &configurations, &name, old.as_ref(), Some(&mut scale)).await?;
-        new.set(&self.model.replicas_path(), scale.int("/spec/replicas").into());
+        new.set(&self.model.replicas_path(), Scale::of(&scale).spec().replicas().into());
 
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use api::errors::{ApiError, Reason};
 use api::pod_security::Level;
-use api::typed::{PersistentVolume, PersistentVolumeClaim, StatefulSet};
+use api::typed::{ObjectMeta, PersistentVolume, PersistentVolumeClaim, StatefulSet};
 use api::{Object, nfs};
 use control::features;
 use serde_json::Value;
@@ -42,17 +42,21 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
 /// The `nfs` sources in an object, and the options of the claims that it is or has templates for.
 fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
-    let options = |claim: &'a Value| &claim["metadata"]["annotations"][nfs::ANNOTATION];
+    let options = |claim: ObjectMeta<'a>| &claim.annotations().json()[nfs::ANNOTATION];
     let mut all = match write.kind.id() {
-        PersistentVolume::ID => vec![&object.0["spec"]["nfs"]],
-        PersistentVolumeClaim::ID => vec![options(&object.0)],
-        StatefulSet::ID => object.list("/spec/volumeClaimTemplates").iter().map(options).collect(),
+        PersistentVolume::ID => vec![PersistentVolume::of(object).spec().nfs().json()],
+        PersistentVolumeClaim::ID => vec![options(object.meta())],
+        StatefulSet::ID => StatefulSet::of(object)
+            .spec()
+            .volume_claim_templates()
+            .map(|claim| options(claim.metadata()))
+            .collect(),
         _ => Vec::new(),
     };
 
     let template = api::pod_security::template(write.kind, object);
-    for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()).map(|volume| volume.json()) {
-        all.extend([&volume["nfs"], options(&volume["ephemeral"]["volumeClaimTemplate"])]);
+    for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()) {
+        all.extend([volume.nfs().json(), options(volume.ephemeral().volume_claim_template().metadata())]);
     }
 
     all.retain(|export| !export.is_null());

@@ -1,6 +1,7 @@
 //! The `scale` subresource. A custom kind declares which of its fields it maps to.
 
 use api::selector::LabelSelector;
+use api::typed::Scale;
 use api::{Cause, Object};
 use serde_json::{Value, json};
 
@@ -29,7 +30,7 @@ impl Model {
         let fields = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
         let metadata: Value = fields
             .into_iter()
-            .filter_map(|field| Some((field, object.0["metadata"].get(field)?.clone())))
+            .filter_map(|field| Some((field, object.meta().json().get(field)?.clone())))
             .collect();
         let selector = match &self.custom {
             Some(_) => selector.as_str().unwrap_or("").into(),
@@ -41,7 +42,7 @@ impl Model {
         });
 
         if !selector.is_empty() {
-            scale["status"]["selector"] = selector.into();
+            Scale::edit_json(&mut scale).status().selector().set(&selector);
         }
 
         scale

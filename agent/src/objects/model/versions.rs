@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use api::errors::ApiError;
-use api::typed::{CustomResourceDefinition, WebhookConversion};
+use api::typed::{AnyObject, CustomResourceDefinition, WebhookConversion};
 use api::{Object, definitions};
 use custom_resources::conversion;
 
@@ -88,7 +88,7 @@ impl Custom {
 
     fn relabel(&self, object: &mut Object, wanted: &str) {
         if object.api_version() != wanted {
-            object.set(&["apiVersion"], wanted.into());
+            AnyObject::edit(object).api_version().set(wanted);
             self.conform(object, false);
         }
     }

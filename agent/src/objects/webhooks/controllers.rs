@@ -76,7 +76,7 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
         "managedFields",
     ] {
         metadata.remove(field);
-        metadata.extend(original.0["metadata"].get(field).map(|value| (field.into(), value.clone())));
+        metadata.extend(original.meta().json().get(field).map(|value| (field.into(), value.clone())));
     }
 
     Pod::edit(new).status().remove();

@@ -4,6 +4,7 @@ use super::{File, assert_none, rust_files};
 
 /// The prefixes of the paths that are checked.
 const TYPED: &[&str] = &[
+    "crates/api/src/validate",
     "crates/control/src/",
     "agent/src/builds",
     "agent/src/disks",
@@ -11,8 +12,21 @@ const TYPED: &[&str] = &[
     "agent/src/ingress",
     "agent/src/network",
     "agent/src/node",
+    "agent/src/objects",
     "agent/src/pods",
     "agent/src/volume",
+];
+
+/// Files below those paths that work on objects of any kind, or on JSON that has no schema.
+const GENERIC: &[&str] = &[
+    // Compares the fields that a kind's row names.
+    "crates/api/src/validate/values.rs",
+    // List metadata and continue tokens.
+    "agent/src/objects/list.rs",
+    // The stored form of an encrypted object.
+    "agent/src/objects/sealed.rs",
+    // AdmissionReview, which is exchanged with webhooks and never stored.
+    "agent/src/objects/webhooks/review.rs",
 ];
 
 #[test]
@@ -23,13 +37,21 @@ fn no_field_or_kind_is_looked_up_by_a_string() {
     assert!(is_lookup("Kind::by_name(name)") && !is_lookup("roster.by_name(name)"));
 
     let files = rust_files();
+    for path in GENERIC {
+        assert!(files.iter().any(|file| file.path == *path), "{path} does not exist");
+    }
+
     let mut found = Vec::new();
     for prefix in TYPED {
         let matching: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
         assert!(!matching.is_empty(), "no files match {prefix}");
 
-        for file in matching.iter().filter(|file| !file.path.contains("/tests/") && file.name() != "tests.rs")
-        {
+        for file in matching {
+            let is_test = file.path.contains("/tests/") || file.name() == "tests.rs";
+            if is_test || GENERIC.contains(&file.path.as_str()) {
+                continue;
+            }
+
             let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             found.extend(File { path: file.path.clone(), text: code.into() }.lines_where(is_lookup));
         }

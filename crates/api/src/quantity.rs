@@ -81,8 +81,8 @@ impl Quantity {
 
         let mut unit = 0;
         while number % base == 0 && unit + 1 < units.len() {
-            number = number / base;
-            unit = unit + 1;
+            number /= base;
+            unit += 1;
         }
 
         Some(format!("{number}{}", units[unit]))

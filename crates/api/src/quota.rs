@@ -222,8 +222,8 @@ pub fn format(name: &str, amount: Quantity) -> String {
         let mut value = amount.0 / 1000;
         let mut step = 0;
         while value % base == 0 && step + 1 < suffixes.len() {
-            value = value / base;
-            step = step + 1;
+            value /= base;
+            step += 1;
         }
 
         format!("{value}{}", suffixes[step])

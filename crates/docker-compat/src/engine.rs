@@ -34,7 +34,7 @@ pub(crate) fn unix_seconds(time: &Value) -> i64 {
 /// Adapts the result of [`crate::inspect::container`], whose form `skein inspect` keeps.
 pub fn details(mut details: Value) -> Value {
     // In Docker's older clients, `Node` is an object.
-    for fields in details.as_object_mut() {
+    if let Some(fields) = details.as_object_mut() {
         fields.retain(|name, _| name != "Node" && name != "Namespace");
     }
 

@@ -40,7 +40,7 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             for claim in objects(map.get_mut("volumeClaimTemplates")) {
                 claim.insert("apiVersion".into(), json!("v1"));
                 claim.insert("kind".into(), json!("PersistentVolumeClaim"));
-                for status in ensure_map(claim, "status") {
+                if let Some(status) = ensure_map(claim, "status") {
                     or(status, "phase", "Pending");
                 }
             }
@@ -51,7 +51,7 @@ pub fn fill(type_name: &str, map: &mut Fields) {
                 or(metadata, "labels", labels);
             }
 
-            for spec in ensure_map(map, "spec") {
+            if let Some(spec) = ensure_map(map, "spec") {
                 or(spec, "manualSelector", false);
             }
         }

@@ -136,7 +136,7 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
             let kept = form.filter(|form| !is_omitted(*form, value));
             found.unknown.extend(form.is_none().then(|| path.clone()));
 
-            for form in kept {
+            if let Some(form) = kept {
                 check(form, value, path, found);
             }
 

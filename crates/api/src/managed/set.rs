@@ -85,7 +85,7 @@ impl FieldSet {
     pub fn subtract(&mut self, other: &FieldSet) {
         self.is_member &= !other.is_member;
         self.children.retain(|element, child| {
-            for other in other.child(element) {
+            if let Some(other) = other.child(element) {
                 child.subtract(other);
             }
             !child.is_empty()

@@ -120,7 +120,7 @@ impl<'a> Part<'a> {
         };
 
         self.held = Held::Bytes(rest);
-        self.at = self.at + taken.len();
+        self.at += taken.len();
         Ok(taken)
     }
 

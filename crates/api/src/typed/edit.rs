@@ -115,7 +115,7 @@ impl<T> Edit<'_, List<'_, T>> {
 impl<M> Edit<'_, List<'_, View<'_, M>>> {
     /// Removes the items that `keep` rejects. The list stays even if it becomes empty.
     pub fn retain(&mut self, keep: impl Fn(View<'_, M>) -> bool) -> &mut Self {
-        for items in self.existing() {
+        if let Some(items) = self.existing() {
             items.retain(|item| keep(View::new(item)));
         }
         self
@@ -125,7 +125,7 @@ impl<M> Edit<'_, List<'_, View<'_, M>>> {
 impl Edit<'_, List<'_, &str>> {
     /// Removes the items that `keep` rejects. The list stays even if it becomes empty.
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) -> &mut Self {
-        for items in self.existing() {
+        if let Some(items) = self.existing() {
             items.retain(|item| item.as_str().is_some_and(&keep));
         }
         self

@@ -28,7 +28,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     };
 
     draft.spec()["restartPolicy"] = json!(policy);
-    for count in retries {
+    if let Some(count) = retries {
         draft.annotate(RETRIES, count);
     }
 

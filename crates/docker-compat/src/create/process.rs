@@ -109,7 +109,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
     match set(&mut draft.config.user).map(|user| numbers(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
             context["runAsUser"] = json!(user);
-            for group in group {
+            if let Some(group) = group {
                 context["runAsGroup"] = json!(group);
             }
 
@@ -202,7 +202,7 @@ fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> R
     }
 
     let push = |list: &mut Value, item| {
-        for list in list.as_array_mut() {
+        if let Some(list) = list.as_array_mut() {
             list.push(Value::clone(item));
         }
     };
@@ -234,7 +234,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     }
 
     let memory = positive(&mut host.memory, "--memory")?;
-    for bytes in memory {
+    if let Some(bytes) = memory {
         limits["memory"] = json!(bytes.to_string());
     }
 
@@ -259,7 +259,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     process.oom_score_adj =
         set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
 
-    for limit in set(&mut host.pids_limit) {
+    if let Some(limit) = set(&mut host.pids_limit) {
         draft.annotate(PIDS_LIMIT, limit);
     }
 

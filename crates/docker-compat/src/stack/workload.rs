@@ -46,7 +46,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         );
     }
 
-    if has_local_volume && draft.tie.is_none() && kind == "Deployment" {
+    if has_local_volume && draft.pinned_by.is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }
 
@@ -142,7 +142,7 @@ fn update(
         false => spec["updateStrategy"] = rolling,
     }
 
-    for delay in keys.duration("delay")? {
+    if let Some(delay) = keys.duration("delay")? {
         spec["minReadySeconds"] = json!(delay.as_secs());
     }
 

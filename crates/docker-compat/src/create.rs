@@ -58,9 +58,18 @@ struct Draft<'a> {
     result: Translation,
 }
 
-/// An error is a message for the user.
+/// Translates a request as a client sent it. An error is a message for the user.
 pub fn translate(request: Value, context: &Context<'_>) -> Result<Translation, String> {
-    let (mut config, warnings) = leftovers::parse(request)?;
+    let (body, warnings) = leftovers::parse(request)?;
+    let mut translation = translate_body(body, context)?;
+    translation.warnings.splice(..0, warnings);
+    Ok(translation)
+}
+
+pub(crate) fn translate_body(
+    mut config: ContainerCreateBody,
+    context: &Context<'_>,
+) -> Result<Translation, String> {
     let name = names::of_object(context.name)?;
     let image = set(&mut config.image).ok_or("the request names no image")?;
 
@@ -83,7 +92,7 @@ pub fn translate(request: Value, context: &Context<'_>) -> Result<Translation, S
         pod,
         volumes: Vec::new(),
         open_ports: OpenPorts::default(),
-        warnings,
+        warnings: Vec::new(),
         needs_new_nodes: false,
     };
 

@@ -17,3 +17,5 @@ pub mod progress;
 pub mod size;
 pub mod stack;
 pub mod state;
+
+pub use bollard_stubs::models;

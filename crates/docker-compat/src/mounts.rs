@@ -284,37 +284,65 @@ const FIELDS: [(&str, &str); 15] = [
 
 impl Mount {
     /// The item of a request's `Mounts` for a value of `--mount`.
-    pub fn to_request(&self) -> Value {
-        let mut item = match &self.source {
-            Source::Host { path, must_exist } => {
-                let options = json!({"CreateMountpoint": !must_exist, "Propagation": self.propagation.map(propagation_name)});
-                json!({"Type": "bind", "Source": path, "BindOptions": options})
-            }
-            Source::Memory => {
-                let mode = self
-                    .tmpfs
-                    .iter()
-                    .rev()
-                    .find_map(|option| i64::from_str_radix(option.strip_prefix("mode=")?, 8).ok());
-                json!({"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": self.size, "Mode": mode}})
-            }
-            Source::Named(_) | Source::Anonymous => {
-                let mut options = json!({"NoCopy": self.no_copy, "Labels": crate::labels::parse(&self.labels), "Subpath": self.sub_path});
-                if !self.options.is_empty() {
-                    options["DriverConfig"] = json!({"Name": "local", "Options": self.options});
-                }
-                json!({"Type": "volume", "VolumeOptions": options})
-            }
+    pub fn to_request(&self) -> models::Mount {
+        let mut mount = models::Mount {
+            target: Some(self.target.clone()),
+            read_only: Some(self.read_only),
+            ..Default::default()
         };
 
-        if let Source::Named(name) = &self.source {
-            item["Source"] = json!(name);
+        match &self.source {
+            Source::Host { path, must_exist } => {
+                mount.typ = Some(models::MountType::BIND);
+                mount.source = Some(path.clone());
+                mount.bind_options = Some(models::MountBindOptions {
+                    create_mountpoint: Some(!must_exist),
+                    propagation: self.propagation.and_then(|mode| propagation_name(mode).parse().ok()),
+                    ..Default::default()
+                });
+            }
+            Source::Memory => {
+                let mut options = self.tmpfs.iter().rev();
+                mount.typ = Some(models::MountType::TMPFS);
+                mount.tmpfs_options = Some(models::MountTmpfsOptions {
+                    size_bytes: self.size.map(u64::cast_signed),
+                    mode: options
+                        .find_map(|option| i64::from_str_radix(option.strip_prefix("mode=")?, 8).ok()),
+                    options: None,
+                });
+            }
+            Source::Named(_) | Source::Anonymous => {
+                mount.typ = Some(models::MountType::VOLUME);
+                mount.volume_options = Some(self.volume_options());
+            }
         }
 
-        item["Target"] = json!(self.target);
-        item["ReadOnly"] = json!(self.read_only);
-        item
+        if let Source::Named(name) = &self.source {
+            mount.source = Some(name.clone());
+        }
+
+        mount
     }
+
+    fn volume_options(&self) -> models::MountVolumeOptions {
+        let driver_config = (!self.options.is_empty()).then(|| models::MountVolumeOptionsDriverConfig {
+            name: Some("local".into()),
+            options: Some(self.options.clone().into_iter().collect()),
+        });
+
+        models::MountVolumeOptions {
+            no_copy: Some(self.no_copy),
+            labels: Some(crate::labels::parse(&self.labels).into_iter().collect()),
+            subpath: self.sub_path.clone(),
+            driver_config,
+        }
+    }
+}
+
+/// The path and the options in the value of `--tmpfs`.
+pub fn split_tmpfs(text: &str) -> (String, String) {
+    let (path, options) = text.split_once(':').unwrap_or((text, ""));
+    (path.into(), options.into())
 }
 
 /// Docker's name for a `mountPropagation`.
@@ -431,10 +459,7 @@ mod tests {
     fn mount_options_are_honoured() {
         let parsed = |text: &str| {
             let parsed = mount(&format!("dst=/b,{text}"), "/home").unwrap();
-            assert_eq!(
-                of_request(&serde_json::from_value(parsed.to_request()).unwrap()).as_ref(),
-                Ok(&parsed)
-            );
+            assert_eq!(of_request(&parsed.to_request()).as_ref(), Ok(&parsed));
 
             parsed
         };

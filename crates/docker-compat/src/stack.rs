@@ -94,7 +94,7 @@ struct Draft<'a> {
     keys: Keys,
     deploy: Keys,
     /// Why it must run on the node that has the project.
-    tie: Option<&'static str>,
+    pinned_by: Option<&'static str>,
 }
 
 impl Stack {
@@ -157,8 +157,15 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     let mut services: Vec<Service> = Vec::new();
     for ((name, mut keys), dependencies) in all.into_iter().zip(dependencies) {
         let deploy = keys.section("deploy");
-        let draft =
-            Draft { context, resources: &resources, files: &files, name: &name, keys, deploy, tie: None };
+        let draft = Draft {
+            context,
+            resources: &resources,
+            files: &files,
+            name: &name,
+            keys,
+            deploy,
+            pinned_by: None,
+        };
         let service = draft.finish(awaited.contains(&name), dependencies);
 
         let service = service.map_err(|why| format!("service {name}: {why}"))?;

@@ -15,8 +15,9 @@ use std::process::ExitCode;
 
 use api::skein_v1::Endpoint;
 use clap::{ArgAction, Args};
+use docker_compat::models::ContainerCreateBody;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{containers, images};
 use crate::client::{Client, escape};
@@ -115,8 +116,8 @@ impl Flags {
         let node = select_node(client, self.node.as_deref()).await?;
         // If the user may not pull the image, the container's node does.
         let reference = if_allowed(images::ready(client, self.image(), &self.pull, self.quiet).await)?;
-        for reference in reference.iter() {
-            request["Image"] = json!(reference);
+        if let Some(reference) = &reference {
+            request.image = Some(reference.to_string());
         }
 
         let query = format!(
@@ -133,8 +134,8 @@ impl Flags {
 
         let unwritable = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
         let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
-        let created =
-            client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;
+        let body = request::to_json(&request, self).to_string().into_bytes();
+        let created = client.ask(Method::POST, &path, "application/json", body).await;
         let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
 
         let created = created.map_err(containers::needs_new_agent)?;
@@ -150,7 +151,7 @@ impl Flags {
     }
 
     /// Includes the checks that do not need the cluster.
-    fn request(&self, client: &Client, is_detached: bool) -> Result<Value, String> {
+    fn request(&self, client: &Client, is_detached: bool) -> Result<ContainerCreateBody, String> {
         if self.words.get(1).is_some_and(|word| word == "--image" || word.starts_with("--image=")) {
             return Err(
                 "'skein run' takes Docker's arguments, not kubectl's: use 'skein run -d --name NAME IMAGE'"

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use jiff::SignedDuration;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 pub(super) struct Keys {
@@ -44,6 +45,20 @@ impl Keys {
 
     pub fn take(&mut self, key: &str) -> Value {
         self.rest.remove(key).unwrap_or_default()
+    }
+
+    /// Takes a key whose value has the same form in Docker's API.
+    pub fn value<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, String> {
+        serde_json::from_value(self.take(key)).map_err(|error| format!("invalid {}{key}: {error}", self.path))
+    }
+
+    /// Takes a list of arguments. A string is a single argument.
+    pub fn arguments(&mut self, key: &str) -> Result<Option<Vec<String>>, String> {
+        if self.peek(key).is_string() {
+            return Ok(self.value(key)?.map(|argument| vec![argument]));
+        }
+
+        self.value(key)
     }
 
     /// Takes a key only if it has one of these values.

@@ -31,12 +31,13 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
     let stored = draft.context.existing.iter().filter(|stored| stored.label(SERVICE) == Some(draft.name));
     let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
     let before = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
-    if let Some(node) = named.or(before).or(draft.context.node).filter(|_| draft.tie.is_some() && !is_global)
+    if let Some(node) =
+        named.or(before).or(draft.context.node).filter(|_| draft.pinned_by.is_some() && !is_global)
     {
         pod.set_annotation(PINNED, node);
     }
 
-    match (draft.tie, named, before.or(draft.context.node)) {
+    match (draft.pinned_by, named, before.or(draft.context.node)) {
         (None, ..) => {}
         (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
         (Some(why), None, _) if is_global => {

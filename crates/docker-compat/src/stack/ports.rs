@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use api::Object;
 use api::network::{ANY_NODE_PORT, NETWORK, NODE_PORTS};
+use bollard_stubs::models::{PortBinding, PortMap};
 use serde_json::{Value, json};
 
 use super::{Draft, Service};
 
 #[derive(Default)]
 pub(super) struct Ports {
-    /// Docker's `PortBindings`.
-    pub on_host: BTreeMap<String, Vec<Value>>,
+    pub on_host: PortMap,
     /// The ports of a Service.
     pub on_all_nodes: Vec<Value>,
 }
@@ -49,9 +49,14 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         if keys.take("mode") == "host" || address.is_some() {
             let published = published
                 .ok_or(format!("port {target} is published on one node: give it a published port"))?;
-            draft.tie = draft.tie.or(address.as_ref().map(|_| "a port on one address"));
-            let binding = json!({"HostIp": address, "HostPort": published.to_string()});
-            ports.on_host.entry(format!("{target}/{protocol}")).or_default().push(binding);
+            draft.pinned_by = draft.pinned_by.or(address.as_ref().map(|_| "a port on one address"));
+            let binding = PortBinding { host_ip: address, host_port: Some(published.to_string()) };
+            ports
+                .on_host
+                .entry(format!("{target}/{protocol}"))
+                .or_default()
+                .get_or_insert_default()
+                .push(binding);
             continue;
         }
 
@@ -59,7 +64,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         let name = format!("{protocol}-{number}");
         let mut port =
             json!({"name": name, "protocol": protocol.to_uppercase(), "port": number, "targetPort": target});
-        for number in published {
+        if let Some(number) = published {
             port["nodePort"] = json!(number);
         }
 

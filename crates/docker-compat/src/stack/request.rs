@@ -1,10 +1,12 @@
 //! Translates the keys of a service that describe one container into Docker's create request, and that into a pod.
 
-use std::collections::BTreeMap;
-
 use api::Object;
 use api::containers::sandbox::{Endpoint, Link, Sandbox};
 use api::containers::{CONTAINER, anonymous_claim};
+use bollard_stubs::models::{
+    ContainerCreateBody, DeviceMapping, HealthConfig, HostConfig, HostConfigLogConfig, Mount,
+    MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions, PortMap, ResourcesUlimits,
+};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 
@@ -13,56 +15,8 @@ use super::{Draft, IMAGE_DIGEST, plain};
 use crate::create;
 
 const DOCKER_SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
-/// The keys whose value has the same form in the request.
-const CONFIG: [(&str, &str); 9] = [
-    ("command", "Cmd"),
-    ("entrypoint", "Entrypoint"),
-    ("hostname", "Hostname"),
-    ("labels", "Labels"),
-    ("stdin_open", "OpenStdin"),
-    ("stop_signal", "StopSignal"),
-    ("tty", "Tty"),
-    ("user", "User"),
-    ("working_dir", "WorkingDir"),
-];
-const HOST_CONFIG: [(&str, &str); 20] = [
-    ("cap_add", "CapAdd"),
-    ("cap_drop", "CapDrop"),
-    ("cpuset", "CpusetCpus"),
-    ("device_cgroup_rules", "DeviceCgroupRules"),
-    ("dns_opt", "DnsOptions"),
-    ("dns_search", "DnsSearch"),
-    ("extra_hosts", "ExtraHosts"),
-    ("group_add", "GroupAdd"),
-    ("init", "Init"),
-    ("ipc", "IpcMode"),
-    ("isolation", "Isolation"),
-    ("network_mode", "NetworkMode"),
-    ("oom_score_adj", "OomScoreAdj"),
-    ("pid", "PidMode"),
-    ("privileged", "Privileged"),
-    ("read_only", "ReadonlyRootfs"),
-    ("runtime", "Runtime"),
-    ("security_opt", "SecurityOpt"),
-    ("sysctls", "Sysctls"),
-    ("userns_mode", "UsernsMode"),
-];
-const NUMBERS: [(&str, &str); 8] = [
-    ("cpu_period", "CpuPeriod"),
-    ("cpu_quota", "CpuQuota"),
-    ("cpu_shares", "CpuShares"),
-    ("mem_limit", "Memory"),
-    ("mem_reservation", "MemoryReservation"),
-    ("memswap_limit", "MemorySwap"),
-    ("pids_limit", "PidsLimit"),
-    ("shm_size", "ShmSize"),
-];
 
-pub(super) fn pod(
-    draft: &mut Draft<'_>,
-    image: &str,
-    ports: BTreeMap<String, Vec<Value>>,
-) -> Result<Object, String> {
+pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<Object, String> {
     refuse_sharing(&draft.keys)?;
     if draft.keys.peek("network_mode") == "host" && draft.keys.text("hostname").is_some() {
         draft.keys.ignored("hostname", "on the host's network, a service has the name of its node");
@@ -76,21 +30,18 @@ pub(super) fn pod(
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
     let requests = resources(&mut draft.deploy, &mut host)?;
-    host["Mounts"] = mounts(draft)?;
-    host["PortBindings"] = json!(ports);
+    host.mounts = Some(mounts(draft)?);
+    host.port_bindings = Some(ports);
 
     let endpoints = endpoints(draft)?;
-    if !endpoints.is_empty()
-        && host["DnsSearch"].is_null()
-        && !host["DnsOptions"].to_string().contains("ndots:")
-    {
+    let has_ndots = host.dns_options.iter().flatten().any(|option| option.contains("ndots:"));
+    if !endpoints.is_empty() && host.dns_search.is_none() && !has_ndots {
         // Otherwise a host in one of the node's search domains would hide a service of the same name.
-        let own = host["DnsOptions"].as_array().into_iter().flatten().cloned();
-        host["DnsOptions"] = own.chain([json!("ndots:0")]).collect();
+        host.dns_options.get_or_insert_default().push("ndots:0".into());
     }
 
-    request["Image"] = json!(image);
-    request["HostConfig"] = host;
+    request.image = Some(image.into());
+    request.host_config = Some(host);
 
     let (digest, config) = (draft.context.image)(image).unwrap_or_default();
     let context = create::Context {
@@ -105,13 +56,13 @@ pub(super) fn pod(
         new_volume_name: &|| "anonymous".into(),
     };
 
-    let create::Translation { mut pod, warnings, .. } = create::translate(request, &context)?;
+    let create::Translation { mut pod, warnings, .. } = create::translate_body(request, &context)?;
     for warning in warnings.iter() {
         draft.warn(warning);
     }
 
-    pod.metadata_mut().remove("name");
-    pod.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(CONTAINER));
+    pod.edit_meta().name().remove();
+    pod.edit_meta().annotations().key(CONTAINER).remove();
 
     if !digest.is_empty() {
         pod.set_annotation(IMAGE_DIGEST, &digest);
@@ -147,8 +98,7 @@ fn nanos(duration: Option<SignedDuration>) -> Option<i64> {
     duration.and_then(|duration| duration.as_nanos().try_into().ok())
 }
 
-fn config(keys: &mut Keys) -> Result<Value, String> {
-    let mut config: Value = CONFIG.into_iter().map(|(key, field)| (field, keys.take(key))).collect();
+fn config(keys: &mut Keys) -> Result<ContainerCreateBody, String> {
     let variables = keys.pairs("environment");
     for (name, value) in &variables {
         if ["{{.Node.", "{{.Service.", "{{.Task."].iter().any(|template| value.contains(template)) {
@@ -158,112 +108,170 @@ fn config(keys: &mut Keys) -> Result<Value, String> {
         }
     }
 
-    config["Env"] = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    config["StopTimeout"] = json!(keys.duration("stop_grace_period")?.map(|period| period.as_secs()));
-
-    let mut check = keys.section("healthcheck");
-    let mut health = json!({"Test": check.take("test"), "Retries": check.take("retries")});
-    if check.take("disable") == true {
-        health["Test"] = json!(["NONE"]);
-    }
-
-    for (key, field) in [
-        ("interval", "Interval"),
-        ("timeout", "Timeout"),
-        ("start_period", "StartPeriod"),
-        ("start_interval", "StartInterval"),
-    ] {
-        health[field] = json!(nanos(check.duration(key)?));
-    }
-
-    config["Healthcheck"] = health;
-    Ok(config)
+    Ok(ContainerCreateBody {
+        cmd: keys.arguments("command")?,
+        entrypoint: keys.arguments("entrypoint")?,
+        env: Some(variables.iter().map(|(name, value)| format!("{name}={value}")).collect()),
+        hostname: keys.value("hostname")?,
+        labels: keys.value("labels")?,
+        open_stdin: keys.value("stdin_open")?,
+        stop_signal: keys.value("stop_signal")?,
+        stop_timeout: keys.duration("stop_grace_period")?.map(|period| period.as_secs()),
+        tty: keys.value("tty")?,
+        user: keys.value("user")?,
+        working_dir: keys.value("working_dir")?,
+        healthcheck: Some(health_check(keys.section("healthcheck"))?),
+        ..Default::default()
+    })
 }
 
-fn nano_cpus(cpus: f64) -> Value {
-    json!((cpus * 1000.0).round() as i64 * 1_000_000)
+fn health_check(mut keys: Keys) -> Result<HealthConfig, String> {
+    let test = if keys.take("disable") == true {
+        keys.take("test");
+        Some(vec!["NONE".into()])
+    } else {
+        keys.value("test")?
+    };
+
+    Ok(HealthConfig {
+        test,
+        retries: keys.value("retries")?,
+        interval: nanos(keys.duration("interval")?),
+        timeout: nanos(keys.duration("timeout")?),
+        start_period: nanos(keys.duration("start_period")?),
+        start_interval: nanos(keys.duration("start_interval")?),
+    })
 }
 
-fn host_config(keys: &mut Keys) -> Result<Value, String> {
-    let mut host: Value = HOST_CONFIG.into_iter().map(|(key, field)| (field, keys.take(key))).collect();
-    for (key, field) in NUMBERS {
-        host[field] = json!(keys.number::<i64>(key)?);
-    }
+fn nano_cpus(cpus: f64) -> i64 {
+    (cpus * 1000.0).round() as i64 * 1_000_000
+}
 
-    host["NanoCpus"] = keys.number("cpus")?.map(nano_cpus).unwrap_or_default();
-    let tmpfs = keys.texts("tmpfs");
-    host["Tmpfs"] =
-        json!(BTreeMap::from_iter(tmpfs.iter().map(|text| text.split_once(':').unwrap_or((text, "")))));
+fn host_config(keys: &mut Keys) -> Result<HostConfig, String> {
+    Ok(HostConfig {
+        cap_add: keys.value("cap_add")?,
+        cap_drop: keys.value("cap_drop")?,
+        cpuset_cpus: keys.value("cpuset")?,
+        device_cgroup_rules: keys.value("device_cgroup_rules")?,
+        dns_options: keys.value("dns_opt")?,
+        dns_search: keys.value("dns_search")?,
+        extra_hosts: keys.value("extra_hosts")?,
+        group_add: keys.value("group_add")?,
+        init: keys.value("init")?,
+        ipc_mode: keys.value("ipc")?,
+        isolation: keys.value("isolation")?,
+        network_mode: keys.value("network_mode")?,
+        oom_score_adj: keys.value("oom_score_adj")?,
+        pid_mode: keys.value("pid")?,
+        privileged: keys.value("privileged")?,
+        readonly_rootfs: keys.value("read_only")?,
+        runtime: keys.value("runtime")?,
+        security_opt: keys.value("security_opt")?,
+        sysctls: keys.value("sysctls")?,
+        userns_mode: keys.value("userns_mode")?,
 
-    let ulimits = keys.take("ulimits");
-    let ulimits = ulimits.as_object().into_iter().flatten().map(|(name, limit)| {
-        let part = |name: &str| limit.as_i64().or(limit[name].as_i64());
-        json!({"Name": name, "Soft": part("soft"), "Hard": part("hard")})
+        cpu_period: keys.number("cpu_period")?,
+        cpu_quota: keys.number("cpu_quota")?,
+        cpu_shares: keys.number("cpu_shares")?,
+        memory: keys.number("mem_limit")?,
+        memory_reservation: keys.number("mem_reservation")?,
+        memory_swap: keys.number("memswap_limit")?,
+        pids_limit: keys.number("pids_limit")?,
+        shm_size: keys.number("shm_size")?,
+        nano_cpus: keys.number("cpus")?.map(nano_cpus),
+
+        tmpfs: Some(keys.texts("tmpfs").iter().map(|text| crate::mounts::split_tmpfs(text)).collect()),
+        ulimits: Some(ulimits(&keys.take("ulimits"))),
+        devices: Some(keys.items("devices").into_iter().map(device).collect::<Result<_, _>>()?),
+        log_config: Some(log_config(keys.section("logging"))?),
+        ..Default::default()
+    })
+}
+
+/// Each limit is a number, or a mapping with `soft` and `hard`.
+fn ulimits(limits: &Value) -> Vec<ResourcesUlimits> {
+    let limits = limits.as_object().into_iter().flatten().map(|(name, limit)| ResourcesUlimits {
+        name: Some(name.clone()),
+        soft: limit.as_i64().or(limit["soft"].as_i64()),
+        hard: limit.as_i64().or(limit["hard"].as_i64()),
     });
-    host["Ulimits"] = ulimits.collect();
+    limits.collect()
+}
 
-    let devices = keys.items("devices").into_iter().map(|mut one| {
-        json!({"PathOnHost": one.take("source"), "PathInContainer": one.take("target"), "CgroupPermissions": one.take("permissions")})
-    });
-    host["Devices"] = devices.collect();
+fn device(mut keys: Keys) -> Result<DeviceMapping, String> {
+    Ok(DeviceMapping {
+        path_on_host: keys.value("source")?,
+        path_in_container: keys.value("target")?,
+        cgroup_permissions: keys.value("permissions")?,
+    })
+}
 
-    let mut logging = keys.section("logging");
-    host["LogConfig"] = json!({"Type": logging.take("driver"), "Config": logging.take("options")});
-    Ok(host)
+fn log_config(mut keys: Keys) -> Result<HostConfigLogConfig, String> {
+    Ok(HostConfigLogConfig { typ: keys.value("driver")?, config: keys.value("options")? })
 }
 
 /// Adds the limits to `host`, and returns the requests.
-fn resources(deploy: &mut Keys, host: &mut Value) -> Result<Vec<(&'static str, String)>, String> {
+fn resources(deploy: &mut Keys, host: &mut HostConfig) -> Result<Vec<(&'static str, String)>, String> {
     let mut resources = deploy.section("resources");
     let mut limits = resources.section("limits");
     let mut reservations = resources.section("reservations");
 
-    for cpus in limits.number("cpus")? {
-        host["NanoCpus"] = nano_cpus(cpus);
-    }
-
-    for (key, field) in [("memory", "Memory"), ("pids", "PidsLimit")] {
-        for limit in limits.number::<i64>(key)? {
-            host[field] = json!(limit);
-        }
-    }
+    host.nano_cpus = limits.number("cpus")?.map(nano_cpus).or(host.nano_cpus);
+    host.memory = limits.number("memory")?.or(host.memory);
+    host.pids_limit = limits.number("pids")?.or(host.pids_limit);
 
     let cpu =
         reservations.number::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));
     Ok(cpu.into_iter().chain(reservations.text("memory").map(|bytes| ("memory", bytes))).collect())
 }
 
-fn mounts(draft: &mut Draft<'_>) -> Result<Value, String> {
-    let all = draft.keys.items("volumes").into_iter().map(|mut keys| {
-        let mut mount = json!({
-            "Type": keys.take("type"), "Source": keys.take("source"), "Target": keys.take("target"),
-            "ReadOnly": keys.take("read_only"), "Consistency": keys.take("consistency"),
-        });
-        let mut bind = keys.section("bind");
-        let mut volume = keys.section("volume");
-        let mut tmpfs = keys.section("tmpfs");
+fn mounts(draft: &mut Draft<'_>) -> Result<Vec<Mount>, String> {
+    draft.keys.items("volumes").into_iter().map(|keys| mount(draft, keys)).collect()
+}
 
-        // Containers have no SELinux label.
-        bind.take("selinux");
+fn mount(draft: &Draft<'_>, mut keys: Keys) -> Result<Mount, String> {
+    let mut bind = keys.section("bind");
+    let mut volume = keys.section("volume");
+    let mut tmpfs = keys.section("tmpfs");
 
-        if bind.take("create_host_path") == false {
-            bind.ignored("create_host_path", "a missing directory is created");
-        }
+    // Containers have no SELinux label.
+    bind.take("selinux");
 
-        if let Some(key) = mount["Source"].as_str().filter(|_| mount["Type"] == "volume") {
-            mount["Source"] =
-                json!(draft.resources.volumes.get(key).ok_or(format!("volume {key} is not defined"))?);
-        }
+    if bind.take("create_host_path") == false {
+        bind.ignored("create_host_path", "a missing directory is created");
+    }
 
-        mount["BindOptions"] = json!({"Propagation": bind.take("propagation")});
-        mount["VolumeOptions"] = json!({"NoCopy": volume.take("nocopy"), "Subpath": volume.take("subpath")});
-        mount["TmpfsOptions"] =
-            json!({"SizeBytes": tmpfs.number::<i64>("size")?, "Mode": tmpfs.take("mode")});
+    let typ = keys.value("type")?;
+    let mut source: Option<String> = keys.value("source")?;
+    if typ == Some(MountType::VOLUME)
+        && let Some(key) = &source
+    {
+        source =
+            Some(draft.resources.volumes.get(key).ok_or(format!("volume {key} is not defined"))?.clone());
+    }
 
-        Ok(mount)
-    });
-
-    all.collect()
+    Ok(Mount {
+        typ,
+        source,
+        target: keys.value("target")?,
+        read_only: keys.value("read_only")?,
+        consistency: keys.value("consistency")?,
+        bind_options: Some(MountBindOptions {
+            propagation: bind.value("propagation")?,
+            ..Default::default()
+        }),
+        volume_options: Some(MountVolumeOptions {
+            no_copy: volume.value("nocopy")?,
+            subpath: volume.value("subpath")?,
+            ..Default::default()
+        }),
+        tmpfs_options: Some(MountTmpfsOptions {
+            size_bytes: tmpfs.number("size")?,
+            mode: tmpfs.value("mode")?,
+            options: None,
+        }),
+        image_options: None,
+    })
 }
 
 /// Gives each pod its own anonymous volumes, and notes what ties it to a node.
@@ -277,7 +285,7 @@ fn volumes(draft: &mut Draft<'_>, pod: &mut Object) {
                 "the data in {path} is deleted when a pod is replaced: to keep it, mount a named volume"
             ));
         } else if volume.get("hostPath").is_some() {
-            draft.tie = Some("a bind mount or a device");
+            draft.pinned_by = Some("a bind mount or a device");
             if DOCKER_SOCKETS.iter().any(|path| volume["hostPath"]["path"] == *path) {
                 volume["hostPath"] = json!({"path": "/run/skein/docker.sock", "type": "Socket"});
                 draft.warn(
@@ -312,7 +320,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
     }
 
     all.sort_by_key(|(order, _)| *order);
-    let all = all.into_iter().map(|(_, one)| Endpoint { mac: one.mac.or(mac.take()), ..one });
+    let all = all.into_iter().map(|(_, endpoint)| Endpoint { mac: endpoint.mac.or(mac.take()), ..endpoint });
     Ok(all.collect())
 }
 

@@ -2,6 +2,7 @@
 
 use api::{Object, containers};
 use docker_compat::{create, inspect};
+use serde_json::json;
 
 use super::*;
 
@@ -50,7 +51,8 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         new_volume_name: &|| "generated".into(),
     };
 
-    create::translate(request::of(&run.flags, run.detach, &environment)?, &context)
+    let request = request::of(&run.flags, run.detach, &environment)?;
+    create::translate(request::to_json(&request, &run.flags), &context)
 }
 
 fn made(line: &str) -> Result<(Value, Vec<String>), String> {

@@ -1,11 +1,16 @@
 //! Parses the values of Docker's flags into their form in a create request. Errors show the valid syntax.
 
+use std::collections::HashMap;
+
+use docker_compat::models::{
+    DeviceMapping, EndpointIpamConfig, EndpointSettings, PortBinding, ResourcesUlimits, RestartPolicy,
+    RestartPolicyNameEnum,
+};
 use docker_compat::ports::range;
 use docker_compat::size::bytes;
-use serde_json::{Value, json};
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range. Returns each container port with its binding.
-pub fn ports(text: &str) -> Result<Vec<(String, Value)>, String> {
+pub fn ports(text: &str) -> Result<Vec<(String, PortBinding)>, String> {
     let wrong = || format!("-p {text:?} is not a port mapping: use 8080:80, 127.0.0.1:8080:80 or 53:53/udp");
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let (before, inner) = rest.rsplit_once(':').unwrap_or(("", rest));
@@ -30,28 +35,26 @@ pub fn ports(text: &str) -> Result<Vec<(String, Value)>, String> {
         },
     };
 
-    Ok(inner
-        .zip(hosts)
-        .map(|(port, host)| (format!("{port}/{protocol}"), json!({"HostIp": address, "HostPort": host})))
-        .collect())
+    let binding = |host| PortBinding { host_ip: Some(address.into()), host_port: Some(host) };
+    Ok(inner.zip(hosts).map(|(port, host)| (format!("{port}/{protocol}"), binding(host))).collect())
 }
 
 /// `NAME`, or `name=NAME[,alias=ALIAS][,ip=ADDRESS][,mac-address=ADDRESS]`. Returns the name and the endpoint's settings.
-pub fn network(text: &str) -> Result<(String, Value), String> {
-    let mut settings = json!({"Aliases": null, "MacAddress": null, "IPAMConfig": {"IPv4Address": null, "IPv6Address": null}});
+pub fn network(text: &str) -> Result<(String, EndpointSettings), String> {
+    let mut settings = EndpointSettings::default();
+    let addresses: &mut EndpointIpamConfig = settings.ipam_config.get_or_insert_default();
     if !text.contains('=') {
         return Ok((text.into(), settings));
     }
 
     let mut name = None;
-    let mut aliases = Vec::new();
     for field in text.split(',') {
         match field.split_once('=').unwrap_or((field, "")) {
             ("name", value) => name = Some(value),
-            ("alias", value) => aliases.push(value),
-            ("ip", value) => settings["IPAMConfig"]["IPv4Address"] = json!(value),
-            ("ip6", value) => settings["IPAMConfig"]["IPv6Address"] = json!(value),
-            ("mac-address", value) => settings["MacAddress"] = json!(value),
+            ("alias", value) => settings.aliases.get_or_insert_default().push(value.into()),
+            ("ip", value) => addresses.ipv4_address = Some(value.into()),
+            ("ip6", value) => addresses.ipv6_address = Some(value.into()),
+            ("mac-address", value) => settings.mac_address = Some(value.into()),
             (key, _) => {
                 return Err(format!(
                     "--network {text:?}: {key:?} is not supported: use name, alias, ip or mac-address"
@@ -60,15 +63,17 @@ pub fn network(text: &str) -> Result<(String, Value), String> {
         }
     }
 
-    settings["Aliases"] = json!(Some(aliases).filter(|all| !all.is_empty()));
     Ok((name.ok_or_else(|| format!("--network {text:?} lacks name=NETWORK"))?.into(), settings))
 }
 
-pub fn restart(text: &str) -> Result<Value, String> {
+pub fn restart(text: &str) -> Result<RestartPolicy, String> {
     match text {
-        "" | "no" | "on-failure" | "always" | "unless-stopped" => Ok(json!({"Name": text})),
+        _ if let Ok(name) = text.parse() => Ok(RestartPolicy { name: Some(name), maximum_retry_count: None }),
         _ if let Some(Ok(count)) = text.strip_prefix("on-failure:").map(str::parse::<u32>) => {
-            Ok(json!({"Name": "on-failure", "MaximumRetryCount": count}))
+            Ok(RestartPolicy {
+                name: Some(RestartPolicyNameEnum::ON_FAILURE),
+                maximum_retry_count: Some(count.into()),
+            })
         }
         _ => Err(format!(
             "invalid --restart {text:?}: use no, on-failure, on-failure:3, always or unless-stopped"
@@ -77,11 +82,13 @@ pub fn restart(text: &str) -> Result<Value, String> {
 }
 
 /// 0 is the default, and -1 is unlimited.
-pub fn size(flag: &str, text: Option<&str>) -> Result<Value, String> {
+pub fn size(flag: &str, text: Option<&str>) -> Result<Option<i64>, String> {
     match text {
-        None | Some("0") => Ok(Value::Null),
-        Some("-1") => Ok(json!(-1)),
-        Some(text) => bytes(text).map(Value::from).map_err(|why| format!("{flag} {why}")),
+        None | Some("0") => Ok(None),
+        Some("-1") => Ok(Some(-1)),
+        Some(text) => {
+            bytes(text).map(|count| Some(count.cast_signed())).map_err(|why| format!("{flag} {why}"))
+        }
     }
 }
 
@@ -100,10 +107,14 @@ pub fn nanos(flag: &str, text: &str) -> Result<i64, String> {
 }
 
 /// `NAME=SOFT[:HARD]`
-pub fn ulimit(text: &str) -> Result<Value, String> {
+pub fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
     let parsed = text.split_once('=').and_then(|(name, limits)| {
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-        Some(json!({"Name": name, "Soft": soft.parse::<i64>().ok()?, "Hard": hard.parse::<i64>().ok()?}))
+        Some(ResourcesUlimits {
+            name: Some(name.into()),
+            soft: Some(soft.parse().ok()?),
+            hard: Some(hard.parse().ok()?),
+        })
     });
 
     parsed.ok_or_else(|| {
@@ -112,7 +123,7 @@ pub fn ulimit(text: &str) -> Result<Value, String> {
 }
 
 /// `PATH[:CONTAINER_PATH][:PERMISSIONS]`
-pub fn device(text: &str) -> Result<Value, String> {
+pub fn device(text: &str) -> Result<DeviceMapping, String> {
     let (path, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
         [path] => (path, "", ""),
         [path, target] if target.starts_with('/') => (path, target, ""),
@@ -121,14 +132,19 @@ pub fn device(text: &str) -> Result<Value, String> {
         _ => return Err(format!("invalid --device {text:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm")),
     };
 
-    Ok(json!({"PathOnHost": path, "PathInContainer": target, "CgroupPermissions": permissions}))
+    Ok(DeviceMapping {
+        path_on_host: Some(path.into()),
+        path_in_container: Some(target.into()),
+        cgroup_permissions: Some(permissions.into()),
+    })
 }
 
-/// An object from values of the form `NAME=VALUE`.
-pub fn pairs(flag: &str, texts: &[String]) -> Result<Value, String> {
-    let pairs = texts
-        .iter()
-        .map(|text| text.split_once('=').ok_or_else(|| format!("invalid {flag} {text:?}: use NAME=VALUE")));
+/// A map from values of the form `NAME=VALUE`.
+pub fn pairs(flag: &str, texts: &[String]) -> Result<HashMap<String, String>, String> {
+    let pairs = texts.iter().map(|text| match text.split_once('=') {
+        Some((name, value)) => Ok((name.into(), value.into())),
+        None => Err(format!("invalid {flag} {text:?}: use NAME=VALUE")),
+    });
     pairs.collect()
 }
 
@@ -148,8 +164,8 @@ mod tests {
             ("90-91:80-81", ":90 80/tcp, :91 81/tcp"),
             ("8000-8010:80", ":8000-8010 80/tcp"),
         ] {
-            let shown = |(port, outer): (String, Value)| {
-                format!("{}:{} {port}", outer["HostIp"], outer["HostPort"]).replace('"', "")
+            let shown = |(port, binding): (String, PortBinding)| {
+                format!("{}:{} {port}", binding.host_ip.unwrap(), binding.host_port.unwrap())
             };
             assert_eq!(ports(text).unwrap().into_iter().map(shown).collect::<Vec<_>>().join(", "), wanted);
         }

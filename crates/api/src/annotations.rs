@@ -20,11 +20,11 @@ pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
     let is_deployment = type_name == Deployment::KIND.type_name;
     let mut warnings = Vec::new();
     for name in [REBALANCE, ROLLBACK] {
-        let own = object["metadata"]["annotations"][name].as_str();
+        let value_in_metadata = object["metadata"]["annotations"][name].as_str();
         let in_template = object["spec"]["template"]["metadata"]["annotations"][name].is_string();
-        if in_template || (own.is_some() && !is_deployment) {
+        if in_template || (value_in_metadata.is_some() && !is_deployment) {
             warnings.push(format!("annotation {name} has an effect only in a Deployment's own metadata"));
-        } else if own.is_some_and(|value| !matches!(value, "true" | "false")) {
+        } else if value_in_metadata.is_some_and(|value| !matches!(value, "true" | "false")) {
             warnings.push(format!("annotation {name} must be \"true\" or \"false\": it counts as \"false\""));
         }
     }
@@ -35,6 +35,7 @@ pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
             crate::FENCING
         ));
     }
+
     warnings
 }
 

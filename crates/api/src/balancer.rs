@@ -27,8 +27,8 @@ pub fn range_of(prefix: Ipv4Net) -> Range {
     prefix.address()..=prefix.last()
 }
 
-pub fn overlap(one: &Range, other: &Range) -> bool {
-    one.start() <= other.end() && other.start() <= one.end()
+pub fn overlap(first: &Range, second: &Range) -> bool {
+    first.start() <= second.end() && second.start() <= first.end()
 }
 
 /// The addresses of an AddressPool.

@@ -44,7 +44,7 @@ pub fn omit_empty_metadata(object: &mut Value) {
 }
 
 /// Whether two pod templates differ at most in their spelling.
-pub fn is_same_template(one: &Value, other: &Value) -> bool {
+pub fn is_same_template(first: &Value, second: &Value) -> bool {
     let complete = |template: &Value| {
         let mut template = template.clone();
         rewrite("core.v1.PodTemplateSpec", &mut template);
@@ -52,7 +52,7 @@ pub fn is_same_template(one: &Value, other: &Value) -> bool {
         template
     };
 
-    one == other || (usual_changes(one).eq(usual_changes(other)) && complete(one) == complete(other))
+    first == second || (usual_changes(first).eq(usual_changes(second)) && complete(first) == complete(second))
 }
 
 /// The images and annotations, which have only one spelling and quickly tell most revisions of a template apart.
@@ -79,7 +79,7 @@ fn keep_spelling(stored: &Value, canonical: &Value, new: &mut Value) {
             for (key, stored) in stored {
                 match (canonical.get(key), new.get_mut(key)) {
                     (Some(canonical), Some(new)) => keep_spelling(stored, canonical, new),
-                    (None, None) => drop(new.insert(key.clone(), stored.clone())),
+                    (None, None) => _ = new.insert(key.clone(), stored.clone()),
                     // Earlier releases added this default to templates.
                     (Some(Value::Bool(true)), None) if key == "enableServiceLinks" => {
                         new.insert(key.clone(), json!(true));
@@ -134,8 +134,10 @@ pub(crate) fn is_omitted(field: &Field, value: &Value) -> bool {
 fn descend(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Type(name), value) => rewrite(name, value),
-        (Shape::List(item), Value::Array(items)) => items.iter_mut().for_each(|one| descend(item, one)),
-        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|one| descend(item, one)),
+        (Shape::List(item), Value::Array(items)) => {
+            items.iter_mut().for_each(|element| descend(item, element))
+        }
+        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|element| descend(item, element)),
         (Shape::Quantity, Value::String(text)) => {
             if let Some(canonical) = Quantity::canonical(text) {
                 *text = canonical;

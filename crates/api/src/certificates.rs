@@ -94,18 +94,19 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
     for (field, mut values) in
         [("dnsNames", spec.dns_names()), ("uris", spec.uris()), ("emailAddresses", spec.email_addresses())]
     {
-        let is_valid = values.all(|one| !one.is_empty() && one.bytes().all(|byte| byte.is_ascii_graphic()));
+        let is_valid =
+            values.all(|value| !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic()));
         require(is_valid, field, "must be ASCII without spaces");
     }
 
     require(
-        spec.ip_addresses().all(|one| one.parse::<IpAddr>().is_ok()),
+        spec.ip_addresses().all(|value| value.parse::<IpAddr>().is_ok()),
         "ipAddresses",
         "must be IP addresses",
     );
 
     require(
-        spec.usages().all(|one| USAGES.contains(&one)),
+        spec.usages().all(|value| USAGES.contains(&value)),
         "usages",
         &format!("must be among: {}", USAGES.join(", ")),
     );
@@ -193,10 +194,10 @@ mod tests {
     #[test]
     fn invalid_certificates_are_rejected_by_field() {
         let fields = |field: &str, value| {
-            let mut one =
+            let mut certificate =
                 Object(json!({"spec": {"secretName": "s", "issuerRef": {"name": "i"}, "dnsNames": ["a"]}}));
-            one.0["spec"][field] = value;
-            check(&one).into_iter().map(|cause| cause.field).collect::<String>()
+            certificate.0["spec"][field] = value;
+            check(&certificate).into_iter().map(|cause| cause.field).collect::<String>()
         };
         assert_eq!(fields("duration", json!("8760h0m0s")), "");
 

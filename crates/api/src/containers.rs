@@ -56,7 +56,7 @@ pub const STORAGE_EVICTION: &str = "skein.dev/storage-eviction";
 pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
 pub fn said<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
-    pod.0["metadata"]["annotations"][name].as_str()
+    pod.annotation(name)
 }
 
 /// Parses an annotation that holds JSON. A missing one is the default.
@@ -69,8 +69,8 @@ fn read<T: DeserializeOwned + Default>(pod: &Object, name: &str) -> Result<T, St
 fn write<T: Serialize + Default + PartialEq>(pod: &mut Object, name: &str, value: &T) {
     if *value != T::default() {
         pod.set_annotation(name, &json!(value).to_string());
-    } else if let Some(all) = pod.0["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
-        all.remove(name);
+    } else {
+        pod.edit_meta().annotations().key(name).remove();
     }
 }
 
@@ -99,8 +99,8 @@ pub fn user(pod: &Object) -> Option<&str> {
 
 /// The grace period in seconds for a run to exit before the next one starts.
 pub fn grace(pod: &Object) -> i64 {
-    let asked = said(pod, GRACE).and_then(|seconds| seconds.parse().ok());
-    asked.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
+    let requested = said(pod, GRACE).and_then(|seconds| seconds.parse().ok());
+    requested.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
 }
 
 /// Whether this is the last attempt since a user started the container.
@@ -125,15 +125,15 @@ pub fn pin(pod: &mut Object, digest: &str) {
     pod.set_annotation(IMAGE, &pin);
 }
 
-/// The claim behind a volume; `sort` is [`NAMED`] or [`ANONYMOUS`]. The size is required, but not enforced.
-pub fn claim(name: &str, sort: &str) -> Object {
+/// The claim behind a volume; `volume_type` is [`NAMED`] or [`ANONYMOUS`]. The size is required, but not enforced.
+pub fn claim(name: &str, volume_type: &str) -> Object {
     let mut claim = Object(json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name, "annotations": {VOLUME: sort}},
+        "metadata": {"name": name, "annotations": {VOLUME: volume_type}},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     }));
 
-    if sort == ANONYMOUS {
+    if volume_type == ANONYMOUS {
         // An image with a VOLUME must run even if the default class has no provisioner.
         claim.set(&["spec", "storageClassName"], json!("local-path"));
     }

@@ -87,10 +87,10 @@ pub fn zone(name: &str) -> Option<TimeZone> {
 impl Schedule {
     pub fn parse(text: &str) -> Result<Schedule, Misread> {
         let text = text.trim();
-        if let Some(pause) = text.strip_prefix("@every ") {
-            let pause = pause.trim().parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
-            let pause = pause.ok_or_else(|| Misread::Name(text.into()))?;
-            return Ok(Schedule::Every(pause.as_secs().max(60)));
+        if let Some(interval) = text.strip_prefix("@every ") {
+            let interval = interval.trim().parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
+            let interval = interval.ok_or_else(|| Misread::Name(text.into()))?;
+            return Ok(Schedule::Every(interval.as_secs().max(60)));
         }
 
         let named = NAMED.iter().find(|(name, _)| *name == text);
@@ -105,16 +105,18 @@ impl Schedule {
     /// The first scheduled time after `after`.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
-            Schedule::Every(pause) => Timestamp::from_second(after.as_second().checked_add(*pause)?).ok(),
+            Schedule::Every(interval) => {
+                Timestamp::from_second(after.as_second().checked_add(*interval)?).ok()
+            }
             Schedule::Calendar(calendar) => calendar.next(after, zone),
         }
     }
 
     /// The last scheduled time after `from` and no later than `now`.
     pub fn last(&self, from: Timestamp, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        if let Schedule::Every(pause) = self {
-            let passed = (now.as_second() - from.as_second()) / pause * pause;
-            return Timestamp::from_second(from.as_second() + passed).ok().filter(|_| passed > 0);
+        if let Schedule::Every(interval) = self {
+            let elapsed = (now.as_second() - from.as_second()) / interval * interval;
+            return Timestamp::from_second(from.as_second() + elapsed).ok().filter(|_| elapsed > 0);
         }
 
         // Doubles the search window each time, to avoid iterating over every occurrence since `from`.
@@ -150,8 +152,8 @@ impl Calendar {
         }
 
         let [minutes, hours, days, months, weekdays] = sets;
-        let is_open = |text: &str| text.split(',').any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"));
-        let either_day = !is_open(texts[2]) && !is_open(texts[4]);
+        let is_wildcard = |text: &str| text.split(',').any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"));
+        let either_day = !is_wildcard(texts[2]) && !is_wildcard(texts[4]);
 
         Ok(Calendar { minutes, hours, days, months, weekdays, either_day })
     }

@@ -47,7 +47,7 @@ fn check_map(kind: &Type, value: &mut Value, path: &str, found: &mut Decoded) {
 }
 
 fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
-    let fits = match shape {
+    let is_valid = match shape {
         Shape::String => value.is_string(),
         Shape::Bytes => return check_bytes(value, path, found),
         Shape::Time | Shape::MicroTime => value.as_str().is_some_and(is_time),
@@ -71,7 +71,7 @@ fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
         }
     };
 
-    if !fits {
+    if !is_valid {
         mistyped(found, path, word(shape), value);
     }
 }
@@ -172,12 +172,12 @@ fn check_quantity(value: &mut Value, path: &str, found: &mut Decoded) {
 }
 
 /// JSON converted from YAML may contain whole numbers as floats (`3.0`), which are accepted as integers.
-fn check_integer(value: &mut Value, least: i64, most: i64, path: &str, found: &mut Decoded) {
-    let whole = value.as_f64().is_some_and(|float| float.fract() == 0.0);
-    let float = value.as_f64().filter(|float| whole && value.is_f64() && float.abs() < 9e15);
+fn check_integer(value: &mut Value, min: i64, max: i64, path: &str, found: &mut Decoded) {
+    let is_whole = value.as_f64().is_some_and(|float| float.fract() == 0.0);
+    let float = value.as_f64().filter(|float| is_whole && value.is_f64() && float.abs() < 9e15);
     match value.as_i64().or(float.map(|float| float as i64)) {
-        Some(number) if (least..=most).contains(&number) => *value = number.into(),
-        _ if whole => mistyped(found, path, &format!("an integer from {least} to {most}"), value),
+        Some(number) if (min..=max).contains(&number) => *value = number.into(),
+        _ if is_whole => mistyped(found, path, &format!("an integer from {min} to {max}"), value),
         _ => mistyped(found, path, "an integer", value),
     }
 }
@@ -204,7 +204,7 @@ fn word(shape: &Shape) -> &'static str {
 }
 
 pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &Value) {
-    let got = match value {
+    let actual = match value {
         Value::Null => "null".to_string(),
         Value::Bool(_) => "a boolean".to_string(),
         Value::Number(number) => format!("the number {number}"),
@@ -214,7 +214,7 @@ pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &
     };
 
     let path = if path.is_empty() { "the document" } else { path };
-    found.mistyped.push(format!("{path}: expected {expected}, got {got}"));
+    found.mistyped.push(format!("{path}: expected {expected}, got {actual}"));
 }
 
 fn join(path: &str, key: &str) -> String {

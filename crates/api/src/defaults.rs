@@ -50,18 +50,18 @@ pub fn autoscaler_metric() -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}})
 }
 
-fn fill(type_name: &str, value: &mut Value, mut place: Place) {
+fn fill(type_name: &str, value: &mut Value, mut context: Place) {
     let (Some(kind), Value::Object(map)) = (Schema::get().lookup(type_name), value) else { return };
-    place.in_template |= !place.is_legacy && type_name.ends_with("TemplateSpec");
+    context.in_template |= !context.is_legacy && type_name.ends_with("TemplateSpec");
 
-    if !(place.in_template && type_name == "batch.v1.JobSpec") {
+    if !(context.in_template && type_name == "batch.v1.JobSpec") {
         let had_type = map.contains_key("type");
         if type_name == "batch.v1.JobSpec" {
             job(map);
         }
 
         let fields =
-            kind.fields.values().filter(|field| !(place.in_template && field.name == "enableServiceLinks"));
+            kind.fields.values().filter(|field| !(context.in_template && field.name == "enableServiceLinks"));
         for field in fields {
             if let (Some(default), false) = (&field.default, map.contains_key(&field.name)) {
                 map.insert(field.name.clone(), default.clone());
@@ -69,7 +69,7 @@ fn fill(type_name: &str, value: &mut Value, mut place: Place) {
         }
 
         // A StatefulSet that names its strategy gets a partition only if it has the strategy's settings.
-        let is_bare = had_type && !place.is_legacy && !map.contains_key("rollingUpdate");
+        let is_bare = had_type && !context.is_legacy && !map.contains_key("rollingUpdate");
         if !(is_bare && type_name == "apps.v1.StatefulSetUpdateStrategy") {
             computed(type_name, map);
         }
@@ -77,20 +77,22 @@ fn fill(type_name: &str, value: &mut Value, mut place: Place) {
 
     for field in kind.fields.values() {
         if let Some(item) = map.get_mut(&field.name) {
-            descend(&field.shape, item, place);
+            descend(&field.shape, item, context);
         }
     }
 }
 
-fn descend(shape: &Shape, value: &mut Value, place: Place) {
+fn descend(shape: &Shape, value: &mut Value, context: Place) {
     match (shape, value) {
-        (Shape::Type(name), value) => fill(name, value, place),
+        (Shape::Type(name), value) => fill(name, value, context),
         (Shape::List(item), Value::Array(items)) => {
-            for one in items.iter_mut() {
-                descend(item, one, place);
+            for element in items.iter_mut() {
+                descend(item, element, context);
             }
         }
-        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|one| descend(item, one, place)),
+        (Shape::Map(item), Value::Object(map)) => {
+            map.values_mut().for_each(|element| descend(item, element, context))
+        }
         _ => {}
     }
 }
@@ -107,8 +109,8 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
         }
         "core.v1.ServicePort" => {
             // Some clients send zero or an empty name for an unset target port.
-            let is_said = map.get("targetPort").is_some_and(|target| *target != 0 && *target != "");
-            if let (Some(port), false) = (map.get("port").cloned(), is_said) {
+            let is_set = map.get("targetPort").is_some_and(|target| *target != 0 && *target != "");
+            if let (Some(port), false) = (map.get("port").cloned(), is_set) {
                 map.insert("targetPort".into(), port);
             }
         }
@@ -163,7 +165,7 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             let lists = spec.into_iter().flat_map(|spec| spec.iter_mut());
             let lists = lists.filter(|(name, _)| matches!(name.as_str(), "containers" | "initContainers"));
             let containers = lists.filter_map(|(_, list)| list.as_array_mut()).flatten();
-            let resources = containers.filter_map(|one| one.get_mut("resources")?.as_object_mut());
+            let resources = containers.filter_map(|element| element.get_mut("resources")?.as_object_mut());
             resources.for_each(requests_from_limits);
         }
         _ => {}

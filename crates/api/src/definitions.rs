@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions: the kinds that they declare, their defaults and their deletion.
 //!
-//! Everything here works on a [`summary`], which omits the schemas. The `custom` crate handles those.
+//! Everything here works on a [`summary`], which omits the schemas. The `custom-resources` crate handles those.
 
 pub mod keywords;
 pub mod status;

@@ -173,18 +173,19 @@ fn subresource_verbs(subresource: &str) -> &'static [&'static str] {
 
 /// Whether a built-in kind has this verb. `*` matches anything.
 pub fn is_served(group: &str, resource: &str, subresource: &str, verb: &str) -> bool {
-    let fits = |wanted: &str, found: &str| wanted == "*" || wanted == found;
+    let matches_pattern = |wanted: &str, found: &str| wanted == "*" || wanted == found;
     let verbs = |row: &'static Kind| -> Vec<&str> {
-        let below = row.subresources.iter().filter(|name| fits(subresource, name));
+        let subresource_part = row.subresources.iter().filter(|name| matches_pattern(subresource, name));
         if subresource.is_empty() {
             row.verbs.into()
         } else {
-            below.flat_map(|name| subresource_verbs(name)).copied().collect()
+            subresource_part.flat_map(|name| subresource_verbs(name)).copied().collect()
         }
     };
 
-    let mut named = builtin().filter(|row| fits(group, row.group) && fits(resource, row.plural));
-    named.any(|row| verbs(row).iter().any(|found| fits(verb, found)))
+    let mut named =
+        builtin().filter(|row| matches_pattern(group, row.group) && matches_pattern(resource, row.plural));
+    named.any(|row| verbs(row).iter().any(|found| matches_pattern(verb, found)))
 }
 
 fn aggregated_resource(row: &'static Kind) -> Value {
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn what_is_served_is_known_by_group_resource_and_verb() {
-        for (group, resource, below, verb, served) in [
+        for (group, resource, subresource_part, verb, served) in [
             ("", "pods", "", "create", true),
             ("apps", "pods", "", "create", false),
             ("", "pods", "log", "get", true),
@@ -269,7 +270,11 @@ mod tests {
             ("", "componentstatuses", "", "get", false),
             ("authentication.k8s.io", "selfsubjectreviews", "", "list", false),
         ] {
-            assert_eq!(is_served(group, resource, below, verb), served, "{verb} {resource}.{group}/{below}");
+            assert_eq!(
+                is_served(group, resource, subresource_part, verb),
+                served,
+                "{verb} {resource}.{group}/{subresource_part}"
+            );
         }
     }
 
@@ -281,6 +286,6 @@ mod tests {
             entries.find(|entry| entry["name"] == name).unwrap()["group"].clone()
         };
         assert_eq!(group("apps", "deployments/scale"), "autoscaling");
-        assert_eq!(group("", "pods/eviction"), "policy", "by this clients know that they may evict");
+        assert_eq!(group("", "pods/eviction"), "policy", "clients detect eviction support by this");
     }
 }

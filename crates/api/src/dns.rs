@@ -39,7 +39,7 @@ impl Settings {
         let mut causes = Vec::new();
         for annotation in SETTINGS {
             let text = namespace.annotation(annotation).unwrap_or("");
-            for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|one| !one.is_empty()) {
+            for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty()) {
                 let added = match (annotation, entry.split_once('=')) {
                     (RECORDS, Some((name, value))) => settings.add_record(name, value),
                     (RECORDS, None) => Err("must be NAME=ADDRESS or NAME=OTHER-NAME, without spaces"),
@@ -68,7 +68,7 @@ impl Settings {
 
         match (self.records.get_mut(&name), new) {
             (_, Target::Alias(other)) if other == name => return Err("a name cannot be an alias of itself"),
-            (None, new) => drop(self.records.insert(name, new)),
+            (None, new) => _ = self.records.insert(name, new),
             (Some(Target::Addresses(known)), Target::Addresses(new)) => {
                 known.retain(|address| !new.contains(address));
                 known.extend(new);
@@ -165,7 +165,10 @@ mod tests {
 
         let (settings, _) =
             Settings::of(&namespace("kube-system", FORWARDERS, "corp=192.0.2.1,corp=[::1]:54"));
-        assert_eq!(settings.forwarders["corp"], ["192.0.2.1:53", "[::1]:54"].map(|one| one.parse().unwrap()));
+        assert_eq!(
+            settings.forwarders["corp"],
+            ["192.0.2.1:53", "[::1]:54"].map(|item| item.parse().unwrap())
+        );
     }
 
     #[test]

@@ -270,9 +270,8 @@ impl ApiError {
                 Some(details)
             }
             ApiError::FieldConflict { causes, .. } => {
-                let cause =
-                    |one: &Cause| json!({"reason": one.reason, "message": one.message, "field": one.field});
-                Some(json!({"causes": causes.iter().map(cause).collect::<Value>()}))
+                let to_json = |cause: &Cause| json!({"reason": cause.reason, "message": cause.message, "field": cause.field});
+                Some(json!({"causes": causes.iter().map(to_json).collect::<Value>()}))
             }
             ApiError::Disruption(why) => {
                 Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}))

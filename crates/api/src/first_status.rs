@@ -20,13 +20,13 @@ pub fn of_pod(pod: &Object) -> Value {
 /// Quality of service class, as Kubernetes derives it.
 fn quality(pod: &Object) -> &'static str {
     let containers = pod.list("/spec/containers");
-    let asks = |container: &Value| {
+    let has_resources = |container: &Value| {
         let section =
             |name: &str| container["resources"][name].as_object().is_some_and(|map| !map.is_empty());
         section("requests") || section("limits")
     };
 
-    let is_full = |container: &Value| {
+    let is_guaranteed = |container: &Value| {
         ["cpu", "memory"].iter().all(|name| {
             let limit = &container["resources"]["limits"][name];
             let request = &container["resources"]["requests"][name];
@@ -34,9 +34,9 @@ fn quality(pod: &Object) -> &'static str {
         })
     };
 
-    if !containers.iter().any(asks) {
+    if !containers.iter().any(has_resources) {
         "BestEffort"
-    } else if containers.iter().all(is_full) {
+    } else if containers.iter().all(is_guaranteed) {
         "Guaranteed"
     } else {
         "Burstable"

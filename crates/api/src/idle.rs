@@ -22,54 +22,54 @@ pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
 
 /// A warning for each such field that is set in a document or merge patch.
 pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
-    let mut told = Vec::new();
-    look(&Shape::Type(type_name.into()), document, String::new(), &mut told);
-    told.extend(crate::annotations::warnings(type_name, document));
+    let mut found = Vec::new();
+    look(&Shape::Type(type_name.into()), document, String::new(), &mut found);
+    found.extend(crate::annotations::warnings(type_name, document));
 
     let spec = &document["spec"];
     if type_name == "core.v1.PersistentVolume"
         && !spec["mountOptions"][0].is_null()
         && ["hostPath", "local"].iter().any(|kind| !spec[kind].is_null())
     {
-        told.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
+        found.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
     }
 
     if type_name == "networking.v1.Ingress" {
-        told.extend(crate::ingress::warnings(&crate::Object(document.clone())));
+        found.extend(crate::ingress::warnings(&crate::Object(document.clone())));
     }
 
-    told
+    found
 }
 
 /// The warning for a write to a pod whose ephemeral containers were dropped. Omitting the newest is not a change.
 pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Option<String> {
     let canonical = |pod: &Value| {
-        let mut all = pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
-        for one in all.iter_mut() {
-            crate::canonical::apply("core.v1.EphemeralContainer", one);
+        let mut containers = pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
+        for container in containers.iter_mut() {
+            crate::canonical::apply("core.v1.EphemeralContainer", container);
         }
-        all
+        containers
     };
 
     (kind == Pod::KIND && !canonical(written).starts_with(&canonical(requested)))
         .then(|| "spec.ephemeralContainers has no effect in an update: use 'kubectl debug'".into())
 }
 
-fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
+fn look(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
     match (shape, value) {
         (Shape::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                look(item, value, format!("{path}[{index}]"), told);
+                look(item, value, format!("{path}[{index}]"), found);
             }
         }
         (Shape::Type(name), Value::Object(map)) => {
-            told.extend(advice::of_type(name, value).iter().map(|text| format!("{path}.{text}")));
+            found.extend(advice::of_type(name, value).iter().map(|text| format!("{path}.{text}")));
             let fields = Schema::get().lookup(name).map(|kind| &kind.fields);
             for (key, value) in map.iter().filter(|(key, _)| !(path.is_empty() && *key == "status")) {
                 let Some(field) = fields.and_then(|fields| fields.get(key)) else { continue };
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
                 match &field.idle {
-                    Some(usual) if asks(field, usual, value) => told.push(match field.barred {
+                    Some(neutral) if asks(field, neutral, value) => found.push(match field.barred {
                         true if key == "csi" => {
                             format!("{path} is stored, but {NO_CSI}: a pod that uses it cannot start")
                         }
@@ -77,7 +77,7 @@ fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
                         false => format!("{path} has no effect: this release ignores it"),
                     }),
                     Some(_) => {}
-                    None => look(&field.shape, value, path, told),
+                    None => look(&field.shape, value, path, found),
                 }
             }
         }
@@ -86,18 +86,18 @@ fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
 }
 
 /// Whether the value differs from the default behavior.
-fn asks(field: &Field, usual: &str, value: &Value) -> bool {
-    let is_nothing = match value {
+fn asks(field: &Field, neutral: &str, value: &Value) -> bool {
+    let is_unset = match value {
         Value::Null => true,
         Value::Bool(set) => !set,
-        Value::String(text) => text.is_empty() || text == usual,
+        Value::String(text) => text.is_empty() || text == neutral,
         Value::Array(items) => items.is_empty(),
         // An optional reference counts as unset.
         Value::Object(map) => map.is_empty() || map.get("optional") == Some(&Value::Bool(true)),
         Value::Number(number) => number.as_i64() == Some(0),
     };
 
-    !is_nothing && field.default.as_ref() != Some(value)
+    !is_unset && field.default.as_ref() != Some(value)
 }
 
 #[cfg(test)]
@@ -111,8 +111,8 @@ mod tests {
         let spec = json!({"containers": [{"name": "b", "stdin": false}, container], "resourceClaims": [{"name": "r"}], "preemptionPolicy": "Never", "hostUsers": false});
         let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": "Running"}});
         let wanted = ["spec.containers[1].volumeDevices", "spec.resourceClaims"];
-        let told = warnings("core.v1.Pod", &pod);
-        assert_eq!(told.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
+        let found = warnings("core.v1.Pod", &pod);
+        assert_eq!(found.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
 
         let volumes = json!([
             {"name": "a", "rbd": {"image": "s"}}, {"name": "b", "secret": {"secretName": "s"}},
@@ -148,7 +148,7 @@ mod tests {
             assert_eq!(found.iter().filter_map(|text| text.split(' ').next()).collect::<String>(), wanted);
         }
 
-        let pod = |all: Value| json!({"spec": {"ephemeralContainers": all}});
+        let pod = |containers: Value| json!({"spec": {"ephemeralContainers": containers}});
         let debugged = pod(json!([{"name": "a", "image": "a:1"}]));
         let plain = pod(json!([]));
         assert!(of_dropped_change(Pod::KIND, &debugged, &plain).is_some());

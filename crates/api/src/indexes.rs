@@ -12,17 +12,16 @@ impl Indexes {
     /// Parses numbers and ranges in ascending order, all below `end`. Returns `None` for anything else.
     pub fn parse(text: &str, end: i64) -> Option<Indexes> {
         let mut indexes = Indexes::default();
-        let mut free = 0;
+        let mut next_allowed = 0;
         for part in text.split(',').filter(|_| !text.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let first: i64 = first.parse().ok()?;
-
             let last: i64 = last.parse().ok()?;
-            if first < free || last < first || last >= end {
+            if first < next_allowed || last < first || last >= end {
                 return None;
             }
 
-            free = last + 1;
+            next_allowed = last + 1;
             indexes.insert(first, last);
         }
 
@@ -85,8 +84,8 @@ impl Indexes {
 
 impl fmt::Display for Indexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (first, last)) in self.0.iter().enumerate() {
-            let comma = if place > 0 { "," } else { "" };
+        for (position, (first, last)) in self.0.iter().enumerate() {
+            let comma = if position > 0 { "," } else { "" };
             match last - first {
                 0 => write!(f, "{comma}{first}")?,
                 1 => write!(f, "{comma}{first},{last}")?,

@@ -113,17 +113,17 @@ pub fn flag(object: &Object, name: &str) -> Result<Option<bool>, Cause> {
 
 /// The ingress controller and cert-manager annotations that skein ignores.
 fn idle(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
-    let all = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
-    all.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(|(name, _)| {
-        match name.strip_prefix(NGINX) {
+    let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
+    annotations.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(
+        |(name, _)| match name.strip_prefix(NGINX) {
             Some(short) => !is_supported(short),
             None if proxies::misplaced(name).is_some() => true,
             None if ISSUERS.iter().any(|(_, known)| known == name) => false,
             None => ["ingress.kubernetes.io/", "nginx.org/", "cert-manager.io/", "kubernetes.io/tls-acme"]
                 .iter()
                 .any(|part| name.contains(part)),
-        }
-    })
+        },
+    )
 }
 
 fn is_supported(short: &str) -> bool {

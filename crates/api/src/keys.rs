@@ -50,9 +50,9 @@ pub fn resource(key: &str) -> Option<(&str, &str)> {
 pub fn parse(key: &str) -> Option<(&'static Kind, &str, &str)> {
     let mut parts = key.strip_prefix(OBJECTS)?.splitn(3, '/');
     let group = parts.next()?;
-
     let plural = parts.next()?;
     let rest = parts.next()?;
+
     let group = if group == "core" { "" } else { group };
     let kind = Registry::builtin().by_plural(group, plural)?;
     if kind.namespaced {

@@ -42,7 +42,9 @@ pub fn set_defaults(range: &Object, pod: &mut Object) {
     for item in LimitRange::of(range).spec().limits().filter(|item| item.type_() == "Container") {
         // Earlier releases stored items without their derived defaults.
         let mut item = item.json().clone();
-        item.as_object_mut().into_iter().for_each(complete);
+        if let Some(fields) = item.as_object_mut() {
+            complete(fields);
+        }
 
         let item = LimitRangeItem::new(&item);
         let mut edit = Pod::edit(pod);
@@ -147,7 +149,7 @@ fn check(
     for name in names {
         let (request, limit) = amounts(name);
         let text = |amount: Quantity| format(name, amount);
-        let not = |amount: Option<Quantity>| {
+        let actual_suffix = |amount: Option<Quantity>| {
             amount.map_or(String::new(), |amount| format!(", not {}", text(amount)))
         };
 
@@ -158,7 +160,7 @@ fn check(
             found.push(format!(
                 "{subject} must request at least {} of {name}{}",
                 text(min),
-                not(given().min().filter(|least| *least < min))
+                actual_suffix(given().min().filter(|lowest| *lowest < min))
             ));
         }
 
@@ -168,7 +170,7 @@ fn check(
             found.push(format!(
                 "{subject} must be limited to at most {} of {name}{}",
                 text(max),
-                not(given().max().filter(|most| *most > max))
+                actual_suffix(given().max().filter(|highest| *highest > max))
             ));
         }
 

@@ -109,8 +109,8 @@ fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
         _ if value.is_null() => Vec::new(),
         (Some(kind), Some(Value::Array(items))) => {
             let each = items.into_iter().enumerate().flat_map(|(index, mut item)| {
-                let bare = item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null();
-                if bare && !kind.is_empty() {
+                let is_bare = item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null();
+                if is_bare && !kind.is_empty() {
                     item["kind"] = kind.as_str().into();
                     item["apiVersion"] = value["apiVersion"].clone();
                 }
@@ -153,7 +153,7 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
         ("metadata.namespace", "/metadata/namespace", false),
     ];
 
-    for (field, pointer, needed) in fields {
+    for (field, pointer, is_required) in fields {
         let state = match value.pointer(pointer) {
             None if field == "metadata.name" && value.pointer("/metadata/generateName").is_some() => {
                 "missing, and generateName would create a new object each time"
@@ -167,7 +167,7 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
             }
         };
 
-        if needed {
+        if is_required {
             return Err(ManifestError::Field { place, field, state });
         }
     }

@@ -107,9 +107,9 @@ impl Network {
     }
 
     /// The block of the node with this number, if it is within the range.
-    pub fn block(&self, machine: u16) -> Option<Ipv4Net> {
-        let machine = Some(u32::from(machine)).filter(|machine| *machine < self.machines())?;
-        let first = self.cidr.address().to_bits() + machine.checked_shl(32 - u32::from(self.block_size))?;
+    pub fn block(&self, node: u16) -> Option<Ipv4Net> {
+        let node = Some(u32::from(node)).filter(|node| *node < self.machines())?;
+        let first = self.cidr.address().to_bits() + node.checked_shl(32 - u32::from(self.block_size))?;
         Some(Ipv4Net::around(first.into(), self.block_size))
     }
 
@@ -133,8 +133,8 @@ pub fn overlay(block: Ipv4Net) -> Ipv4Addr {
 
 /// The default block size of a range: enough blocks for this many nodes, with about four times as many pods
 /// on each as there are nodes.
-pub fn block_size(cidr: Ipv4Net, machines: u32) -> u8 {
-    let needed = machines.next_power_of_two().ilog2() as u8;
+pub fn block_size(cidr: Ipv4Net, node_count: u32) -> u8 {
+    let needed = node_count.next_power_of_two().ilog2() as u8;
     let balanced = 30u8.saturating_sub(cidr.length()) / 2;
     (cidr.length() + needed.max(balanced)).clamp(24, SMALLEST_BLOCK)
 }
@@ -180,11 +180,11 @@ mod tests {
 
     #[test]
     fn a_range_is_divided_by_node_number() {
-        let block = |cidr: &str, machines, number| {
+        let block = |cidr: &str, node_count, number| {
             let cidr = cidr.parse().unwrap();
             let network = Network {
                 cidr,
-                block_size: block_size(cidr, machines),
+                block_size: block_size(cidr, node_count),
                 ..ClusterNetwork::default().default_network()
             };
 

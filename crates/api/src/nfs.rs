@@ -33,13 +33,14 @@ pub fn server(text: &str) -> Result<&str, &'static str> {
 }
 
 pub fn check_path(path: &str) -> Result<(), &'static str> {
-    match path.starts_with('/') {
-        false => Err("must be an absolute path"),
-        true if path.len() > PATH_MAX || path.contains(char::is_control) => {
-            Err("must have at most 1024 bytes and no control characters")
-        }
-        true => Ok(()),
+    if !path.starts_with('/') {
+        return Err("must be an absolute path");
     }
+    if path.len() > PATH_MAX || path.contains(char::is_control) {
+        return Err("must have at most 1024 bytes and no control characters");
+    }
+
+    Ok(())
 }
 
 /// The fields `nfs` and `mountOptions` of the PersistentVolume for Docker's options.
@@ -73,17 +74,17 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     let path = &path[1..];
     check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
 
-    let mut all = mount_options(rest)?;
-    let version = all.iter().rev().find_map(|option| option.strip_prefix("vers="));
+    let mut flags = mount_options(rest)?;
+    let version = flags.iter().rev().find_map(|option| option.strip_prefix("vers="));
     match (get("type"), version) {
-        ("nfs4", None) => all.push("vers=4".into()),
+        ("nfs4", None) => flags.push("vers=4".into()),
         ("nfs4", Some("3")) => return Err("type=nfs4 contradicts nfsvers=3: use type=nfs".into()),
         _ => {}
     }
 
     let mut spec = json!({"nfs": {"server": host, "path": path}});
-    if !all.is_empty() {
-        spec["mountOptions"] = json!(all);
+    if !flags.is_empty() {
+        spec["mountOptions"] = json!(flags);
     }
 
     Ok(spec)

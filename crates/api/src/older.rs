@@ -26,19 +26,19 @@ pub fn aged(document: Value) -> Value {
     if document["kind"] == Event::KIND.kind { event::aged(document) } else { autoscaler::aged(document) }
 }
 
-/// Converts a document of the version `asked` to the stored one. `before` is the stored object that it updates.
+/// Converts a document of the version `requested` to the stored one. `before` is the stored object that it updates.
 /// Fails if the document breaks a rule that only its own version has.
-pub fn renewed(asked: &Kind, document: Value, before: Option<&Value>) -> Result<Value, ApiError> {
+pub fn renewed(requested: &Kind, document: Value, before: Option<&Value>) -> Result<Value, ApiError> {
     if !document.is_object() {
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
-    if asked.id() != event::ID {
+    if requested.id() != event::ID {
         return Ok(autoscaler::renewed(document, before));
     }
 
     let new = Object(document);
     let old = before.map(|before| Object(event::aged(before.clone())));
-    crate::validate::refuse(asked, &new, crate::validate::event::check_structured(old.as_ref(), &new))?;
+    crate::validate::refuse(requested, &new, crate::validate::event::check_structured(old.as_ref(), &new))?;
 
     Ok(event::renewed(new.0))
 }

@@ -55,7 +55,7 @@ pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obje
 
     let metadata = shape(&Shape::Type("meta.v1.ObjectMeta".into()), &mut shared);
     let mut schemas: BTreeMap<String, String> =
-        shared.into_iter().map(|(name, one)| (name, one.to_string())).collect();
+        shared.into_iter().map(|(name, component)| (name, component.to_string())).collect();
     for (kind, definition) in custom {
         let Some(version) = definitions::version(&definition, kind.version) else { continue };
         let mut schema = Object(version.schema().json()["openAPIV3Schema"].clone());
@@ -167,7 +167,6 @@ fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     if field.patch.merge {
         property["x-kubernetes-patch-strategy"] = json!("merge");
     }
-
     if field.patch.replace {
         property["x-kubernetes-patch-strategy"] = json!("replace");
     }

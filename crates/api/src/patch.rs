@@ -70,8 +70,8 @@ pub fn apply(
         }),
         PatchFormat::Strategic => {
             object_only(patch)?;
-            let mended = three_way::mended(kind.type_name, document, patch);
-            strategic::merge(kind.type_name, document, mended.as_ref().unwrap_or(patch))
+            let fixed = three_way::mended(kind.type_name, document, patch);
+            strategic::merge(kind.type_name, document, fixed.as_ref().unwrap_or(patch))
                 .map_err(|error| ApiError::BadRequest(error.to_string()))
         }
     }

@@ -99,7 +99,8 @@ impl Standard {
     /// Why the pod does not meet this standard, as `PodSecurity "LEVEL:VERSION": REASON (DETAIL), ...`.
     pub fn violation(self, pod: PodTemplateSpec<'_>) -> Option<String> {
         let found = checks::run(self, pod).into_iter();
-        let texts: Vec<String> = found.map(|one| format!("{} ({})", one.reason, one.detail)).collect();
+        let texts: Vec<String> =
+            found.map(|violation| format!("{} ({})", violation.reason, violation.detail)).collect();
         (!texts.is_empty()).then(|| format!("PodSecurity \"{self}\": {}", texts.join(", ")))
     }
 
@@ -133,8 +134,10 @@ impl Standard {
     pub fn warnings_about(self, namespace: &str, pods: impl Iterator<Item = Object>) -> Vec<String> {
         let mut groups: BTreeMap<Vec<&str>, (String, usize)> = BTreeMap::new();
         for pod in pods {
-            let reasons: Vec<_> =
-                checks::run(self, PodTemplateSpec::of(&pod)).iter().map(|one| one.reason).collect();
+            let reasons: Vec<_> = checks::run(self, PodTemplateSpec::of(&pod))
+                .iter()
+                .map(|violation| violation.reason)
+                .collect();
             if !reasons.is_empty() {
                 groups
                     .entry(reasons)

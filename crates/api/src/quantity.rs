@@ -51,12 +51,16 @@ impl Quantity {
 
         let value: i128 = digits.parse().map_err(|_| fail())?;
         let scale = exponent - fraction.len() as i32;
-        let up = value.checked_mul(multiply).and_then(|v| v.checked_mul(1000)).ok_or_else(fail)?;
-        let up = if scale > 0 { up.checked_mul(10i128.pow(scale as u32)).ok_or_else(fail)? } else { up };
-        let below = if scale < 0 { 10i128.checked_pow((-scale) as u32).ok_or_else(fail)? } else { 1 };
-        let below = below.checked_mul(divide).ok_or_else(fail)?;
+        let numerator = value.checked_mul(multiply).and_then(|v| v.checked_mul(1000)).ok_or_else(fail)?;
+        let numerator = if scale > 0 {
+            numerator.checked_mul(10i128.pow(scale as u32)).ok_or_else(fail)?
+        } else {
+            numerator
+        };
+        let denominator = if scale < 0 { 10i128.checked_pow((-scale) as u32).ok_or_else(fail)? } else { 1 };
+        let denominator = denominator.checked_mul(divide).ok_or_else(fail)?;
 
-        Ok(Quantity(round_up(up, below)))
+        Ok(Quantity(round_up(numerator, denominator)))
     }
 
     /// Whether the text has both an exponent and a suffix (`1e2m`). This parser accepts that, but Kubernetes
@@ -70,13 +74,14 @@ impl Quantity {
     pub fn canonical(text: &str) -> Option<String> {
         let Quantity(millis) = Quantity::parse(text).ok().filter(|_| !Quantity::is_scaled_twice(text))?;
         let is_binary = text.ends_with('i') && millis % 1000 == 0 && millis.abs() >= 1_024_000;
-        let (mut number, base, units) = match is_binary {
-            true => (millis / 1000, 1024, ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].as_slice()),
-            false if millis == 0 => return Some("0".into()),
-            false if split(text)?.0.contains(['e', 'E']) => {
-                (millis, 1000, ["e-3", "", "e3", "e6", "e9", "e12", "e15", "e18"].as_slice())
-            }
-            false => (millis, 1000, ["m", "", "k", "M", "G", "T", "P", "E"].as_slice()),
+        let (mut number, base, units) = if is_binary {
+            (millis / 1000, 1024, ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].as_slice())
+        } else if millis == 0 {
+            return Some("0".into());
+        } else if split(text)?.0.contains(['e', 'E']) {
+            (millis, 1000, ["e-3", "", "e3", "e6", "e9", "e12", "e15", "e18"].as_slice())
+        } else {
+            (millis, 1000, ["m", "", "k", "M", "G", "T", "P", "E"].as_slice())
         };
 
         let mut unit = 0;

@@ -149,7 +149,8 @@ pub fn is_in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
     let spec = ResourceQuota::of(quota).spec();
     let listed = spec.scopes().map(|scope| (scope, "Exists", Vec::new()));
     let selected = spec.scope_selector().match_expressions();
-    let selected = selected.map(|one| (one.scope_name(), one.operator(), one.values().collect()));
+    let selected = selected
+        .map(|expression| (expression.scope_name(), expression.operator(), expression.values().collect()));
     listed.chain(selected).all(|(scope, operator, values): (&str, &str, Vec<&str>)| {
         let pod = Pod::of(object).spec();
         let has_class = |class: &str| match operator {
@@ -179,14 +180,14 @@ fn is_best_effort(spec: PodSpec<'_>) -> bool {
 }
 
 fn crosses_namespaces(spec: PodSpec<'_>) -> bool {
-    let near = spec.affinity().pod_affinity();
-    let apart = spec.affinity().pod_anti_affinity();
-    let required = near
+    let affinity = spec.affinity().pod_affinity();
+    let anti_affinity = spec.affinity().pod_anti_affinity();
+    let required = affinity
         .required_during_scheduling_ignored_during_execution()
-        .chain(apart.required_during_scheduling_ignored_during_execution());
-    let preferred = near
+        .chain(anti_affinity.required_during_scheduling_ignored_during_execution());
+    let preferred = affinity
         .preferred_during_scheduling_ignored_during_execution()
-        .chain(apart.preferred_during_scheduling_ignored_during_execution());
+        .chain(anti_affinity.preferred_during_scheduling_ignored_during_execution());
     let mut terms = required.chain(preferred.map(|weighted| weighted.pod_affinity_term()));
 
     terms.any(|term| !term.namespaces().is_empty() || term.namespace_selector().exists())

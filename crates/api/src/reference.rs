@@ -7,8 +7,8 @@ use std::fmt;
 pub const OWN_REGISTRY: &str = "registry.skein:5000";
 
 /// The maximum length of a path, and of a registry name.
-const NAME_MAX: usize = 255;
-const TAG_MAX: usize = 128;
+const MAX_NAME_LENGTH: usize = 255;
+const MAX_TAG_LENGTH: usize = 128;
 
 /// A valid, fully qualified image reference: `nginx` is `docker.io/library/nginx:latest`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,12 +30,12 @@ pub enum ReferenceError {
         "the path component {0} must consist of lowercase letters and digits, separated by one '.', one or two '_' or any number of '-'"
     )]
     Path(String),
-    #[error("the repository name has {0} characters; the limit is {NAME_MAX}")]
+    #[error("the repository name has {0} characters; the limit is {MAX_NAME_LENGTH}")]
     Long(usize),
     #[error("a name of 64 hexadecimal digits would be mistaken for an image ID")]
     Id,
     #[error(
-        "the tag {0} must consist of 1 to {TAG_MAX} letters, digits, '_', '.' and '-', and must not start with '.' or '-'"
+        "the tag {0} must consist of 1 to {MAX_TAG_LENGTH} letters, digits, '_', '.' and '-', and must not start with '.' or '-'"
     )]
     Tag(String),
     #[error("the digest {0} must be sha256: followed by 64 lowercase hexadecimal digits")]
@@ -68,7 +68,7 @@ impl Reference {
             return Err(ReferenceError::Empty);
         } else if is_hex(name) {
             return Err(ReferenceError::Id);
-        } else if path.len().max(registry.len()) > NAME_MAX {
+        } else if path.len().max(registry.len()) > MAX_NAME_LENGTH {
             return Err(ReferenceError::Long(path.len().max(registry.len())));
         } else if !is_registry_name(registry) {
             return Err(ReferenceError::Registry(quoted(registry)));
@@ -142,7 +142,7 @@ fn is_hex(text: &str) -> bool {
 
 fn is_registry_name(text: &str) -> bool {
     let address = text.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-    let (host_is_good, port) = match address {
+    let (is_valid_host, port) = match address {
         Some((address, port)) => (address.parse::<std::net::Ipv6Addr>().is_ok(), port),
         None => {
             let (host, port) = text.split_at(text.find(':').unwrap_or(text.len()));
@@ -155,7 +155,7 @@ fn is_registry_name(text: &str) -> bool {
     };
 
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-    host_is_good && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))
+    is_valid_host && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))
 }
 
 fn is_path_part(part: &str) -> bool {
@@ -166,7 +166,7 @@ fn is_path_part(part: &str) -> bool {
 
 fn is_tag(tag: &str) -> bool {
     let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    tag.len() <= TAG_MAX
+    tag.len() <= MAX_TAG_LENGTH
         && tag.bytes().next().is_some_and(word)
         && tag.bytes().all(|b| word(b) || matches!(b, b'.' | b'-'))
 }
@@ -227,9 +227,10 @@ mod tests {
             (&format!("a:{}", "1".repeat(129)), "tag"),
             (&"0a".repeat(32), "64 hexadecimal digits"),
         ] {
-            let said = Reference::parse(name).map(|reference| reference.to_string()).unwrap_err().to_string();
-            assert!(said.contains(words), "{name}: {said}");
-            assert!(said.len() < 250, "{said}");
+            let message =
+                Reference::parse(name).map(|reference| reference.to_string()).unwrap_err().to_string();
+            assert!(message.contains(words), "{name}: {message}");
+            assert!(message.len() < 250, "{message}");
         }
     }
 }

@@ -47,10 +47,10 @@ mod tests {
 
     #[test]
     fn sidecars_add_to_the_request_and_init_containers_only_raise_it() {
-        let asks = |count: &str, policy: Option<&str>| json!({"restartPolicy": policy, "resources": {"requests": {"a.test/b": count}}});
+        let requesting = |count: &str, policy: Option<&str>| json!({"restartPolicy": policy, "resources": {"requests": {"a.test/b": count}}});
         for (init, total) in [("1", 3), ("4", 5)] {
-            let init = [asks("1", Some("Always")), asks(init, None)];
-            let spec = json!({"initContainers": init, "containers": [asks("2", None)]});
+            let init = [requesting("1", Some("Always")), requesting(init, None)];
+            let spec = json!({"initContainers": init, "containers": [requesting("2", None)]});
             assert_eq!(request(PodSpec::new(&spec), "a.test/b").units(), total);
         }
     }

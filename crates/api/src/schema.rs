@@ -200,9 +200,9 @@ fn parse_field(line: &str) -> Result<Field, String> {
         match flag.split_once('=') {
             None if flag == "required" => field.required = true,
             None if flag == "idle" => field.idle = Some(String::new()),
-            Some(("idle", usual)) => field.idle = Some(usual.to_string()),
+            Some(("idle", neutral)) => field.idle = Some(neutral.to_string()),
             None if flag == "barred" => (field.idle, field.barred) = (Some(String::new()), true),
-            Some(("barred", usual)) => (field.idle, field.barred) = (Some(usual.to_string()), true),
+            Some(("barred", neutral)) => (field.idle, field.barred) = (Some(neutral.to_string()), true),
             Some(("patch", value)) => {
                 field.patch.merge = value.split(',').any(|word| word == "merge");
                 field.patch.replace = value == "replace";
@@ -328,8 +328,8 @@ mod tests {
                 }
 
                 let number = field.number.unwrap_or_else(|| panic!("{name}.{} has no number", field.name));
-                let own = numbers.insert((number.within, number.number));
-                assert!(own, "{name}.{}: another field has its number", field.name);
+                let is_unique = numbers.insert((number.within, number.number));
+                assert!(is_unique, "{name}.{}: another field has its number", field.name);
             }
 
             let around = numbers.iter().filter(|(within, _)| *within > 0);

@@ -67,19 +67,19 @@ pub fn admit(pod: &mut Object, account: Option<&Object>, random: u64) {
     let existing = automounted_name(pod);
     let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, random));
     let spec = Pod::of(pod).spec();
-    let places = CONTAINER_LISTS.into_iter().zip([spec.containers(), spec.init_containers()]);
-    let places = places.flat_map(|(list, all)| {
-        let free = all.enumerate().filter(move |(_, container)| can_mount(spec, *container));
-        free.map(move |(index, _)| (list, index))
+    let targets = CONTAINER_LISTS.into_iter().zip([spec.containers(), spec.init_containers()]);
+    let targets = targets.flat_map(|(list, containers)| {
+        let mountable = containers.enumerate().filter(move |(_, container)| can_mount(spec, *container));
+        mountable.map(move |(index, _)| (list, index))
     });
 
-    let places: Vec<(&str, usize)> = places.collect();
-    for (list, index) in &places {
+    let targets: Vec<(&str, usize)> = targets.collect();
+    for (list, index) in &targets {
         let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
         Container::edit_json(&mut pod.0["spec"][*list][*index]).volume_mounts().push(mount);
     }
 
-    if existing.is_none() && !places.is_empty() {
+    if existing.is_none() && !targets.is_empty() {
         Pod::edit(pod).spec().volumes().push(volume(&name));
     }
 }
@@ -189,7 +189,8 @@ mod tests {
     }
 
     fn has_token<'a>(mut containers: impl Iterator<Item = Container<'a>>) -> bool {
-        containers.all(|one| one.volume_mounts().any(|mount| mount.name().starts_with(VOLUME_PREFIX)))
+        containers
+            .all(|container| container.volume_mounts().any(|mount| mount.name().starts_with(VOLUME_PREFIX)))
     }
 
     #[test]
@@ -207,15 +208,15 @@ mod tests {
 
     #[test]
     fn the_pods_setting_overrides_its_accounts() {
-        for (own, of_account, expected) in [
+        for (of_pod, of_account, expected) in [
             (None, None, true),
             (None, Some(false), false),
             (Some(true), Some(false), true),
             (Some(false), Some(true), false),
         ] {
             let account = Object(json!({"automountServiceAccountToken": of_account}));
-            let pod = admitted(manifest(json!({"automountServiceAccountToken": own})), Some(&account));
-            assert_eq!(has_token(Pod::of(&pod).spec().containers()), expected, "{own:?} {of_account:?}");
+            let pod = admitted(manifest(json!({"automountServiceAccountToken": of_pod})), Some(&account));
+            assert_eq!(has_token(Pod::of(&pod).spec().containers()), expected, "{of_pod:?} {of_account:?}");
         }
     }
 

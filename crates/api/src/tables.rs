@@ -328,16 +328,16 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
     });
 
     let kind = object.text("/spec/type");
-    let given = object.list("/status/loadBalancer/ingress").iter();
-    let given = given.filter_map(|one| one["ip"].as_str().or(one["hostname"].as_str()));
-    let own = object.list("/spec/externalIPs").iter().filter_map(Value::as_str);
+    let assigned = object.list("/status/loadBalancer/ingress").iter();
+    let assigned = assigned.filter_map(|ingress| ingress["ip"].as_str().or(ingress["hostname"].as_str()));
+    let external_ips = object.list("/spec/externalIPs").iter().filter_map(Value::as_str);
     let external = match kind {
         "ExternalName" => object.text("/spec/externalName").to_string(),
-        "LoadBalancer" => match join(given.chain(own).map(String::from)) {
+        "LoadBalancer" => match join(assigned.chain(external_ips).map(String::from)) {
             none if none.is_empty() => "<pending>".into(),
             addresses => addresses,
         },
-        _ => join(own.map(String::from)),
+        _ => join(external_ips.map(String::from)),
     };
 
     vec![
@@ -392,7 +392,6 @@ pub fn endpoint_slice(object: &Object, now: Timestamp) -> Vec<Value> {
     let ports =
         object.list("/ports").iter().filter_map(|port| port["port"].as_i64()).map(|port| port.to_string());
     let endpoints = object.list("/endpoints").iter();
-
     let addresses = endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str().map(String::from));
     let shown: Vec<String> = addresses.collect();
     let more = shown.len().saturating_sub(3);

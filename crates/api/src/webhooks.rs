@@ -66,16 +66,16 @@ impl Action<'_> {
     }
 
     fn matches(&self, rule: RuleWithOperations<'_>, kind: &Kind) -> bool {
-        let fits = |pattern: &str, value: &str| pattern == "*" || pattern == value;
+        let matches_pattern = |pattern: &str, value: &str| pattern == "*" || pattern == value;
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
-            fits(resource, kind.plural) && fits(subresource, self.subresource)
+            matches_pattern(resource, kind.plural) && matches_pattern(subresource, self.subresource)
         };
 
-        fits(rule.scope().unwrap_or("*"), if kind.namespaced { "Namespaced" } else { "Cluster" })
-            && rule.operations().any(|pattern| fits(pattern, self.operation.as_str()))
-            && rule.api_groups().any(|pattern| fits(pattern, kind.group))
-            && rule.api_versions().any(|pattern| fits(pattern, kind.version))
+        matches_pattern(rule.scope().unwrap_or("*"), if kind.namespaced { "Namespaced" } else { "Cluster" })
+            && rule.operations().any(|pattern| matches_pattern(pattern, self.operation.as_str()))
+            && rule.api_groups().any(|pattern| matches_pattern(pattern, kind.group))
+            && rule.api_versions().any(|pattern| matches_pattern(pattern, kind.version))
             && rule.resources().any(is_resource)
     }
 }

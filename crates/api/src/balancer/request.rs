@@ -102,19 +102,21 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
         ));
     }
 
-    let own = Service::of(service).spec();
-    let others = Service::of(other).spec();
+    let spec = Service::of(service).spec();
+    let other_spec = Service::of(other).spec();
 
-    let mut used = own.ports().map(|port| (port.port(), port.protocol()));
+    let mut used = spec.ports().map(|port| (port.port(), port.protocol()));
     if let Some((port, protocol)) =
-        used.find(|used| others.ports().any(|port| (port.port(), port.protocol()) == *used))
+        used.find(|used| other_spec.ports().any(|port| (port.port(), port.protocol()) == *used))
     {
         return Some(format!("both use port {port}/{}, so they cannot share it", protocol.as_str()));
     }
 
-    let has_same_pods =
-        is_same_namespace && !own.selector().is_empty() && own.selector().json() == others.selector().json();
-    let is_local = [own, others].iter().any(|spec| spec.external_traffic_policy() == TrafficPolicy::Local);
+    let has_same_pods = is_same_namespace
+        && !spec.selector().is_empty()
+        && spec.selector().json() == other_spec.selector().json();
+    let is_local =
+        [spec, other_spec].iter().any(|spec| spec.external_traffic_policy() == TrafficPolicy::Local);
 
     (is_local && !has_same_pods)
         .then(|| "to share it, both need externalTrafficPolicy: Cluster, or the same selector".into())

@@ -92,8 +92,8 @@ impl Sandbox {
             }
         }
 
-        let is_plain = |all: &[Endpoint]| matches!(all, [Endpoint { address: None, mac: None, .. }]);
-        self.networks = endpoints.filter(|all| !is_plain(all));
+        let is_plain = |list: &[Endpoint]| matches!(list, [Endpoint { address: None, mac: None, .. }]);
+        self.networks = endpoints.filter(|list| !is_plain(list));
         self.store(pod);
     }
 }
@@ -101,22 +101,23 @@ impl Sandbox {
 impl Sandbox {
     /// Checks what can be checked without the cluster's state.
     pub fn check(&self) -> Result<(), String> {
-        let all = self.networks.as_deref().unwrap_or_default();
-        if all.len() > MAX_NETWORKS {
+        let endpoints = self.networks.as_deref().unwrap_or_default();
+        if endpoints.len() > MAX_NETWORKS {
             return Err(format!("a container can be in at most {MAX_NETWORKS} networks"));
         }
-        if self.network_of.is_some() && !all.is_empty() {
+        if self.network_of.is_some() && !endpoints.is_empty() {
             return Err("a container that shares another's network cannot have networks of its own".into());
         }
 
-        for (index, endpoint) in all.iter().enumerate() {
-            if all.iter().take(index).any(|other| other.network == endpoint.network) {
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            if endpoints.iter().take(index).any(|other| other.network == endpoint.network) {
                 return Err(format!("network {} is given twice", endpoint.network));
             }
             endpoint.mac_bytes()?;
         }
 
-        let of_endpoints = all.iter().flat_map(|endpoint| endpoint.aliases.iter().chain([&endpoint.network]));
+        let of_endpoints =
+            endpoints.iter().flat_map(|endpoint| endpoint.aliases.iter().chain([&endpoint.network]));
         let mut names =
             of_endpoints.chain(&self.gateway_names).chain(self.links.iter().map(|link| &link.alias));
 
@@ -125,14 +126,14 @@ impl Sandbox {
             .map_or(Ok(()), |name| Err(format!("the name {name:?} {}", network::NAME)))
     }
 
-    /// The pod's own networks. It is in `usual` unless it names any.
-    pub fn endpoints(&self, pod: &Object, usual: &str) -> Vec<Endpoint> {
+    /// The pod's own networks. It is in `default_network` unless it names any.
+    pub fn endpoints(&self, pod: &Object, default_network: &str) -> Vec<Endpoint> {
         if Pod::of(pod).spec().host_network() || self.network_of.is_some() {
             return Vec::new();
         }
 
         self.networks.clone().unwrap_or_else(|| {
-            let network = network::named_by(pod).unwrap_or(usual);
+            let network = network::named_by(pod).unwrap_or(default_network);
             vec![Endpoint {
                 network: network.into(),
                 aliases: self.aliases_in(pod, network),
@@ -143,9 +144,11 @@ impl Sandbox {
 
     pub fn aliases_in(&self, pod: &Object, network: &str) -> Vec<String> {
         match &self.networks {
-            Some(all) => {
-                all.iter().filter(|one| one.network == network).flat_map(|one| one.aliases.clone()).collect()
-            }
+            Some(endpoints) => endpoints
+                .iter()
+                .filter(|endpoint| endpoint.network == network)
+                .flat_map(|endpoint| endpoint.aliases.clone())
+                .collect(),
             None => network::aliases(pod).map(String::from).collect(),
         }
     }
@@ -210,10 +213,11 @@ impl Report {
 
     /// `NETWORK ADDRESS/LENGTH via GATEWAY, ...; FAILURE`
     pub fn message(&self) -> String {
-        let one = |one: &Interface| {
-            format!("{} {}/{} via {}", one.network, one.address, one.prefix_length, one.gateway)
+        let format = |interface: &Interface| {
+            let Interface { network, address, prefix_length, gateway } = interface;
+            format!("{network} {address}/{prefix_length} via {gateway}")
         };
-        let list = self.interfaces.iter().map(one).collect::<Vec<_>>().join(", ");
+        let list = self.interfaces.iter().map(format).collect::<Vec<_>>().join(", ");
         self.failure.as_ref().map_or(list.clone(), |why| format!("{list}; {why}"))
     }
 
@@ -252,19 +256,19 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
         let network = network::named_by(pod).unwrap_or(network::DEFAULT);
         // Only the node's block is known.
         let gateway = |address| network::overlay(Ipv4Net::around(address, 24));
-        let one = |address| Interface {
+        let interface = |address| Interface {
             network: network.into(),
             address,
             prefix_length: 24,
             gateway: gateway(address),
         };
 
-        addresses(pod).into_iter().map(one).collect()
+        addresses(pod).into_iter().map(interface).collect()
     });
 
-    let usual = interfaces.first().map_or(network::DEFAULT, |first| &first.network);
-    let all = sandbox.endpoints(pod, usual).into_iter().map(|endpoint| {
-        let Some(found) = interfaces.iter().find(|one| one.network == endpoint.network) else {
+    let default_network = interfaces.first().map_or(network::DEFAULT, |first| &first.network);
+    let all = sandbox.endpoints(pod, default_network).into_iter().map(|endpoint| {
+        let Some(found) = interfaces.iter().find(|interface| interface.network == endpoint.network) else {
             return Attached { endpoint, ..Attached::default() };
         };
 

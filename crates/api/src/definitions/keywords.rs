@@ -134,7 +134,9 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
             path.extend([".", key]);
             let form = keywords.iter().find(|(_, name, _)| name == key).map(|(.., form)| *form);
             let kept = form.filter(|form| !is_omitted(*form, value));
-            found.unknown.extend(form.is_none().then(|| path.clone()));
+            if form.is_none() {
+                found.unknown.push(path.clone());
+            }
 
             if let Some(form) = kept {
                 check(form, value, path, found);

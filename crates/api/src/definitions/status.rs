@@ -35,10 +35,10 @@ pub fn is_protected(group: &str) -> bool {
 /// Sets a condition, given as type, status, reason and message.
 pub(super) fn set(
     definition: &mut Object,
-    (name, holds, reason, message): (&str, bool, &str, &str),
+    (name, is_true, reason, message): (&str, bool, &str, &str),
     time: &str,
 ) {
-    let status = if holds { "True" } else { "False" };
+    let status = if is_true { "True" } else { "False" };
     let mut new = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": time});
     let mut conditions = definition.list("/status/conditions").to_vec();
     match conditions.iter_mut().find(|old| old["type"] == name) {
@@ -73,7 +73,7 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
         let before = &definition.0["status"]["acceptedNames"][field];
         let is_taken = |name: &&str| {
             // Definitions that were created at the same moment can both hold a name. The later one reports it.
-            let is_held = words(before).any(|own| own == *name);
+            let is_held = words(before).any(|held| held == *name);
             let rivals = group.iter().filter(|other| other.name() != definition.name());
             rivals
                 .filter(|other| !is_held || order(other) < order(definition))
@@ -114,13 +114,13 @@ fn report_approval(definition: &mut Object, time: &str) {
     let is_protected = is_protected(definition.text("/spec/group"));
     let Some(approval) = definition.annotation(APPROVAL).filter(|_| is_protected) else { return };
 
-    let (holds, reason, message) = if approval.starts_with("unapproved") {
+    let (is_approved, reason, message) = if approval.starts_with("unapproved") {
         (false, "UnapprovedAnnotation", format!("not approved: {approval:?}"))
     } else {
         (true, "ApprovedAnnotation", format!("approved in {approval}"))
     };
 
-    set(definition, ("KubernetesAPIApprovalPolicyConformant", holds, reason, &message), time);
+    set(definition, ("KubernetesAPIApprovalPolicyConformant", is_approved, reason, &message), time);
 }
 
 fn order(definition: &Object) -> (&str, &str) {

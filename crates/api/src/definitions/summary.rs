@@ -74,17 +74,17 @@ pub fn is_summary(object: &Object) -> bool {
 
 /// The stored object with the changes that a controller made to its summary.
 pub fn complete(summary: &Object, stored: &[u8]) -> Option<Object> {
-    let mut whole = Object::from_slice(stored).ok()?;
+    let mut object = Object::from_slice(stored).ok()?;
     for field in WRITABLE {
         match summary.0["metadata"].get(field) {
-            Some(value) => whole.metadata_mut().insert(field.into(), value.clone()),
-            None => whole.metadata_mut().remove(field),
+            Some(value) => object.metadata_mut().insert(field.into(), value.clone()),
+            None => object.metadata_mut().remove(field),
         };
     }
 
     if let Some(status) = summary.0.get("status") {
-        whole.0["status"] = status.clone();
+        object.0["status"] = status.clone();
     }
 
-    Some(whole)
+    Some(object)
 }

@@ -278,7 +278,7 @@ fn is_merge(event: &Event) -> bool {
 fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), &'static str> {
     let sources = match from {
         Value::Array(items) => items.into_iter().rev().collect(),
-        one => vec![one],
+        single => vec![single],
     };
     for source in sources {
         let Value::Object(entries) = source else {
@@ -306,7 +306,7 @@ fn own<'a>(tag: &'a Tag) -> Option<Cow<'a, str>> {
 
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
     match tag.and_then(own) {
-        Some(own) => scalar::tagged(text, &own),
+        Some(name) => scalar::tagged(text, &name),
         None if tag.is_none() && matches!(style, ScalarStyle::Plain { .. }) => scalar::plain(text),
         None => Ok(text.into()),
     }

@@ -80,12 +80,13 @@ fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
     const OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
 
     let warning = |index: usize, name: String| {
-        let shared = match name.starts_with("net.") {
-            true => spec.host_network().then_some("hostNetwork"),
-            false => {
-                (spec.host_ipc() && OF_IPC.iter().any(|prefix| name.starts_with(prefix))).then_some("hostIPC")
-            }
-        }?;
+        let shared = if name.starts_with("net.") && spec.host_network() {
+            "hostNetwork"
+        } else if spec.host_ipc() && OF_IPC.iter().any(|prefix| name.starts_with(prefix)) {
+            "hostIPC"
+        } else {
+            return None;
+        };
 
         Some(format!(
             "securityContext.sysctls[{index}] would affect the whole node with {shared}, so the pod cannot start: set {name} on the node"

@@ -29,14 +29,14 @@ pub enum Restriction {
 }
 
 fn has(list: &str, word: &str) -> bool {
-    list.split_whitespace().any(|one| one == word)
+    list.split_whitespace().any(|entry| entry == word)
 }
 
 /// The name, value and meaning of each restricting annotation, except the supported ones of ingress-nginx.
 pub fn restrictions(ingress: &Object) -> impl Iterator<Item = (&str, &str, Restriction)> {
     let ignored = ingress.annotation(IGNORE).unwrap_or("");
-    let all = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
-    all.filter(move |(name, _)| ignored.split(',').all(|one| one.trim() != *name)).filter_map(
+    let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
+    annotations.filter(move |(name, _)| ignored.split(',').all(|entry| entry.trim() != *name)).filter_map(
         |(name, value)| {
             let value = value.as_str()?.trim();
             Some((name.as_str(), value, restriction(name, value)?))

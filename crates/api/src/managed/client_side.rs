@@ -77,9 +77,9 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
 
     let entry = || Entry { api_version: kind.api_version(), ..Entry::default() };
     if manager == KUBECTL {
-        let keeper =
+        let annotation_owner =
             entries.0.entry(Owner { manager: KEEPER.into(), ..applier.clone() }).or_insert_with(entry);
-        keeper.fields.add(inherited.take(PATH).below(PATH));
+        annotation_owner.fields.add(inherited.take(PATH).below(PATH));
     }
 
     entries.0.entry(applier).or_insert_with(entry).fields.add(inherited);

@@ -24,7 +24,9 @@ fn renamed(api_version: &str) -> Vec<[Vec<&'static str>; 2]> {
             [vec!["spec", "metrics"], vec!["spec", "targetCPUUtilizationPercentage"]],
             [vec!["status", "currentMetrics"], vec!["status", "currentCPUUtilizationPercentage"]],
         ],
-        "events.k8s.io/v1" => event::RENAMED.map(|(stored, own)| [vec![stored], vec![own]]).into(),
+        "events.k8s.io/v1" => {
+            event::RENAMED.map(|(stored, versioned)| [vec![stored], vec![versioned]]).into()
+        }
         _ => Vec::new(),
     }
 }
@@ -74,9 +76,9 @@ impl fmt::Display for Owner {
 impl Entry {
     /// The fields with the paths of the entry's own version.
     pub fn into_versioned_fields(mut self) -> FieldSet {
-        for [stored, own] in &renamed(&self.api_version) {
+        for [stored, versioned] in &renamed(&self.api_version) {
             let moved = self.fields.take(stored);
-            self.fields.add(moved.below(own));
+            self.fields.add(moved.below(versioned));
         }
         self.fields
     }
@@ -146,7 +148,6 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     let text = |name: &str| value[name].as_str().unwrap_or("");
     let manager = text("manager");
     let subresource = text("subresource");
-
     let api_version = text("apiVersion");
     let operation = match text("operation") {
         _ if api_version.is_empty() || text("fieldsType") != "FieldsV1" => return None,
@@ -157,8 +158,8 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     };
 
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
-    for [stored, own] in &renamed(api_version) {
-        let moved = fields.take(own);
+    for [stored, versioned] in &renamed(api_version) {
+        let moved = fields.take(versioned);
         fields.add(moved.below(stored));
     }
 
@@ -187,7 +188,7 @@ fn encode(owner: Owner, entry: Entry) -> Value {
 
 /// Whether two encoded lists differ only in their times and order.
 pub(super) fn are_equivalent(left: &[Value], right: &[Value]) -> bool {
-    let timeless = |list| {
+    let without_times = |list| {
         let mut entries = Entries::decode(list, &Node::Untyped);
         for entry in entries.0.values_mut() {
             entry.time = None;
@@ -195,5 +196,5 @@ pub(super) fn are_equivalent(left: &[Value], right: &[Value]) -> bool {
         entries
     };
 
-    left.len() == right.len() && timeless(left) == timeless(right)
+    left.len() == right.len() && without_times(left) == without_times(right)
 }

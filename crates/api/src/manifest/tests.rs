@@ -90,7 +90,7 @@ fn non_objects_are_reported_and_the_others_are_read() {
         (MAP, "hello", "expected an object, found a single value"),
         (MAP, "{kind: List, items: [~]}", "items[0]: expected an object, found nothing"),
     ] {
-        let said = error(&MAP.replace(from, to));
-        assert!(said.contains(wanted), "{to}: {said}");
+        let message = error(&MAP.replace(from, to));
+        assert!(message.contains(wanted), "{to}: {message}");
     }
 }

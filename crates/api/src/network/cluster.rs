@@ -71,7 +71,6 @@ impl ClusterNetwork {
     ) -> Result<ClusterNetwork, SettingError> {
         let default = ClusterNetwork::default();
         let pod_cidr = range("--pod-cidr", pod_cidr, 8, default.pod_cidr)?;
-
         let service_cidr = range("--service-cidr", service_cidr, 12, default.service_cidr)?;
         if pod_cidr.overlaps(&service_cidr) {
             return Err(SettingError::Overlap(pod_cidr, service_cidr));

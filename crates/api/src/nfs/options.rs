@@ -42,7 +42,7 @@ enum Effect {
 
 /// The options that take effect, one in each item. A given item may contain several, separated by commas.
 pub fn mount_options<'a>(items: impl IntoIterator<Item = &'a str>) -> Result<Vec<String>, String> {
-    let mut all: Vec<String> = Vec::new();
+    let mut options: Vec<String> = Vec::new();
     for option in items.into_iter().flat_map(|item| item.split(',')).map(str::trim) {
         let Some(effect) = effect(option) else {
             return Err(format!("invalid NFS mount option {option:?}: {}", remedy(option)));
@@ -50,17 +50,17 @@ pub fn mount_options<'a>(items: impl IntoIterator<Item = &'a str>) -> Result<Vec
 
         match effect {
             Effect::None => {}
-            Effect::Append(text) => all.push(text),
-            Effect::Prepend(text) => all.insert(0, text.into()),
-            Effect::Remove(text) => all.retain(|earlier| earlier != text),
+            Effect::Append(text) => options.push(text),
+            Effect::Prepend(text) => options.insert(0, text.into()),
+            Effect::Remove(text) => options.retain(|earlier| earlier != text),
         }
     }
 
-    let length: usize = all.iter().map(|option| option.len() + 1).sum();
+    let length: usize = options.iter().map(|option| option.len() + 1).sum();
     if length > OPTIONS_MAX {
         return Err(format!("the NFS mount options are longer than {OPTIONS_MAX} bytes"));
     }
-    Ok(all)
+    Ok(options)
 }
 
 /// `None` if the option is not supported.

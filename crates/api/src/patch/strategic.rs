@@ -222,18 +222,18 @@ fn merge_list(
         let wanted = item
             .get(key)
             .ok_or_else(|| StrategicError::NoKey { field: field.name.clone(), key: key.clone() })?;
-        let is_meant = |found: &Value| found.get(key) == Some(wanted);
+        let has_key = |found: &Value| found.get(key) == Some(wanted);
 
         // If two ports have the same number, prefer the one with this protocol.
-        let exact = target.iter().position(|found| is_meant(found) && found["protocol"] == item["protocol"]);
-        let at = exact.or_else(|| target.iter().position(is_meant));
+        let exact = target.iter().position(|found| has_key(found) && found["protocol"] == item["protocol"]);
+        let at = exact.or_else(|| target.iter().position(has_key));
         match (at, item[PATCH] == "delete") {
             (_, true) => target.retain(|found| found.get(key) != Some(wanted)),
             (Some(at), false) => merge_value(element, &mut target[at], item, order)?,
             (None, false) => {
-                let mut fresh = Value::Null;
-                merge_value(element, &mut fresh, item, order)?;
-                target.push(fresh);
+                let mut added = Value::Null;
+                merge_value(element, &mut added, item, order)?;
+                target.push(added);
             }
         }
     }
@@ -244,11 +244,12 @@ fn merge_list(
 fn delete_primitives(
     target: &mut Map<String, Value>,
     field: &str,
-    gone: &Value,
+    deleted_values: &Value,
 ) -> Result<(), StrategicError> {
-    let gone = gone.as_array().ok_or_else(|| StrategicError::NotAList(format!("{DELETE_FROM}{field}")))?;
+    let deleted_values =
+        deleted_values.as_array().ok_or_else(|| StrategicError::NotAList(format!("{DELETE_FROM}{field}")))?;
     if let Some(Value::Array(items)) = target.get_mut(field) {
-        items.retain(|item| !gone.contains(item));
+        items.retain(|item| !deleted_values.contains(item));
     }
     Ok(())
 }

@@ -17,10 +17,10 @@ pub fn mended(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
     let new = applied(patch)?;
     let last = applied(live)?;
     let spec = create(type_name, &last, &new).get_mut("spec").filter(|spec| replaces_list(spec))?.take();
-    let mut mended = patch.clone();
-    mended["spec"] = spec;
+    let mut fixed = patch.clone();
+    fixed["spec"] = spec;
 
-    Some(mended)
+    Some(fixed)
 }
 
 fn replaces_list(patch: &Value) -> bool {
@@ -83,8 +83,8 @@ fn field_patch(field: Option<&Field>, last: &Value, new: &Value) -> Value {
 
 /// Of mutually exclusive fields, those that are no longer specified are removed, even if the server set them.
 fn retaining(field: &Field, last: &Value, new: &Value, mut patch: Value) -> Value {
-    if let (true, Some(said)) = (field.patch.retain_keys && last != new, new.as_object()) {
-        patch["$retainKeys"] = said.keys().map(|key| json!(key)).collect();
+    if let (true, Some(fields)) = (field.patch.retain_keys && last != new, new.as_object()) {
+        patch["$retainKeys"] = fields.keys().map(|key| json!(key)).collect();
     }
     patch
 }
@@ -104,12 +104,12 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
 
     // With duplicate keys, such as one port for TCP and UDP, the server would merge the elements, so send the
     // whole list.
-    let is_double = |list: &[Value]| {
+    let has_duplicate_keys = |list: &[Value]| {
         let mut keys = list.iter().enumerate().filter_map(|(at, item)| Some((at, item.get(key)?)));
-        keys.any(|(at, own)| list.iter().take(at).any(|other| other.get(key) == Some(own)))
+        keys.any(|(at, value)| list.iter().take(at).any(|other| other.get(key) == Some(value)))
     };
 
-    if is_double(last) || is_double(new) {
+    if has_duplicate_keys(last) || has_duplicate_keys(new) {
         return new.iter().cloned().chain([json!({"$patch": "replace"})]).collect();
     }
 
@@ -125,9 +125,9 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
         })
         .collect();
 
-    for gone in last.iter().filter(|item| item.get(key).is_some() && find(new, item).is_none()) {
+    for removed in last.iter().filter(|item| item.get(key).is_some() && find(new, item).is_none()) {
         let mut directive = Map::new();
-        directive.insert(key.clone(), gone[key.as_str()].clone());
+        directive.insert(key.clone(), removed[key.as_str()].clone());
         directive.insert("$patch".into(), json!("delete"));
         items.push(Value::Object(directive));
     }

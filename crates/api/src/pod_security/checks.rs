@@ -227,7 +227,7 @@ fn seccomp_annotations(subject: Subject<'_>) -> Option<Violation> {
     let found = subject.annotations(|key, value| {
         let container = key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/");
         let applies = key == "seccomp.security.alpha.kubernetes.io/pod"
-            || all_containers(subject.pod).any(|one| Some(one.name()) == container);
+            || all_containers(subject.pod).any(|candidate| Some(candidate.name()) == container);
         applies && !(matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/"))
     });
 
@@ -247,7 +247,8 @@ fn unconfined_seccomp(subject: Subject<'_>) -> Option<Violation> {
 
 fn required_seccomp(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().seccomp_profile().exists();
-    let unset = subject.containers(|one| !is_inherited && !one.security_context().seccomp_profile().exists());
+    let unset = subject
+        .containers(|container| !is_inherited && !container.security_context().seccomp_profile().exists());
     report("seccompProfile", [subject.contexts(is_unconfined), unset].concat(), SET_SECCOMP)
 }
 
@@ -280,9 +281,8 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
     let process = subject.process();
     let devices = process.devices.iter().map(|device| format!("--device (volume {:?})", device.volume));
     let ulimits = process.ulimits.iter().filter_map(|limit| {
-        let (name, most) = MAX_ULIMITS.iter().find(|(name, _)| *name == limit.name)?;
-        (limit.hard.cast_unsigned() > *most)
-            .then(|| format!("--ulimit {name}={} (at most {most})", limit.hard))
+        let (name, max) = MAX_ULIMITS.iter().find(|(name, _)| *name == limit.name)?;
+        (limit.hard.cast_unsigned() > *max).then(|| format!("--ulimit {name}={} (at most {max})", limit.hard))
     });
 
     let memory = subject
@@ -319,7 +319,8 @@ fn root_group(subject: Subject<'_>) -> Option<Violation> {
 }
 
 fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {
-    let found = subject.containers(|one| one.security_context().allow_privilege_escalation() != Some(false));
+    let found = subject
+        .containers(|container| container.security_context().allow_privilege_escalation() != Some(false));
     report(
         "allowPrivilegeEscalation != false",
         found,
@@ -349,7 +350,8 @@ fn volume_types(subject: Subject<'_>) -> Option<Violation> {
 
 fn non_root(subject: Subject<'_>) -> Option<Violation> {
     let is_inherited = subject.context().run_as_non_root().is_some();
-    let unset = subject.containers(|one| !is_inherited && one.security_context().run_as_non_root().is_none());
+    let unset = subject
+        .containers(|container| !is_inherited && container.security_context().run_as_non_root().is_none());
     let found = [subject.contexts(|context| context.run_as_non_root() == Some(false)), unset].concat();
     report("runAsNonRoot != true", found, "set securityContext.runAsNonRoot to true")
 }

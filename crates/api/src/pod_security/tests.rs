@@ -10,16 +10,16 @@ const RESTRICTED: Standard = Standard { level: Level::Restricted, version: Versi
 
 /// A pod that meets the restricted standard.
 fn pod(annotations: Value) -> Object {
-    let own = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
-    let shared = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
-    let spec = json!({"securityContext": shared, "containers": [{"name": "c", "image": "a", "securityContext": own}]});
+    let container_context = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
+    let pod_context = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
+    let spec = json!({"securityContext": pod_context, "containers": [{"name": "c", "image": "a", "securityContext": container_context}]});
     Object(json!({"metadata": {"name": "p", "annotations": annotations}, "spec": spec}))
 }
 
 fn reasons(standard: Standard, pod: &Object) -> String {
     checks::run(standard, PodTemplateSpec::of(pod))
         .iter()
-        .map(|one| one.reason)
+        .map(|violation| violation.reason)
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -66,7 +66,7 @@ fn skeins_annotations_do_not_get_around_a_level() {
     ] {
         let pod = pod(json!({key: value}));
         assert_eq!(
-            [BASELINE, RESTRICTED].map(|one| reasons(one, &pod)),
+            [BASELINE, RESTRICTED].map(|standard| reasons(standard, &pod)),
             [baseline, restricted],
             "{key}={value}"
         );

@@ -3,7 +3,7 @@
 use super::ProtobufError;
 
 /// The maximum nesting depth of messages.
-const DEPTH: u8 = 64;
+const MAX_DEPTH: u8 = 64;
 
 /// A field's raw value.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +83,7 @@ impl<'a> Part<'a> {
         if self.bytes()?.is_empty() {
             return Ok(None);
         }
-        if self.depth == DEPTH {
+        if self.depth == MAX_DEPTH {
             return Err(self.error("messages are nested too deeply".into()));
         }
 

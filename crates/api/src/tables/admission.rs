@@ -14,18 +14,18 @@ pub const API_SERVICE: &[Column] = &[NAME, column("Service"), column("Available"
 
 pub fn resource_quota(object: &Object, now: Timestamp) -> Vec<Value> {
     let status = ResourceQuota::of(object).status();
-    let shown = |is_limit: bool| {
+    let cell = |is_limit: bool| {
         let text = |amount: Option<Amount<'_>>| {
             amount.and_then(|amount| amount.json().as_str()).unwrap_or("0").to_string()
         };
         let hard = status.hard().iter().filter(|(name, _)| name.starts_with("limits.") == is_limit);
         let cells = hard
-            .map(|(name, most)| format!("{name}: {}/{}", text(status.used().get(name)), text(Some(most))));
+            .map(|(name, limit)| format!("{name}: {}/{}", text(status.used().get(name)), text(Some(limit))));
 
         json!(cells.collect::<Vec<_>>().join(", "))
     };
 
-    vec![json!(object.name()), shown(false), shown(true), created(object, now)]
+    vec![json!(object.name()), cell(false), cell(true), created(object, now)]
 }
 
 pub fn webhooks(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -36,7 +36,7 @@ pub fn webhooks(object: &Object, now: Timestamp) -> Vec<Value> {
 pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
     let service = APIService::of(object).spec().service();
     let status = APIService::of(object).status();
-    let place =
+    let location =
         if service.exists() { format!("{}/{}", service.namespace(), service.name()) } else { "Local".into() };
     let available = match status.conditions().find(|condition| condition.type_() == "Available") {
         None => "Unknown".into(),
@@ -44,5 +44,5 @@ pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
         Some(condition) => format!("{} ({})", condition.status(), condition.reason()),
     };
 
-    vec![json!(object.name()), json!(place), json!(available), created(object, now)]
+    vec![json!(object.name()), json!(location), json!(available), created(object, now)]
 }

@@ -7,22 +7,22 @@ use super::{created, join, or_none, selector};
 use crate::object::Object;
 
 pub fn endpoints(object: &Object, now: Timestamp) -> Vec<Value> {
-    let mut all: Vec<String> = Vec::new();
+    let mut targets: Vec<String> = Vec::new();
     for subset in object.list("/subsets") {
         let list = |field: &str| subset[field].as_array().cloned().unwrap_or_default();
         for address in list("addresses") {
             let ip = address["ip"].as_str().unwrap_or("");
             match list("ports").as_slice() {
-                [] => all.push(ip.to_string()),
-                ports => all.extend(ports.iter().map(|port| format!("{ip}:{}", port["port"]))),
+                [] => targets.push(ip.to_string()),
+                ports => targets.extend(ports.iter().map(|port| format!("{ip}:{}", port["port"]))),
             }
         }
     }
 
-    let more = all.len().saturating_sub(3);
-    all.truncate(3);
+    let more = targets.len().saturating_sub(3);
+    targets.truncate(3);
 
-    let mut text = all.join(",");
+    let mut text = targets.join(",");
     if more > 0 {
         text.push_str(&format!(" + {more} more..."));
     }
@@ -83,7 +83,7 @@ pub fn ingress(object: &Object, now: Timestamp) -> Vec<Value> {
     let hosts = object.list("/spec/rules").iter().filter_map(|rule| rule["host"].as_str());
     let hosts = join(hosts.map(String::from));
     let addresses = object.list("/status/loadBalancer/ingress").iter();
-    let addresses = addresses.filter_map(|one| one["ip"].as_str().or(one["hostname"].as_str()));
+    let addresses = addresses.filter_map(|ingress| ingress["ip"].as_str().or(ingress["hostname"].as_str()));
     vec![
         json!(object.name()),
         or_none(object.text("/spec/ingressClassName").to_string()),

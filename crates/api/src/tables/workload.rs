@@ -11,17 +11,17 @@ use crate::object::Object;
 use crate::selector::LabelSelector;
 
 pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
-    let own = object.list("/status/containerStatuses").iter();
+    let main = object.list("/status/containerStatuses").iter();
     let init = object.list("/status/initContainerStatuses").iter();
-    let is_beside = |status: &&Value| is_sidecar(object, status);
-    let beside: Vec<&Value> = own.chain(init.clone().filter(is_beside)).collect();
-    let ready = beside.iter().filter(|status| status["ready"] == true).count();
+    let is_sidecar_status = |status: &&Value| is_sidecar(object, status);
+    let long_running: Vec<&Value> = main.chain(init.clone().filter(is_sidecar_status)).collect();
+    let ready = long_running.iter().filter(|status| status["ready"] == true).count();
 
     let sidecars =
         object.list("/spec/initContainers").iter().filter(|spec| spec["restartPolicy"] == "Always");
     let total = object.list("/spec/containers").len() + sidecars.count();
-    let begins = init.len() > 0 && !is_initialized(object);
-    let counted = if begins { init.collect() } else { beside };
+    let is_initializing = init.len() > 0 && !is_initialized(object);
+    let counted = if is_initializing { init.collect() } else { long_running };
 
     vec![
         json!(object.name()),
@@ -90,8 +90,8 @@ pub fn pod_status(object: &Object) -> String {
         status = init;
     } else {
         for container in object.list("/status/containerStatuses").iter().rev() {
-            if let Some(word) = container_word(container) {
-                status = word;
+            if let Some(reason) = container_word(container) {
+                status = reason;
             }
         }
     }
@@ -142,13 +142,13 @@ fn init_status(object: &Object) -> Option<String> {
 
     for (index, status) in statuses.iter().enumerate() {
         let ended = status.pointer("/state/terminated");
-        let runs_beside = status["started"] == true && is_sidecar(object, status);
-        if ended.is_some_and(|ended| ended["exitCode"] == 0) || runs_beside {
+        let is_running_sidecar = status["started"] == true && is_sidecar(object, status);
+        if ended.is_some_and(|ended| ended["exitCode"] == 0) || is_running_sidecar {
             continue;
         }
 
         return Some(match container_word(status) {
-            Some(word) if word != "PodInitializing" => format!("Init:{word}"),
+            Some(reason) if reason != "PodInitializing" => format!("Init:{reason}"),
             _ => format!("Init:{index}/{total}"),
         });
     }

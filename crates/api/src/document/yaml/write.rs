@@ -103,9 +103,9 @@ fn is_printable(c: char) -> bool {
 
 /// Formats a multi-line string as a literal block, without the final newline. `None` if that would be lossy.
 fn block(text: &str, indent: usize) -> Option<String> {
-    let shown = text.contains('\n') && text.chars().all(|c| is_printable(c) || c == '\n' || c == '\t');
-    let shown = shown && text.split('\n').all(|line| line.is_empty() || !line.trim().is_empty());
-    if !shown || text.starts_with(['\n', ' ', '\t']) {
+    let is_lossless = text.contains('\n') && text.chars().all(|c| is_printable(c) || c == '\n' || c == '\t');
+    let is_lossless = is_lossless && text.split('\n').all(|line| line.is_empty() || !line.trim().is_empty());
+    if !is_lossless || text.starts_with(['\n', ' ', '\t']) {
         return None;
     }
 
@@ -133,17 +133,21 @@ fn line(text: &str) -> String {
     }
 
     let mut characters = text.chars();
-    let begins = match characters.next() {
+    let has_plain_start = match characters.next() {
         None => false,
         Some('-' | '?' | ':') => characters.next().is_some_and(|c| c.is_alphanumeric() || c == '/'),
         Some(first) => !" ,[]{}#&*!|>'\"%@`".contains(first),
     };
 
-    let begins = begins
+    let has_plain_start = has_plain_start
         || (text.starts_with("--") && !text.starts_with("---") && text.len() > 2 && !text.starts_with("-- "));
-    let ends = !text.ends_with([' ', ':']);
-    let safe = begins && ends && !text.contains(": ") && !text.contains(" #") && !scalar::is_ambiguous(text);
-    if safe { text.into() } else { format!("'{}'", text.replace('\'', "''")) }
+    let has_plain_end = !text.ends_with([' ', ':']);
+    let is_plain = has_plain_start
+        && has_plain_end
+        && !text.contains(": ")
+        && !text.contains(" #")
+        && !scalar::is_ambiguous(text);
+    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', "''")) }
 }
 
 fn escaped(text: &str) -> String {

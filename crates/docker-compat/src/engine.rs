@@ -38,8 +38,8 @@ pub fn details(mut details: Value) -> Value {
         fields.retain(|name, _| name != "Node" && name != "Namespace");
     }
 
-    let networks =
-        entries(&details["NetworkSettings"]["Networks"]).map(|(name, one)| (network_name(name), one.clone()));
+    let networks = entries(&details["NetworkSettings"]["Networks"])
+        .map(|(name, settings)| (network_name(name), settings.clone()));
     details["NetworkSettings"]["Networks"] = networks.collect();
     details["HostConfig"]["NetworkMode"] = json!(network_name(text(&details["HostConfig"]["NetworkMode"])));
 
@@ -62,8 +62,8 @@ pub fn summary(details: &Value, status: &str) -> Value {
     let number = |text: &str| text.parse::<u16>().unwrap_or(0);
     let ports = entries(&details["NetworkSettings"]["Ports"]).flat_map(|(key, bindings)| {
         let (port, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
-        let published = items(bindings).map(move |one| {
-            json!({"PrivatePort": number(port), "Type": protocol, "IP": one["HostIp"], "PublicPort": number(text(&one["HostPort"]))})
+        let published = items(bindings).map(move |binding| {
+            json!({"PrivatePort": number(port), "Type": protocol, "IP": binding["HostIp"], "PublicPort": number(text(&binding["HostPort"]))})
         });
         published.chain(bindings.is_null().then(|| json!({"PrivatePort": number(port), "Type": protocol})))
     });
@@ -96,8 +96,8 @@ pub fn matches(details: &Value, field: &str, wanted: &str) -> bool {
         "is-task" => wanted == "false",
         "label" => details["Config"]["Labels"].as_object().is_some_and(|labels| has_label(labels, wanted)),
         "name" => is_named(text(&details["Name"]).trim_start_matches('/'), wanted),
-        "network" => entries(&details["NetworkSettings"]["Networks"]).any(|(name, one)| {
-            name == wanted || (wanted.len() >= 12 && text(&one["NetworkID"]).starts_with(wanted))
+        "network" => entries(&details["NetworkSettings"]["Networks"]).any(|(name, settings)| {
+            name == wanted || (wanted.len() >= 12 && text(&settings["NetworkID"]).starts_with(wanted))
         }),
         "status" => state["Status"] == wanted,
         _ => items(&details["Mounts"])

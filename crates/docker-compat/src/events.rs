@@ -14,7 +14,7 @@ use crate::labels;
 /// The exit code after SIGKILL.
 const KILLED: i64 = 137;
 /// The most starts and exits that are inferred from one change.
-const MOST_STEPS: i64 = 4;
+const MAX_STEPS: i64 = 4;
 const FILTERS: [&str; 7] = ["container", "event", "image", "label", "node", "scope", "type"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,7 +127,7 @@ fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) 
 
     // A rescheduled container begins with the number of its predecessor's run.
     let first = if first == 0 { 2 * requested } else { first };
-    for step in first.max(last - MOST_STEPS) + 1..=last {
+    for step in first.max(last - MAX_STEPS) + 1..=last {
         let attempt = (step - 1) / 2;
         let is_latest = attempt == (last - 1) / 2;
         let exit =
@@ -136,14 +136,20 @@ fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) 
         if step % 2 == 1 {
             if step == last || exit.reason() != "ContainerCannotRun" {
                 actions.push(plain("start"));
-                actions.extend((verb == "restart" && attempt == requested).then(|| plain("restart")));
+                if verb == "restart" && attempt == requested {
+                    actions.push(plain("restart"));
+                }
             }
             continue;
         }
 
-        actions.extend((exit.reason() == "OOMKilled").then(|| plain("oom")));
+        if exit.reason() == "OOMKilled" {
+            actions.push(plain("oom"));
+        }
         actions.push(detailed("die", "exitCode", exit.exit_code()));
-        actions.extend((verb == "stop" || verb == "restart" && attempt < requested).then(|| plain("stop")));
+        if verb == "stop" || verb == "restart" && attempt < requested {
+            actions.push(plain("stop"));
+        }
     }
 }
 
@@ -173,7 +179,7 @@ impl Event {
                 image == wanted || image.strip_prefix(wanted).is_some_and(|tag| tag.starts_with([':', '@']))
             }
             "label" => match wanted.split_once('=') {
-                Some((key, value)) => self.attributes.get(key).is_some_and(|own| own == value),
+                Some((key, value)) => self.attributes.get(key).is_some_and(|actual| actual == value),
                 None => self.attributes.contains_key(wanted),
             },
             "node" => self.node == wanted,

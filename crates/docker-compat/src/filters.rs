@@ -51,7 +51,7 @@ impl Filters {
     }
 
     pub fn values(&self, field: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(own, _)| own == field).map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(name, _)| name == field).map(|(_, value)| value.as_str())
     }
 
     pub fn has(&self, field: &str) -> bool {
@@ -62,10 +62,10 @@ impl Filters {
         self.0.iter().map(|(field, value)| format!("{field}={value}"))
     }
 
-    pub fn hold(&self, holds: impl Fn(&str, &str) -> bool) -> bool {
+    pub fn hold(&self, is_match: impl Fn(&str, &str) -> bool) -> bool {
         self.0.iter().all(|(field, wanted)| match field.as_str() {
-            "label" | "label!" => holds(field, wanted),
-            _ => self.values(field).any(|wanted| holds(field, wanted)),
+            "label" | "label!" => is_match(field, wanted),
+            _ => self.values(field).any(|wanted| is_match(field, wanted)),
         })
     }
 
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn one_name_must_hold_and_all_labels() {
         let labels = Map::from_iter([("app".into(), "shop".into())]);
-        for (line, holds) in [
+        for (line, expected) in [
             ("name=db name=^/web$", true),
             ("name=^we$", false),
             ("name=e label=app", true),
@@ -121,10 +121,14 @@ mod tests {
             ("label=app label=b", false),
         ] {
             let texts: Vec<String> = line.split(' ').map(String::from).collect();
-            let one = |field: &str, wanted: &str| {
+            let is_match = |field: &str, wanted: &str| {
                 if field == "name" { is_named("web", wanted) } else { has_label(&labels, wanted) }
             };
-            assert_eq!(Filters::parse(&texts, &["name", "label"]).unwrap().hold(one), holds, "{line}");
+            assert_eq!(
+                Filters::parse(&texts, &["name", "label"]).unwrap().hold(is_match),
+                expected,
+                "{line}"
+            );
         }
     }
 

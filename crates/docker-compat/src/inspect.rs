@@ -44,27 +44,28 @@ pub fn image_key<'a>(pod: &'a Object, spec: &'a Value) -> &'a str {
 
 /// The effective entrypoint and its arguments.
 pub fn command(spec: &Value, image: &Value) -> [Vec<String>; 2] {
-    let own = |field: &str| items(&spec[field]).map(|word| text(word).replace("$$", "$")).collect::<Vec<_>>();
-    let usual = |field: &str| items(&image[field]).map(|word| text(word).to_string()).collect();
-    match (own("command"), own("args")) {
+    let from_spec =
+        |field: &str| items(&spec[field]).map(|word| text(word).replace("$$", "$")).collect::<Vec<_>>();
+    let from_image = |field: &str| items(&image[field]).map(|word| text(word).to_string()).collect();
+    match (from_spec("command"), from_spec("args")) {
         (entry, args) if !entry.is_empty() => [entry, args],
-        (_, args) if !args.is_empty() => [usual("Entrypoint"), args],
-        _ => [usual("Entrypoint"), usual("Cmd")],
+        (_, args) if !args.is_empty() => [from_image("Entrypoint"), args],
+        _ => [from_image("Entrypoint"), from_image("Cmd")],
     }
 }
 
 /// A claim and its PersistentVolume, which may be null, as a Docker volume.
 pub fn volume(claim: &Value, bound: &Value) -> Value {
     let spec = &bound["spec"];
-    let place = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
+    let path = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
     let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
-    let is_one =
+    let has_single_node =
         rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
 
     json!({
-        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
+        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": path.unwrap_or(""),
         "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": api::nfs::options_of(claim),
-        "Node": rule["values"][0].as_str().filter(|_| is_one).unwrap_or(""),
+        "Node": rule["values"][0].as_str().filter(|_| has_single_node).unwrap_or(""),
     })
 }
 
@@ -79,13 +80,13 @@ pub fn claims(object: &Value) -> impl Iterator<Item = &str> {
 pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let spec = &pod.0["spec"]["containers"][0];
     let status = &pod.0["status"]["containerStatuses"][0];
-    let (word, _) = state::state(pod, status, context.now);
+    let (state_name, _) = state::state(pod, status, context.now);
     let running = &status["state"]["running"];
-    let is_up = matches!(word, "running" | "paused");
+    let is_up = matches!(state_name, "running" | "paused");
 
-    let ended = &status[if word == "restarting" { "lastState" } else { "state" }]["terminated"];
+    let ended = &status[if state_name == "restarting" { "lastState" } else { "state" }]["terminated"];
     let mut state = json!({
-        "Status": word, "Running": is_up, "Restarting": word == "restarting", "Paused": word == "paused", "Dead": false,
+        "Status": state_name, "Running": is_up, "Restarting": state_name == "restarting", "Paused": state_name == "paused", "Dead": false,
         "Pid": if is_up { lifecycle::pid(pod) } else { 0 },
         "ExitCode": ended["exitCode"].as_i64().unwrap_or(0), "Error": text(&ended["message"]),
         "OOMKilled": ended["reason"] == "OOMKilled", "FinishedAt": ended["finishedAt"].as_str().unwrap_or(NEVER),
@@ -94,7 +95,7 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
 
     if let Some(mut health) = lifecycle::health(pod) {
         // Its last report says nothing about the present.
-        if word == "unknown" {
+        if state_name == "unknown" {
             health.status = "unhealthy".into();
         }
         state["Health"] = json!(health);
@@ -118,11 +119,13 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
 }
 
 fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value {
-    let own = items(&spec["env"])
-        .map(|one| format!("{}={}", text(&one["name"]), text(&one["value"]).replace("$$", "$")));
-    let stays = |line: &&str| items(&spec["env"]).all(|own| own["name"].as_str() != line.split('=').next());
+    let declared = items(&spec["env"]).map(|variable| {
+        format!("{}={}", text(&variable["name"]), text(&variable["value"]).replace("$$", "$"))
+    });
+    let is_inherited =
+        |line: &&str| items(&spec["env"]).all(|variable| variable["name"].as_str() != line.split('=').next());
     let variables: Vec<String> =
-        own.chain(items(&image["Env"]).map(text).filter(stays).map(String::from)).collect();
+        declared.chain(items(&image["Env"]).map(text).filter(is_inherited).map(String::from)).collect();
     let [entry, arguments] = command(spec, image).map(|words| Some(words).filter(|words| !words.is_empty()));
     let user = match ["runAsUser", "runAsGroup"].map(|field| spec["securityContext"][field].as_i64()) {
         [Some(user), Some(group)] => format!("{user}:{group}"),
@@ -130,15 +133,15 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
         _ => containers::user(pod).unwrap_or(text(&image["User"])).into(),
     };
 
-    let mut all = image["Labels"].as_object().cloned().unwrap_or_default();
-    all.extend(labels::of(&pod.0));
+    let mut all_labels = image["Labels"].as_object().cloned().unwrap_or_default();
+    all_labels.extend(labels::of(&pod.0));
 
     let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
     exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
 
     let hostname = containers::said(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
     let mut config = json!({
-        "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all,
+        "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all_labels,
         "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),
         "Tty": spec["tty"] == true, "OpenStdin": spec["stdin"] == true, "StdinOnce": spec["stdinOnce"] == true,
         "Hostname": hostname.unwrap_or(pod.name()), "Domainname": "", "Volumes": image["Volumes"],
@@ -163,17 +166,18 @@ fn port_key(port: &Value) -> String {
 
 /// The host ports for each container port.
 fn bindings(spec: &Value) -> BTreeMap<String, Vec<Value>> {
-    let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut by_port: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in items(&spec["ports"]).filter(|port| port["hostPort"].is_number()) {
-        let outer = json!({"HostIp": port["hostIP"].as_str().unwrap_or("0.0.0.0"), "HostPort": port["hostPort"].to_string()});
-        all.entry(port_key(port)).or_default().push(outer);
+        let binding = json!({"HostIp": port["hostIP"].as_str().unwrap_or("0.0.0.0"), "HostPort": port["hostPort"].to_string()});
+        by_port.entry(port_key(port)).or_default().push(binding);
     }
-    all
+    by_port
 }
 
 fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'_>) -> Value {
-    let current =
-        |one: Attached| if is_up { one } else { Attached { endpoint: one.endpoint, ..Attached::default() } };
+    let current = |attached: Attached| {
+        if is_up { attached } else { Attached { endpoint: attached.endpoint, ..Attached::default() } }
+    };
     let all: Vec<Attached> = sandbox::attached(pod).into_iter().map(current).collect();
     let networks = all.iter().map(|Attached { endpoint, address, prefix_length, gateway, mac }| {
         let settings = json!({

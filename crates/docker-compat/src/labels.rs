@@ -23,7 +23,7 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
         match (is_label_key(&key), is_label_value(&value)) {
             (true, true) => object.set_label(&key, &value),
             (true, false) => object.set_annotation(&key, &value),
-            (false, _) => drop(others.insert(key, value)),
+            (false, _) => _ = others.insert(key, value),
         }
     }
 
@@ -35,13 +35,13 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
 /// The Docker labels of a pod or claim.
 pub fn of(object: &Value) -> Map<String, Value> {
     let of = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
-    let mut all = of("annotations");
-    let others = all.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
-    all.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
-    all.extend::<Map<String, Value>>(others.unwrap_or_default());
-    all.extend(of("labels"));
+    let mut labels = of("annotations");
+    let others = labels.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
+    labels.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
+    labels.extend::<Map<String, Value>>(others.unwrap_or_default());
+    labels.extend(of("labels"));
 
-    all
+    labels
 }
 
 #[cfg(test)]

@@ -4,26 +4,28 @@ use api::containers::{self, names};
 use serde_json::Value;
 
 /// Whether the pod has this name as a container. Its pod's name counts too, unless a rename has given that name up.
-pub fn is_named(pod: &Value, word: &str) -> bool {
-    let shown = names::shown(pod);
-    let own = &pod["metadata"]["name"];
-    shown == word || (own == word && names::of_object(shown).is_ok_and(|name| word.starts_with(&name)))
+pub fn is_named(pod: &Value, reference: &str) -> bool {
+    let display_name = names::shown(pod);
+    let pod_name = &pod["metadata"]["name"];
+    display_name == reference
+        || (pod_name == reference
+            && names::of_object(display_name).is_ok_and(|name| reference.starts_with(&name)))
 }
 
 /// The container with this name, or else the only one whose ID starts with it.
 pub fn find<'a>(
     pods: impl Iterator<Item = &'a Value> + Clone,
-    word: &str,
+    reference: &str,
 ) -> Result<Option<&'a Value>, String> {
-    let word = word.strip_prefix('/').unwrap_or(word);
-    let shown = pods.clone().find(|pod| names::shown(pod) == word);
-    if let Some(pod) = shown.or_else(|| pods.clone().find(|pod| is_named(pod, word))) {
+    let reference = reference.strip_prefix('/').unwrap_or(reference);
+    let display_name = pods.clone().find(|pod| names::shown(pod) == reference);
+    if let Some(pod) = display_name.or_else(|| pods.clone().find(|pod| is_named(pod, reference))) {
         return Ok(Some(pod));
     }
 
-    let mut matching = pods.filter(|pod| word.len() >= 2 && containers::id(pod).starts_with(word));
+    let mut matching = pods.filter(|pod| reference.len() >= 2 && containers::id(pod).starts_with(reference));
     match (matching.next(), matching.next()) {
-        (Some(_), Some(_)) => Err(format!("ambiguous ID prefix {word}: it matches several containers")),
+        (Some(_), Some(_)) => Err(format!("ambiguous ID prefix {reference}: it matches several containers")),
         (found, _) => Ok(found),
     }
 }
@@ -36,15 +38,15 @@ mod tests {
 
     #[test]
     fn a_renamed_container_is_not_found_by_its_old_name() {
-        let pod = |name: &str, shown: &str, uid: &str| json!({"metadata": {"name": name, "uid": uid, "annotations": {containers::NAME: shown}}});
+        let pod = |name: &str, display_name: &str, uid: &str| json!({"metadata": {"name": name, "uid": uid, "annotations": {containers::NAME: display_name}}});
         let pods =
             [pod("web", "web-old", "ab-1"), pod("a-c40bf6cc", "A", "ab-2"), pod("db-x1y2z", "db", "cd-3")];
-        let uid = |word| find(pods.iter(), word).map(|found| found.map(containers::id));
+        let uid = |reference| find(pods.iter(), reference).map(|found| found.map(containers::id));
 
-        for (word, id) in
+        for (reference, id) in
             [("web-old", "ab1"), ("/A", "ab2"), ("a-c40bf6cc", "ab2"), ("db-x1y2z", "cd3"), ("cd", "cd3")]
         {
-            assert_eq!(uid(word), Ok(Some(id.into())), "{word}");
+            assert_eq!(uid(reference), Ok(Some(id.into())), "{reference}");
         }
 
         assert_eq!(uid("web"), Ok(None));

@@ -76,10 +76,10 @@ impl Mount {
 
     /// Applies one option of `--mount`, other than type, source and target.
     fn set(&mut self, kind: &str, key: &str, value: Option<&str>) -> Result<(), String> {
-        if let Some((own @ ("bind" | "volume" | "tmpfs"), _)) = key.split_once('-')
-            && own != kind
+        if let Some((required_type @ ("bind" | "volume" | "tmpfs"), _)) = key.split_once('-')
+            && required_type != kind
         {
-            return Err(format!("{key} needs type={own}"));
+            return Err(format!("{key} needs type={required_type}"));
         }
 
         let text = || value.filter(|text| !text.is_empty()).ok_or_else(|| format!("{key} needs a value"));
@@ -222,7 +222,9 @@ fn of_parts(
     };
 
     let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
-    options.iter().try_for_each(|(key, value)| mount.set(kind, key, *value))?;
+    for (key, value) in options {
+        mount.set(kind, key, *value)?;
+    }
 
     if !mount.options.is_empty() {
         api::nfs::volume_spec(&mount.options)?;
@@ -415,7 +417,7 @@ pub fn absolute(path: &str, directory: &str) -> String {
     let mut found = PathBuf::from(directory);
     for part in Path::new(path).components() {
         match part {
-            Component::ParentDir => drop(found.pop()),
+            Component::ParentDir => _ = found.pop(),
             Component::CurDir => {}
             part => found.push(part),
         }

@@ -17,17 +17,20 @@ pub const WARNINGS: &str = "skein.dev/warnings";
 const BRIDGE: &str = "com.docker.network.bridge.";
 
 /// The network with this name, or else the one whose ID starts with it.
-pub fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, String> {
-    let name = if word == "bridge" { DEFAULT } else { word };
-    let by_id =
-        || all.iter().find(|network| word.len() >= 12 && containers::id(&network.0).starts_with(word));
-    all.iter().find(|network| network.name() == name).or_else(by_id).ok_or_else(|| not_found(word))
+pub fn find<'a>(networks: &'a [Object], reference: &str) -> Result<&'a Object, String> {
+    let name = if reference == "bridge" { DEFAULT } else { reference };
+    let by_id = || {
+        networks
+            .iter()
+            .find(|network| reference.len() >= 12 && containers::id(&network.0).starts_with(reference))
+    };
+    networks.iter().find(|network| network.name() == name).or_else(by_id).ok_or_else(|| not_found(reference))
 }
 
 /// The error for an unknown name or ID.
-pub fn not_found(word: &str) -> String {
+pub fn not_found(reference: &str) -> String {
     format!(
-        "network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'"
+        "network {reference} not found: list networks with 'skein network ls', or create it with 'skein network create {reference}'"
     )
 }
 
@@ -94,14 +97,14 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
 
 /// Fails for an option that restricts access, because ignoring it would expose containers.
 fn refuse_restrictions(options: &Value) -> Result<(), String> {
-    let all = [
+    let restrictions = [
         ("host_binding_ipv4", "0.0.0.0", "put the address in each published port"),
         ("enable_icc", "true", "put the containers in separate networks"),
         ("enable_ip_masquerade", "true", "make the network internal"),
     ];
 
-    for (name, usual, remedy) in all {
-        if options[format!("{BRIDGE}{name}")].as_str().is_some_and(|value| value != usual && value != "1") {
+    for (name, default, remedy) in restrictions {
+        if options[format!("{BRIDGE}{name}")].as_str().is_some_and(|value| value != default && value != "1") {
             return Err(format!(
                 "the network option {BRIDGE}{name} is not supported: remove it, and {remedy}"
             ));
@@ -114,19 +117,19 @@ fn refuse_restrictions(options: &Value) -> Result<(), String> {
 /// A network and those of `pods` that have an address in it.
 pub fn inspect(network: &Object, pods: &[Object]) -> Value {
     let cidr = Network::of(network).map(|range| range.cidr);
-    let up = pods
+    let running = pods
         .iter()
         .filter(|pod| !matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed));
-    let members = up.filter_map(|pod| {
+    let members = running.filter_map(|pod| {
         let cidr = cidr?;
         let address = sandbox::addresses(pod).into_iter().find(|address| cidr.contains(*address))?;
-        let mac = sandbox::attached(pod).into_iter().find(|one| one.address == address.to_string()).map(|one| one.mac);
-        let shown = json!({
+        let mac = sandbox::attached(pod).into_iter().find(|attached| attached.address == address.to_string()).map(|attached| attached.mac);
+        let member = json!({
             "Name": names::shown(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
             "IPv4Address": format!("{address}/{}", cidr.length()), "IPv6Address": "", "MacAddress": mac.unwrap_or_default(),
         });
 
-        Some((containers::id(&pod.0), shown))
+        Some((containers::id(&pod.0), member))
     });
 
     let fields = [("Subnet", "/spec/cidr"), ("Gateway", "/spec/gateway")]
@@ -147,29 +150,30 @@ pub fn endpoint(network: &str, settings: Value) -> Result<(Endpoint, Vec<String>
     crate::create::sandbox::endpoint(network.into(), settings.unwrap_or_default())
 }
 
-/// Adds a network to a pod. `usual` is the network of its namespace.
-pub fn connect(pod: &mut Object, usual: &str, endpoint: Endpoint) -> Result<(), String> {
-    change(pod, usual, |all, name| {
-        if all.iter().any(|known| known.network == endpoint.network) {
+/// Adds a network to a pod. `default_network` is the network of its namespace.
+pub fn connect(pod: &mut Object, default_network: &str, endpoint: Endpoint) -> Result<(), String> {
+    change(pod, default_network, |endpoints, name| {
+        if endpoints.iter().any(|known| known.network == endpoint.network) {
             return Err(format!("container {name} is already connected to network {}", endpoint.network));
         }
 
-        all.push(endpoint);
+        endpoints.push(endpoint);
         Ok(())
     })
 }
 
-pub fn disconnect(pod: &mut Object, usual: &str, network: &str) -> Result<(), String> {
-    change(pod, usual, |all, name| {
-        let index = all.iter().position(|known| known.network == network);
-        all.remove(index.ok_or_else(|| format!("container {name} is not connected to network {network}"))?);
+pub fn disconnect(pod: &mut Object, default_network: &str, network: &str) -> Result<(), String> {
+    change(pod, default_network, |endpoints, name| {
+        let index = endpoints.iter().position(|known| known.network == network);
+        endpoints
+            .remove(index.ok_or_else(|| format!("container {name} is not connected to network {network}"))?);
         Ok(())
     })
 }
 
 fn change(
     pod: &mut Object,
-    usual: &str,
+    default_network: &str,
     edit: impl FnOnce(&mut Vec<Endpoint>, &str) -> Result<(), String>,
 ) -> Result<(), String> {
     let mut sandbox = Sandbox::of(pod)?;
@@ -186,12 +190,14 @@ fn change(
     }
 
     // It stays in the network of its address, even if its namespace has moved to another.
-    let has_address = |one: &sandbox::Attached| sandbox.networks.is_none() && !one.address.is_empty();
+    let has_address =
+        |attached: &sandbox::Attached| sandbox.networks.is_none() && !attached.address.is_empty();
     let actual =
         sandbox::attached(pod).into_iter().find(has_address).filter(|_| sandbox::Report::of(pod).is_some());
-    let mut all = sandbox.endpoints(pod, actual.as_ref().map_or(usual, |one| &one.endpoint.network));
-    edit(&mut all, name)?;
-    sandbox.networks = Some(all);
+    let mut endpoints = sandbox
+        .endpoints(pod, actual.as_ref().map_or(default_network, |attached| &attached.endpoint.network));
+    edit(&mut endpoints, name)?;
+    sandbox.networks = Some(endpoints);
     sandbox.store(pod);
 
     Ok(())

@@ -37,22 +37,25 @@ pub(crate) fn translate(
     publish_all: bool,
 ) -> Result<(Value, OpenPorts), String> {
     // In this order, the ports of a range stay consecutive.
-    let mut all: BTreeMap<(&str, usize, u16), Option<PortBinding>> = BTreeMap::new();
+    let mut sorted: BTreeMap<(&str, usize, u16), Option<PortBinding>> = BTreeMap::new();
     for text in exposed {
         let (protocol, number) = key(text)?;
-        all.insert((protocol, 0, number), publish_all.then(PortBinding::default));
+        sorted.insert((protocol, 0, number), publish_all.then(PortBinding::default));
     }
 
     for (text, list) in bindings {
         let (protocol, number) = key(&text)?;
-        all.extend(
-            list.into_iter().flatten().enumerate().map(|(nth, one)| ((protocol, nth, number), Some(one))),
+        sorted.extend(
+            list.into_iter()
+                .flatten()
+                .enumerate()
+                .map(|(nth, binding)| ((protocol, nth, number), Some(binding))),
         );
     }
 
     let mut ports = Vec::new();
     let mut open = Vec::new();
-    for ((protocol, _, number), binding) in all {
+    for ((protocol, _, number), binding) in sorted {
         let mut port = json!({"containerPort": number, "protocol": protocol});
         if let Some(PortBinding { host_ip, host_port }) = binding {
             if let Some(address) = host_ip.filter(|address| !address.is_empty()) {

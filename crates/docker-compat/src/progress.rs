@@ -51,9 +51,9 @@ pub fn status_of(pod: &Value) -> Status {
     let status = &pod["status"]["containerStatuses"][0];
     let state = &status["state"];
     let waiting = &status["state"]["waiting"];
-    let is_held = pod["metadata"]["annotations"][STOPPED].is_string();
-    let blocked = |message: &Value, or: &str| {
-        Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(or).into())
+    let is_stopped = pod["metadata"]["annotations"][STOPPED].is_string();
+    let blocked = |message: &Value, fallback: &str| {
+        Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(fallback).into())
     };
 
     match waiting["reason"].as_str().unwrap_or("") {
@@ -72,7 +72,7 @@ pub fn status_of(pod: &Value) -> Status {
         "CrashLoopBackOff" => {
             code(&status["lastState"]["terminated"]).map_or(Status::Waiting, Status::Restarting)
         }
-        "" | "ContainerCreating" if is_held && status["containerID"].is_null() => Status::Created,
+        "" | "ContainerCreating" if is_stopped && status["containerID"].is_null() => Status::Created,
         "" | "ContainerCreating" | "PodInitializing" => Status::Waiting,
         reason => blocked(&waiting["message"], reason),
     }

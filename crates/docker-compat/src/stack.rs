@@ -100,7 +100,8 @@ struct Draft<'a> {
 impl Stack {
     /// All objects, in the order of their creation.
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
-        let services = self.services.iter().flat_map(|one| one.published.iter().chain([&one.workload]));
+        let services =
+            self.services.iter().flat_map(|service| service.published.iter().chain([&service.workload]));
         self.shared.iter().chain(&self.files).chain(services)
     }
 }
@@ -146,16 +147,17 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
     let resources = resources::translate(&mut project, context, &mut stack.shared)?;
     let files = files::translate(&mut project, context, &mut stack.files)?;
 
-    let mut all = project.entries("services");
-    if all.is_empty() {
+    let mut entries = project.entries("services");
+    if entries.is_empty() {
         return Err("the file has no services: if they all have profiles, add --profile".into());
     }
 
-    let dependencies: Vec<_> = all.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
-    let awaited = dependencies.iter().flatten().filter(|one| one.condition == Condition::Completed);
-    let awaited: BTreeSet<String> = awaited.map(|one| one.service.clone()).collect();
+    let dependencies: Vec<_> = entries.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
+    let awaited =
+        dependencies.iter().flatten().filter(|dependency| dependency.condition == Condition::Completed);
+    let awaited: BTreeSet<String> = awaited.map(|dependency| dependency.service.clone()).collect();
     let mut services: Vec<Service> = Vec::new();
-    for ((name, mut keys), dependencies) in all.into_iter().zip(dependencies) {
+    for ((name, mut keys), dependencies) in entries.into_iter().zip(dependencies) {
         let deploy = keys.section("deploy");
         let draft = Draft {
             context,
@@ -167,7 +169,6 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
             pinned_by: None,
         };
         let service = draft.finish(awaited.contains(&name), dependencies);
-
         let service = service.map_err(|why| format!("service {name}: {why}"))?;
         if let Some(other) = services.iter().find(|other| other.workload.name() == service.workload.name()) {
             return Err(format!(
@@ -253,9 +254,10 @@ fn in_order(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
     let mut ordered = Vec::new();
     while !rest.is_empty() {
         let waiting: BTreeSet<String> = rest.iter().map(|service| service.name.clone()).collect();
-        let is_free =
-            |service: &mut Service| service.dependencies.iter().all(|one| !waiting.contains(&one.service));
-        ordered.extend(rest.extract_if(.., is_free));
+        let is_ready = |service: &mut Service| {
+            service.dependencies.iter().all(|dependency| !waiting.contains(&dependency.service))
+        };
+        ordered.extend(rest.extract_if(.., is_ready));
 
         if rest.len() == waiting.len() {
             return Err(format!("depends_on has a cycle among {}", Vec::from_iter(waiting).join(", ")));

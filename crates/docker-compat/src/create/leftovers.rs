@@ -65,9 +65,9 @@ const DEFAULTS: [(&str, &str); 6] = [
 /// Returns the request, and warnings about the fields that Docker's API does not have.
 pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<String>), String> {
     let fields = request.as_object_mut().ok_or("the request must be a JSON object")?;
-    for words in fields.iter_mut().filter(|(name, _)| matches!(name.as_str(), "Cmd" | "Entrypoint")) {
-        if words.1.is_string() {
-            *words.1 = json!([words.1]);
+    for (name, value) in fields.iter_mut() {
+        if matches!(name.as_str(), "Cmd" | "Entrypoint") && value.is_string() {
+            *value = json!([value]);
         }
     }
 
@@ -79,9 +79,9 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
         .map_err(|error| format!("invalid create request: {error}"))?;
 
     let known = json!(body);
-    let unknown = ["", "/HostConfig"].into_iter().flat_map(|place| {
-        let fields = request.pointer(place).and_then(Value::as_object);
-        let known = known.pointer(place);
+    let unknown = ["", "/HostConfig"].into_iter().flat_map(|pointer| {
+        let fields = request.pointer(pointer).and_then(Value::as_object);
+        let known = known.pointer(pointer);
         fields
             .into_iter()
             .flatten()
@@ -117,11 +117,11 @@ pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
             continue;
         }
 
-        let is_this = |path: &str| match path.split_once('.') {
+        let is_this_field = |path: &str| match path.split_once('.') {
             Some((outer, inner)) => outer == name && is_set(&value[inner]),
             None => path == name,
         };
-        if let Some((_, flag, remedy)) = REFUSED.iter().find(|(path, ..)| is_this(path)) {
+        if let Some((_, flag, remedy)) = REFUSED.iter().find(|(path, ..)| is_this_field(path)) {
             return Err(format!("{flag} is not supported: {remedy}"));
         }
 
@@ -136,7 +136,7 @@ pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
 pub fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        Value::Bool(is) => *is,
+        Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::String(text) => !text.is_empty(),
         Value::Array(items) => !items.is_empty(),

@@ -9,8 +9,8 @@ use super::{Draft, list, positive, set, switch};
 
 const DEFAULT_STOP_SECONDS: i64 = 10;
 /// Stands for Docker's timeout of -1, which waits indefinitely.
-const LONGEST_STOP_SECONDS: i64 = 365 * 24 * 3600;
-const SHORTEST_HEALTH_NANOS: u64 = 1_000_000;
+const MAX_STOP_SECONDS: i64 = 365 * 24 * 3600;
+const MIN_HEALTH_NANOS: u64 = 1_000_000;
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut restart = draft.host.restart_policy.take().unwrap_or_default();
@@ -45,31 +45,36 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 
     let seconds = draft.config.stop_timeout.take().unwrap_or(DEFAULT_STOP_SECONDS);
     draft.spec()["terminationGracePeriodSeconds"] =
-        json!(if seconds < 0 { LONGEST_STOP_SECONDS } else { seconds });
+        json!(if seconds < 0 { MAX_STOP_SECONDS } else { seconds });
 
     health_check(draft)
 }
 
 /// The request's values override the image's one by one.
 fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
-    let own = set(&mut draft.config.healthcheck);
-    let is_requested = own.is_some();
-
-    let mut own = own.unwrap_or_default();
+    let requested = set(&mut draft.config.healthcheck);
+    let is_requested = requested.is_some();
+    let mut requested = requested.unwrap_or_default();
     let mut image: HealthConfig =
         serde_json::from_value(draft.context.image["Healthcheck"].clone()).unwrap_or_default();
-    let nanos = |own: &mut Option<i64>, image: Option<i64>, flag: &str| match positive(own, flag)? {
-        Some(..SHORTEST_HEALTH_NANOS) => Err(format!("{flag} must be at least 1ms")),
-        own => Ok(own.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
+    let nanos = |requested: &mut Option<i64>, image: Option<i64>, flag: &str| match positive(requested, flag)?
+    {
+        Some(..MIN_HEALTH_NANOS) => Err(format!("{flag} must be at least 1ms")),
+        requested => Ok(requested.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
     };
-    let retries = positive(&mut own.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
+    let retries =
+        positive(&mut requested.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
 
     let check = HealthCheck {
-        test: set(&mut own.test).unwrap_or_else(|| list(&mut image.test)),
-        interval: nanos(&mut own.interval, image.interval, "--health-interval")?,
-        timeout: nanos(&mut own.timeout, image.timeout, "--health-timeout")?,
-        start_period: nanos(&mut own.start_period, image.start_period, "--health-start-period")?,
-        start_interval: nanos(&mut own.start_interval, image.start_interval, "--health-start-interval")?,
+        test: set(&mut requested.test).unwrap_or_else(|| list(&mut image.test)),
+        interval: nanos(&mut requested.interval, image.interval, "--health-interval")?,
+        timeout: nanos(&mut requested.timeout, image.timeout, "--health-timeout")?,
+        start_period: nanos(&mut requested.start_period, image.start_period, "--health-start-period")?,
+        start_interval: nanos(
+            &mut requested.start_interval,
+            image.start_interval,
+            "--health-start-interval",
+        )?,
         retries: retries.or(image.retries.and_then(|count| count.try_into().ok())).unwrap_or(0),
     };
 

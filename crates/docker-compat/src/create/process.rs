@@ -71,8 +71,8 @@ fn command(draft: &mut Draft<'_>) {
 
     let stdin = switch(&mut draft.config.open_stdin);
     let once = switch(&mut draft.config.stdin_once) && stdin;
-    for (field, is) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
-        if is {
+    for (field, flag) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
+        if flag {
             draft.container()[field] = json!(true);
         }
     }
@@ -121,11 +121,11 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
         None => {}
     }
 
-    for (field, is) in [
+    for (field, flag) in [
         ("privileged", &mut draft.host.privileged),
         ("readOnlyRootFilesystem", &mut draft.host.readonly_rootfs),
     ] {
-        if switch(is) {
+        if switch(flag) {
             context[field] = json!(true);
         }
     }
@@ -182,8 +182,8 @@ fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
 fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
     let path = mapping.path_on_host.unwrap_or_default();
     let target = set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
-
     let permissions = set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
+
     if !path.starts_with('/')
         || !target.starts_with('/')
         || !permissions.chars().all(|letter| "rwm".contains(letter))

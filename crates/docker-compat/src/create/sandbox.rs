@@ -23,7 +23,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         .config
         .networking_config
         .take()
-        .and_then(|all| all.endpoints_config)
+        .and_then(|config| config.endpoints_config)
         .into_iter()
         .flatten()
         .collect();
@@ -49,8 +49,8 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     if mode == "host" {
         draft.spec()["hostNetwork"] = json!(true);
     }
-    if let Some(word) = mode.strip_prefix("container:") {
-        sandbox.network_of = Some(draft.neighbour("--network", word)?.uid().into());
+    if let Some(container) = mode.strip_prefix("container:") {
+        sandbox.network_of = Some(draft.neighbour("--network", container)?.uid().into());
     }
 
     publish(draft, is_special.then_some(&mode))?;
@@ -69,22 +69,23 @@ fn endpoints(
     mut requested: BTreeMap<String, EndpointSettings>,
     links: &mut Vec<Link>,
 ) -> Result<Option<Vec<Endpoint>>, String> {
-    let mut texts = list(&mut draft.host.links);
+    let mut link_texts = list(&mut draft.host.links);
     let is_named = !matches!(mode, "" | "default");
     let first = requested.remove_entry(mode);
     let first = first.or_else(|| {
         (is_named || (requested.is_empty() && !mode.is_empty()))
             .then(|| (mode.into(), EndpointSettings::default()))
     });
-    let mut all: Vec<Endpoint> = Vec::new();
+    let mut endpoints: Vec<Endpoint> = Vec::new();
 
-    for (word, mut settings) in first.into_iter().chain(requested) {
-        texts.extend(list(&mut settings.links));
-        let network = (draft.context.network)(if word == "bridge" { network::DEFAULT } else { &word })?;
+    for (reference, mut settings) in first.into_iter().chain(requested) {
+        link_texts.extend(list(&mut settings.links));
+        let network =
+            (draft.context.network)(if reference == "bridge" { network::DEFAULT } else { &reference })?;
         let (endpoint, warnings) = endpoint(network, settings)?;
         draft.result.warnings.extend(warnings);
 
-        match all.iter_mut().find(|known| known.network == endpoint.network) {
+        match endpoints.iter_mut().find(|known| known.network == endpoint.network) {
             // The mode may name a network by its ID, and the settings by its name.
             Some(known)
                 if *known == (Endpoint { network: endpoint.network.clone(), ..Endpoint::default() }) =>
@@ -92,13 +93,13 @@ fn endpoints(
                 *known = endpoint
             }
             Some(_) => return Err(format!("network {} is given twice", endpoint.network)),
-            None => all.push(endpoint),
+            None => endpoints.push(endpoint),
         }
     }
 
-    for text in texts {
-        let (word, alias) = text.split_once(':').unwrap_or((&text, &text));
-        let other = (draft.context.container)(word).map_err(|why| format!("--link: {why}"))?;
+    for text in link_texts {
+        let (reference, alias) = text.split_once(':').unwrap_or((&text, &text));
+        let other = (draft.context.container)(reference).map_err(|why| format!("--link: {why}"))?;
         let link = Link {
             container: names::shown(&other.0).into(),
             alias: alias.rsplit('/').next().unwrap_or(alias).into(),
@@ -112,7 +113,7 @@ fn endpoints(
         }
     }
 
-    Ok(Some(all).filter(|all| !all.is_empty()))
+    Ok(Some(endpoints).filter(|endpoints| !endpoints.is_empty()))
 }
 
 /// Also returns warnings about the settings that have no effect.
@@ -164,11 +165,12 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
         None => {}
     }
 
-    for all in bindings.values_mut().flatten() {
-        move_to_ipv4(draft, all);
+    for port_bindings in bindings.values_mut().flatten() {
+        move_to_ipv4(draft, port_bindings);
     }
 
-    let mut addresses = bindings.values().flatten().flatten().filter_map(|one| one.host_ip.as_deref());
+    let mut addresses =
+        bindings.values().flatten().flatten().filter_map(|binding| binding.host_ip.as_deref());
     if let Some(address) = addresses.find(|address| address.parse::<Ipv6Addr>().is_ok()) {
         return Err(format!(
             "cannot publish a port on [{address}]: IPv6 is not supported; use an IPv4 address"
@@ -183,18 +185,18 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
 }
 
 /// Publishes a port on `[::]` on all IPv4 addresses instead, unless another binding has that port on IPv4.
-fn move_to_ipv4(draft: &mut Draft<'_>, all: &mut Vec<PortBinding>) {
-    let is_ipv6 = |one: &PortBinding| {
-        one.host_ip.as_ref().is_some_and(|text| text.parse() == Ok(Ipv6Addr::UNSPECIFIED))
+fn move_to_ipv4(draft: &mut Draft<'_>, bindings: &mut Vec<PortBinding>) {
+    let is_ipv6 = |candidate: &PortBinding| {
+        candidate.host_ip.as_ref().is_some_and(|text| text.parse() == Ok(Ipv6Addr::UNSPECIFIED))
     };
-    let moved: Vec<PortBinding> = all.extract_if(.., |one| is_ipv6(one)).collect();
+    let moved: Vec<PortBinding> = bindings.extract_if(.., |candidate| is_ipv6(candidate)).collect();
     for binding in moved {
         let warning = "IPv6 is not supported: ports on [::] are published on IPv4 only".to_string();
         if !draft.result.warnings.contains(&warning) {
             draft.warn(warning);
         }
-        if all.iter().all(|other| other.host_port != binding.host_port) {
-            all.push(PortBinding { host_ip: Some("0.0.0.0".into()), ..binding });
+        if bindings.iter().all(|other| other.host_port != binding.host_port) {
+            bindings.push(PortBinding { host_ip: Some("0.0.0.0".into()), ..binding });
         }
     }
 }
@@ -216,8 +218,8 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
     }
 
     let servers = list(&mut draft.host.dns);
-    if let Some(wrong) = servers.iter().find(|server| server.parse::<IpAddr>().is_err()) {
-        return Err(format!("--dns {wrong:?} is not an IP address"));
+    if let Some(invalid) = servers.iter().find(|server| server.parse::<IpAddr>().is_err()) {
+        return Err(format!("--dns {invalid:?} is not an IP address"));
     }
 
     let options = list(&mut draft.host.dns_options).into_iter().map(|option| match option.split_once(':') {
@@ -236,11 +238,11 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
         }
     }
 
-    let has_own = hostname.is_some()
+    let has_resolver_settings = hostname.is_some()
         || !aliases.is_empty()
         || !sandbox.gateway_names.is_empty()
         || leftovers::is_set(&dns);
-    if sandbox.network_of.is_some() && has_own {
+    if sandbox.network_of.is_some() && has_resolver_settings {
         return Err("--hostname, --add-host and --dns cannot be used with --network container:NAME: set them on that container".into());
     }
 
@@ -271,8 +273,8 @@ fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String
         "" => {}
         // A namespace that exists has its own first process, which reaps orphans.
         "host" => draft.spec()["hostPID"] = json!(true),
-        mode if let Some(word) = mode.strip_prefix("container:") => {
-            sandbox.pid_of = Some(draft.neighbour("--pid", word)?.uid().into())
+        mode if let Some(container) = mode.strip_prefix("container:") => {
+            sandbox.pid_of = Some(draft.neighbour("--pid", container)?.uid().into())
         }
         mode => return Err(format!("invalid --pid {mode:?}: use host or container:NAME")),
     }
@@ -282,8 +284,8 @@ fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String
         "" | "private" | "shareable" => {}
         "none" => draft.warn("--ipc none is treated as private: the container has a /dev/shm"),
         "host" => draft.spec()["hostIPC"] = json!(true),
-        mode if let Some(word) = mode.strip_prefix("container:") => {
-            sandbox.ipc_of = Some(draft.neighbour("--ipc", word)?.uid().into())
+        mode if let Some(container) = mode.strip_prefix("container:") => {
+            sandbox.ipc_of = Some(draft.neighbour("--ipc", container)?.uid().into())
         }
         mode => {
             return Err(format!("invalid --ipc {mode:?}: use private, shareable, host or container:NAME"));

@@ -35,26 +35,26 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         }
     });
 
-    let long = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
+    let long_form = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
     tmpfs.sort();
 
     let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
-    let mut all = Mounts::default();
-    for mount in binds.chain(long).chain(tmpfs) {
-        all.add(mount?, draft)?;
+    let mut collected = Mounts::default();
+    for mount in binds.chain(long_form).chain(tmpfs) {
+        collected.add(mount?, draft)?;
     }
 
     for text in list(&mut draft.host.volumes_from) {
-        let (word, mode) = text.split_once(':').unwrap_or((&text, "rw"));
+        let (container, mode) = text.split_once(':').unwrap_or((&text, "rw"));
         if !matches!(mode, "ro" | "rw") {
             return Err(format!("invalid --volumes-from {text:?}: use NAME, NAME:ro or NAME:rw"));
         }
 
-        for mut mount in inherited(&draft.neighbour("--volumes-from", word)?) {
+        for mut mount in inherited(&draft.neighbour("--volumes-from", container)?) {
             mount.read_only |= mode == "ro";
-            if !all.has(&mount.target) {
-                all.add(mount, draft)?;
+            if !collected.has(&mount.target) {
+                collected.add(mount, draft)?;
             }
         }
     }
@@ -64,9 +64,9 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     declared.extend(
         draft.context.image["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()),
     );
-    all.add_declared(&declared);
-    draft.result.warnings.extend(all.0.iter().filter_map(|mount| mount.warning.clone()));
-    draft.result.volumes = all.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
+    collected.add_declared(&declared);
+    draft.result.warnings.extend(collected.0.iter().filter_map(|mount| mount.warning.clone()));
+    draft.result.volumes = collected.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
 
     Ok(())
 }
@@ -159,7 +159,7 @@ impl Mounts {
     fn apply(self, pod: &mut Object, new_name: impl Fn() -> String) -> Result<Vec<VolumeRequest>, String> {
         let mut volumes = Vec::new();
         let mut mounts = Vec::new();
-        let mut wanted = Vec::new();
+        let mut requests = Vec::new();
         let mut filled = Vec::new();
         let mut tmpfs = Vec::new();
         for (number, mount) in self.0.into_iter().enumerate() {
@@ -167,9 +167,11 @@ impl Mounts {
             let id = format!("{}{number}", if is_anonymous { ANONYMOUS_PREFIX } else { "v" });
             let mut claim = |name: String| -> Result<Value, String> {
                 let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
-                filled.extend((!mount.no_copy).then(|| id.clone()));
+                if !mount.no_copy {
+                    filled.push(id.clone());
+                }
 
-                wanted.push(VolumeRequest {
+                requests.push(VolumeRequest {
                     name,
                     is_anonymous,
                     labels: mount.labels.clone(),
@@ -213,6 +215,6 @@ impl Mounts {
             }
         }
 
-        Ok(wanted)
+        Ok(requests)
     }
 }

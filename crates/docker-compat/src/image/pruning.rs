@@ -23,7 +23,7 @@ fn named_in(value: &Value, found: &mut BTreeSet<String>) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 match value.as_str().filter(|_| name == "image").map(Reference::parse) {
-                    Some(Ok(image)) => drop(found.insert(image.to_string())),
+                    Some(Ok(image)) => _ = found.insert(image.to_string()),
                     _ => named_in(value, found),
                 }
             }
@@ -56,7 +56,7 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
 
 /// The size of the blobs that only the records with the `removed` references have.
 pub fn reclaimed_bytes<'a>(images: &'a [Value], removed: &BTreeSet<&str>) -> i64 {
-    let (gone, kept): (Vec<&Value>, Vec<&Value>) =
+    let (pruned, kept): (Vec<&Value>, Vec<&Value>) =
         images.iter().partition(|image| removed.contains(text(image, "/spec/reference")));
 
     let blobs = |image: &&'a Value| {
@@ -66,7 +66,7 @@ pub fn reclaimed_bytes<'a>(images: &'a [Value], removed: &BTreeSet<&str>) -> i64
             .collect::<Vec<_>>()
     };
 
-    let mut freed: BTreeMap<&str, i64> = gone.iter().flat_map(blobs).collect();
+    let mut freed: BTreeMap<&str, i64> = pruned.iter().flat_map(blobs).collect();
     for (digest, _) in kept.iter().flat_map(blobs) {
         freed.remove(digest);
     }
@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn only_unreferenced_images_are_removed_and_shared_blobs_are_not_counted() {
-        let image = |reference: &str, digest: &str, own: i64| {
-            let blobs = json!([{"digest": digest, "size": own}, {"digest": "shared", "size": 100}]);
+        let image = |reference: &str, digest: &str, size: i64| {
+            let blobs = json!([{"digest": digest, "size": size}, {"digest": "shared", "size": 100}]);
             json!({"spec": {"reference": reference, "digest": digest, "blobs": blobs}})
         };
         let digest = format!("sha256:{}", "0a".repeat(32));
@@ -104,11 +104,13 @@ mod tests {
         named_in(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
 
         let names = |all| {
-            let mut gone = unused(&images, &used);
-            gone.retain(|image| all || is_dangling(image));
-            let freed =
-                reclaimed_bytes(&images, &gone.iter().map(|image| text(image, "/spec/reference")).collect());
-            (gone.iter().map(|image| text(image, "/spec/digest")).collect::<Vec<_>>(), freed)
+            let mut pruned = unused(&images, &used);
+            pruned.retain(|image| all || is_dangling(image));
+            let freed = reclaimed_bytes(
+                &images,
+                &pruned.iter().map(|image| text(image, "/spec/reference")).collect(),
+            );
+            (pruned.iter().map(|image| text(image, "/spec/digest")).collect::<Vec<_>>(), freed)
         };
         assert_eq!(names(false), (vec!["sha256:cc"], 4000));
         assert_eq!(names(true), (vec!["b", "sha256:cc"], 4020));

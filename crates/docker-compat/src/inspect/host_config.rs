@@ -19,8 +19,10 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
 
     let number = |name| containers::said(pod, name).and_then(|text| text.parse::<i64>().ok());
     let limit = |name: &str| Quantity::parse(text(&spec["resources"]["limits"][name])).ok();
-    let ulimits =
-        process.ulimits.iter().map(|one| json!({"Name": one.name, "Soft": one.soft, "Hard": one.hard}));
+    let ulimits = process
+        .ulimits
+        .iter()
+        .map(|ulimit| json!({"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard}));
     let logs = [("max-size", process.log_size), ("max-file", process.log_files.map(u64::from))];
     let logs: Map<_, _> =
         logs.into_iter().filter_map(|(name, value)| Some((name.into(), json!(value?.to_string())))).collect();
@@ -91,23 +93,24 @@ fn apparmor_option(profile: &Value) -> Option<String> {
 fn namespaces(pod: &Object) -> Value {
     let spec = &pod.0["spec"];
     let sandbox = Sandbox::of(pod).unwrap_or_default();
-    let mode = |field: &str, other: &Option<String>, own: &str| match other {
+    let mode = |field: &str, other: &Option<String>, default: &str| match other {
         Some(uid) => format!("container:{}", uid.replace('-', "")),
-        None => if spec[field] == true { "host" } else { own }.into(),
+        None => if spec[field] == true { "host" } else { default }.into(),
     };
     let network =
         sandbox::attached(pod).into_iter().next().map_or("none".into(), |first| first.endpoint.network);
     let aliases = items(&spec["hostAliases"]);
 
-    let hosts = aliases
-        .flat_map(|one| items(&one["hostnames"]).map(|name| format!("{}:{}", text(name), text(&one["ip"]))));
+    let hosts = aliases.flat_map(|item| {
+        items(&item["hostnames"]).map(|name| format!("{}:{}", text(name), text(&item["ip"])))
+    });
     let gateways = sandbox.gateway_names.iter().map(|name| format!("{name}:host-gateway"));
-    let options = items(&spec["dnsConfig"]["options"]).map(|one| match one["value"].as_str() {
-        Some(value) => format!("{}:{value}", text(&one["name"])),
-        None => text(&one["name"]).into(),
+    let options = items(&spec["dnsConfig"]["options"]).map(|item| match item["value"].as_str() {
+        Some(value) => format!("{}:{value}", text(&item["name"])),
+        None => text(&item["name"]).into(),
     });
     let sysctls = items(&spec["securityContext"]["sysctls"])
-        .map(|one| (text(&one["name"]).into(), one["value"].clone()));
+        .map(|item| (text(&item["name"]).into(), item["value"].clone()));
 
     json!({
         "NetworkMode": mode("hostNetwork", &sandbox.network_of, &network), "PidMode": mode("hostPID", &sandbox.pid_of, ""),

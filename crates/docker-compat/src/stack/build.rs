@@ -27,7 +27,9 @@ pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
     }
 
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
-        arguments.extend((keys.take(key) == true).then(|| flag.to_string()));
+        if keys.take(key) == true {
+            arguments.push(flag.into());
+        }
     }
 
     for (key, flag) in [("tags", "tag"), ("extra_hosts", "add-host")] {

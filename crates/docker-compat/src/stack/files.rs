@@ -10,7 +10,8 @@ use super::keys::Keys;
 use super::{Context, Draft, STACK, find, plain};
 
 /// The key of the project and of a service, the kind, and the default directory.
-const SORTS: [(&str, &str, &str); 2] = [("secrets", "Secret", "/run/secrets"), ("configs", "ConfigMap", "")];
+const SECTIONS: [(&str, &str, &str); 2] =
+    [("secrets", "Secret", "/run/secrets"), ("configs", "ConfigMap", "")];
 const KEY: &str = "content";
 const READABLE_BY_ALL: u32 = 0o444;
 
@@ -36,9 +37,10 @@ pub(super) fn translate(
 ) -> Result<Files, String> {
     let mut files = Files::default();
     let services = project.peek("services").clone();
-    for (section, kind, _) in SORTS {
+    for (section, kind, _) in SECTIONS {
         let services = services.as_object().into_iter().flat_map(|all| all.values());
-        let mounted: Vec<&Value> = services.filter_map(|one| one[section].as_array()).flatten().collect();
+        let mounted: Vec<&Value> =
+            services.filter_map(|service| service[section].as_array()).flatten().collect();
         for (key, mut keys) in project.entries(section) {
             let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
             let failed = |why| format!("{section}.{key}: {why}");
@@ -107,7 +109,7 @@ fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, St
 }
 
 pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), String> {
-    for (section, kind, directory) in SORTS {
+    for (section, kind, directory) in SECTIONS {
         for (number, mut keys) in draft.keys.items(section).into_iter().enumerate() {
             let source = keys.text("source").unwrap_or_default();
             let stored = draft.files.stored.get(&(kind, source.clone()));

@@ -26,31 +26,35 @@ pub(super) fn align(
     let mut groups: Vec<Group> = Vec::new();
     for (index, service) in services.iter().enumerate() {
         let claims = inspect::claims(&service.workload.0).filter(|claim| !nfs_claims.contains(*claim));
-        let own: BTreeSet<String> = claims.map(String::from).collect();
+        let mounted: BTreeSet<String> = claims.map(String::from).collect();
 
-        let mut group = Group { members: [index].into(), claims: own.clone() };
-        for other in groups.extract_if(.., |other| !other.claims.is_disjoint(&own)) {
+        let mut group = Group { members: [index].into(), claims: mounted.clone() };
+        for other in groups.extract_if(.., |other| !other.claims.is_disjoint(&mounted)) {
             group.members.extend(other.members);
             group.claims.extend(other.claims);
         }
 
-        groups.extend((!own.is_empty()).then_some(group));
+        if !mounted.is_empty() {
+            groups.push(group);
+        }
     }
 
     for group in groups {
         check_one_node(&group, services, context.existing)?;
         let mut rules: Vec<Value> = Vec::new();
         for rule in group.members.iter().flat_map(|index| placement::rules(&services[*index].workload)) {
-            rules.extend((!rules.contains(rule)).then(|| rule.clone()));
+            if !rules.contains(rule) {
+                rules.push(rule.clone());
+            }
         }
 
         for index in group.members {
             let workload = &mut services[index].workload;
-            let own: Vec<String> = inspect::claims(&workload.0).map(String::from).collect();
+            let mounted: Vec<String> = inspect::claims(&workload.0).map(String::from).collect();
             let spec = &mut workload.0["spec"]["template"]["spec"];
             placement::require(spec, rules.clone());
 
-            let others = group.claims.iter().filter(|claim| !own.contains(claim)).enumerate();
+            let others = group.claims.iter().filter(|claim| !mounted.contains(claim)).enumerate();
             let others = others.map(|(number, claim)| {
                 json!({"name": format!("beside-{number}"), "persistentVolumeClaim": {"claimName": claim}})
             });
@@ -78,10 +82,10 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
             .filter(|(_, node)| node != "")
     });
 
-    let mut all = pinned.chain(bound);
-    let Some((first, node)) = all.next() else { return Ok(()) };
+    let mut placements = pinned.chain(bound);
+    let Some((first, node)) = placements.next() else { return Ok(()) };
 
-    all.find(|(_, other)| *other != node).map_or(Ok(()), |(second, other)| {
+    placements.find(|(_, other)| *other != node).map_or(Ok(()), |(second, other)| {
         Err(format!(
             "{first} is on node {node} and {second} on node {other}, but services that share volumes need one node: use 'skein volume move', or change a 'node.hostname' constraint"
         ))

@@ -51,12 +51,8 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
                 .ok_or(format!("port {target} is published on one node: give it a published port"))?;
             draft.pinned_by = draft.pinned_by.or(address.as_ref().map(|_| "a port on one address"));
             let binding = PortBinding { host_ip: address, host_port: Some(published.to_string()) };
-            ports
-                .on_host
-                .entry(format!("{target}/{protocol}"))
-                .or_default()
-                .get_or_insert_default()
-                .push(binding);
+            let bindings = ports.on_host.entry(format!("{target}/{protocol}")).or_default();
+            bindings.get_or_insert_default().push(binding);
             continue;
         }
 

@@ -29,11 +29,11 @@ pub(super) fn translate(
     context: &Context<'_>,
     objects: &mut Vec<Object>,
 ) -> Result<Resources, String> {
-    let mut all = Resources::default();
+    let mut resources = Resources::default();
     for (key, mut keys) in project.entries("networks") {
         let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let stored = find(context.existing, "Network", &name);
-        let own = match keys.take("external") == true {
+        let declared = match keys.take("external") == true {
             true if stored.is_none() && name != api::network::DEFAULT => {
                 return Err(format!(
                     "external network {name} not found: create it with 'skein network create {name}'"
@@ -44,18 +44,21 @@ pub(super) fn translate(
         };
 
         let is_internal = |network: &Object| network.0["spec"]["internal"] == true;
-        if let Some((own, stored)) = own.as_ref().zip(stored) {
-            let differs = |field| ![stored.text(field), ""].contains(&own.text(field));
-            if is_internal(own) != is_internal(stored) || differs("/spec/cidr") || differs("/spec/gateway") {
+        if let Some((declared, stored)) = declared.as_ref().zip(stored) {
+            let differs = |field| ![stored.text(field), ""].contains(&declared.text(field));
+            if is_internal(declared) != is_internal(stored)
+                || differs("/spec/cidr")
+                || differs("/spec/gateway")
+            {
                 return Err(format!(
                     "network {name} exists with other settings, and a network cannot be changed: give it another name, or remove the stack first"
                 ));
             }
         }
 
-        let is_internal = stored.or(own.as_ref()).is_some_and(is_internal);
-        objects.extend(own);
-        all.networks.insert(key, Network { name, is_internal });
+        let is_internal = stored.or(declared.as_ref()).is_some_and(is_internal);
+        objects.extend(declared);
+        resources.networks.insert(key, Network { name, is_internal });
     }
 
     for (key, mut keys) in project.entries("volumes") {
@@ -67,7 +70,9 @@ pub(super) fn translate(
             nfs::check_existing(&name, &stored.0, &options)?;
         }
 
-        all.nfs_claims.extend(nfs::options_of(&stored.unwrap_or(&claim).0).map(|_| claim.name().into()));
+        resources
+            .nfs_claims
+            .extend(nfs::options_of(&stored.unwrap_or(&claim).0).map(|_| claim.name().into()));
 
         match keys.take("external") == true {
             true if stored.is_none() => {
@@ -79,14 +84,14 @@ pub(super) fn translate(
             false => objects.push(claim),
         }
 
-        all.volumes.insert(key, name);
+        resources.volumes.insert(key, name);
     }
 
     for object in objects.iter_mut() {
         object.set_label(STACK, context.name);
     }
 
-    Ok(all)
+    Ok(resources)
 }
 
 fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
@@ -97,8 +102,9 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     ipam.accept("driver", &["default"]);
 
     let ranges = ipam.items("config").into_iter();
-    let ranges: Value =
-        ranges.map(|mut one| json!({"Subnet": one.take("subnet"), "Gateway": one.take("gateway")})).collect();
+    let ranges: Value = ranges
+        .map(|mut range| json!({"Subnet": range.take("subnet"), "Gateway": range.take("gateway")}))
+        .collect();
     let request = json!({
         "Name": name, "Driver": keys.take("driver"), "Internal": keys.take("internal"), "Labels": keys.take("labels"),
         "IPAM": {"Config": ranges}, "Options": keys.peek("driver_opts"),

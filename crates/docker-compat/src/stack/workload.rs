@@ -136,10 +136,12 @@ fn update(
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     let spec = &mut workload.0["spec"];
 
-    match is_deployment {
-        true if is_single && !starts_first => spec["strategy"] = json!({"type": "Recreate"}),
-        true => spec["strategy"] = rolling,
-        false => spec["updateStrategy"] = rolling,
+    if !is_deployment {
+        spec["updateStrategy"] = rolling;
+    } else if is_single && !starts_first {
+        spec["strategy"] = json!({"type": "Recreate"});
+    } else {
+        spec["strategy"] = rolling;
     }
 
     if let Some(delay) = keys.duration("delay")? {

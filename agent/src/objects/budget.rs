@@ -79,8 +79,7 @@ pub fn contended() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn pod(phase: &str, ready: &str) -> Object {
         let conditions = json!([{"type": "Ready", "status": ready}]);

@@ -80,8 +80,8 @@ impl Catalog {
         let mut known = lock();
 
         // Forgets deleted and replaced definitions, but not those that are newer than this view.
-        known.retain(|key, one| {
-            let revision = one.entry.mod_revision();
+        known.retain(|key, definition| {
+            let revision = definition.entry.mod_revision();
             revision > view.revision() || view.get(key).is_some_and(|now| now.mod_revision() == revision)
         });
         known.entry(entry.key().to_vec()).or_insert_with(|| parsed.clone());
@@ -93,8 +93,8 @@ impl Catalog {
 impl Definition {
     pub async fn versions(&self) -> Result<Arc<Versions>, ApiError> {
         let compile = |entry: Entry| {
-            let whole = decode_object(&entry)?;
-            let versions = CustomResourceDefinition::of(&whole).spec().versions().map(|version| {
+            let definition = decode_object(&entry)?;
+            let versions = CustomResourceDefinition::of(&definition).spec().versions().map(|version| {
                 let source = version.schema().open_apiv3schema().json();
                 let schema = Schema::compile(source);
                 let topology = Topology::from_open_api(source);

@@ -58,7 +58,7 @@ impl Objects {
                 // A list of operations does not have the object's shape.
                 if patch.value.is_array() {
                     let [known, all] =
-                        [current, &object].map(|one| idle::warnings(target.kind.type_name, &one.0));
+                        [current, &object].map(|version| idle::warnings(target.kind.type_name, &version.0));
                     warnings.extend(all.into_iter().filter(|warning| !known.contains(warning)));
                 }
 
@@ -143,12 +143,12 @@ impl Objects {
             let write =
                 Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
             let admitted = async {
-                let extra = allocated?;
+                let checked = allocated?;
                 model.validate(Some(&old), &new, options.part).await?;
-                self.check(&hooks, write, extra).await
+                self.check(&hooks, write, checked).await
             };
 
-            let extra = match admitted.await {
+            let checked = match admitted.await {
                 Err(_) if attempt == 0 => continue,
                 admitted => admitted?,
             };
@@ -158,24 +158,24 @@ impl Objects {
             let stored = model.stored(&new).await?;
 
             // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
-            let same = if target.kind.is_custom() {
+            let is_unchanged = if target.kind.is_custom() {
                 stored.to_vec() == entry.value()
             } else {
                 new == old.clone().without_resource_version()
             };
 
             // A no-op must not be reported from a view that may lag behind an acknowledged write.
-            if same && attempt == 0 {
+            if is_unchanged && attempt == 0 {
                 continue;
             }
-            if same {
+            if is_unchanged {
                 return Ok(new.with_resource_version(entry.mod_revision().0));
             }
 
-            let finished =
+            let is_finished =
                 new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
-            let plan = extra.expect_revision(&target.key(), entry.mod_revision().0);
-            let plan = if finished {
+            let plan = checked.expect_revision(&target.key(), entry.mod_revision().0);
+            let plan = if is_finished {
                 delete::release(target, &new, plan)
             } else {
                 plan.put(&target.key(), commit::encode(&opener, &stored, options)?)

@@ -90,9 +90,9 @@ pub fn claim(
     let mut locks = claim_name(view, namespace, pod)?;
     // A renamed container keeps the name of its pod.
     if view.get(keys::object(Pod::KIND, namespace, pod.name()).as_bytes()).is_some() {
-        let shown = names::shown(&pod.0).to_string();
+        let display_name = names::shown(&pod.0).to_string();
         let prefix = format!("{}-", pod.name());
-        pod.set_annotation(NAME, &shown);
+        pod.set_annotation(NAME, &display_name);
 
         if let Some(name) = pod.metadata_mut().get_mut("name") {
             *name = format!("{prefix:.247}{}", api::names::suffix(random, 5)).into();

@@ -165,8 +165,8 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
 
 /// The signal that an event names for a stop. Only the node knows that of the image.
 fn stop_signal(pod: &Object) -> i32 {
-    let own = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
-    own.unwrap_or(Signal::SIGTERM as i32)
+    let configured = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
+    configured.unwrap_or(Signal::SIGTERM as i32)
 }
 
 /// `HUP`, `SIGHUP` or `1`.

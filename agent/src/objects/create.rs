@@ -43,8 +43,10 @@ impl Objects {
         self.track(&model, options, None, &mut object);
 
         // If both are set, the name takes precedence.
-        let name_prefix =
-            if object.name().is_empty() { object.meta().generate_name() } else { "" }.to_string();
+        let name_prefix = match object.name() {
+            "" => object.meta().generate_name().to_string(),
+            _ => String::new(),
+        };
         let opener = self.opener(kind).await?;
         let hooks = self.admission(&model, Operation::Create, namespace, options);
 

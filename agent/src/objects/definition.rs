@@ -18,8 +18,8 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     }
 
     status::record_storage_version(new);
-    let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
 
+    let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
     let name = CustomResourceDefinition::of(new).spec().group();
     let suffix = format!(".{name}");
     let entries =

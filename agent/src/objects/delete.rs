@@ -210,8 +210,8 @@ fn check_deletable(target: Target<'_>) -> Result<(), ApiError> {
 fn check_unused(target: Target<'_>, object: &Object, view: &View) -> Result<(), ApiError> {
     let named = match (Rules::of(target.kind).users)(object, view).as_slice() {
         [] => return Ok(()),
-        [one] => one.clone(),
-        [one, more @ ..] => format!("{one} and {} more", more.len()),
+        [only] => only.clone(),
+        [only, more @ ..] => format!("{only} and {} more", more.len()),
     };
 
     let Target { kind, name, .. } = target;

@@ -21,9 +21,10 @@ pub fn check(old: Option<&Object>, namespace: &Object, view: &View) -> Result<()
         return Err(ApiError::Unavailable(why.into()));
     }
 
-    let own = stored_network(view).dns_addresses().map(IpAddr::V4);
+    let cluster_servers = stored_network(view).dns_addresses().map(IpAddr::V4);
     let (settings, _) = dns::Settings::of(namespace);
-    let Some(server) = settings.forwarders.values().flatten().find(|server| own.contains(&server.ip()))
+    let Some(server) =
+        settings.forwarders.values().flatten().find(|server| cluster_servers.contains(&server.ip()))
     else {
         return Ok(());
     };

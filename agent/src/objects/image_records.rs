@@ -30,10 +30,10 @@ pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let record = read_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?)?;
 
     // The hash in a name is short enough for someone to craft a reference with the same name.
-    let own = forms(Image::of(&record).spec().reference());
+    let recorded = forms(Image::of(&record).spec().reference());
     let wanted = forms(reference);
 
-    own.iter().any(|form| wanted.contains(form)).then_some(record)
+    recorded.iter().any(|form| wanted.contains(form)).then_some(record)
 }
 
 /// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the

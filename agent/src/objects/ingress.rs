@@ -72,8 +72,8 @@ fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
     let classes = all(view, IngressClass::KIND, None);
     let before = borrowed(&classes);
     let mut after: Vec<&Object> =
-        before.iter().copied().filter(|one| one.name() != class).chain(new).collect();
-    after.sort_by_key(|one| one.name());
+        before.iter().copied().filter(|other| other.name() != class).chain(new).collect();
+    after.sort_by_key(|other| other.name());
 
     let ingresses = all(view, Ingress::KIND, None);
     ingress_hosts::withhold(&borrowed(&ingresses), &before, &after, |namespace, name| {
@@ -87,9 +87,10 @@ fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
 pub fn class_warnings(class: &Object, view: &View) -> Vec<String> {
     let stored = all(view, Ingress::KIND, None);
     let planned = to_withhold(class.name(), Some(class), view);
-    let own = borrowed(&stored).into_iter().filter(|one| ingress::is_ours(one, std::iter::once(class)));
+    let served =
+        borrowed(&stored).into_iter().filter(|candidate| ingress::is_ours(candidate, std::iter::once(class)));
 
-    let withheld = planned.iter().chain(own).filter_map(ingress_hosts::withheld_message);
+    let withheld = planned.iter().chain(served).filter_map(ingress_hosts::withheld_message);
     withheld.take(MAX_WARNINGS).chain(takeover_warnings(class, view)).collect()
 }
 
@@ -117,12 +118,14 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
 fn takeover_warnings(class: &Object, view: &View) -> Vec<String> {
     let stored = all(view, IngressClass::KIND, None);
     // The change may already be stored.
-    let others = stored.iter().map(|one| &**one).filter(|one| one.name() != class.name());
+    let others = stored.iter().map(|other| &**other).filter(|other| other.name() != class.name());
     let mut with: Vec<&Object> = others.clone().chain([class]).collect();
-    with.sort_by_key(|one| one.name());
+    with.sort_by_key(|other| other.name());
 
     let mut lost = all(view, Ingress::KIND, None);
-    lost.retain(|one| ingress::is_ours(one, others.clone()) && !ingress::is_ours(one, with.iter().copied()));
+    lost.retain(|candidate| {
+        ingress::is_ours(candidate, others.clone()) && !ingress::is_ours(candidate, with.iter().copied())
+    });
 
     Vec::from_iter(lost.first().map(|first| {
         format!(

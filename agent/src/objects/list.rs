@@ -133,7 +133,8 @@ impl PageReader {
             out.push(b',');
 
             match selection.verbatim(entry) {
-                Some(text) => text.iter().for_each(|text| text.write(entry.mod_revision().0, true, out)),
+                Some(Some(text)) => text.write(entry.mod_revision().0, true, out),
+                Some(None) => {}
                 None => out.extend(
                     selection
                         .read(entry)?

@@ -51,7 +51,7 @@ impl Objects {
 
         let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
         let is_served = |found: &Arc<Definition>| {
-            found.kinds.iter().any(|one| *one == kind && one.namespaced == kind.namespaced)
+            found.kinds.iter().any(|known| *known == kind && known.namespaced == kind.namespaced)
         };
         let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
         let versions = definition.versions().await?;
@@ -219,8 +219,8 @@ impl Model {
         let others = CustomResourceDefinition::of(summary)
             .spec()
             .versions()
-            .filter(|one| one.served() && !one.deprecated());
-        let newest = others.map(|one| one.name()).min_by_key(|one| definitions::preference(one));
+            .filter(|other| other.served() && !other.deprecated());
+        let newest = others.map(|other| other.name()).min_by_key(|other| definitions::preference(other));
         let newer = newest.filter(|newest| definitions::preference(newest) < definitions::preference(name));
         let advice = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
 

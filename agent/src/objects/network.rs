@@ -223,13 +223,13 @@ pub fn users_of_pool(pool: &Object, view: &View) -> Vec<String> {
 /// Warnings for the hosts of an Ingress that another namespace uses too.
 pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<String> {
     let hosts: std::collections::BTreeSet<&str> = api::ingress::hosts(ingress).collect();
-    let [prefix, own] =
+    let [prefix, own_prefix] =
         [None, Some(namespace)].map(|namespace| keys::prefix(typed::Ingress::KIND, namespace));
 
     // Only the Ingresses that mention a host are decoded.
     let finders: Vec<_> = hosts.iter().map(|host| memchr::memmem::Finder::new(*host)).collect();
     let entries =
-        view.prefix(prefix.as_bytes(), None).filter(|entry| !entry.key().starts_with(own.as_bytes()));
+        view.prefix(prefix.as_bytes(), None).filter(|entry| !entry.key().starts_with(own_prefix.as_bytes()));
     let entries = entries.filter(|entry| finders.iter().any(|finder| finder.find(entry.value()).is_some()));
     let others: Vec<_> = entries.filter_map(crate::store::shared_object).collect();
     let warnings = hosts.into_iter().filter_map(|host| {
@@ -243,10 +243,15 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
 /// The subnets that this machine is in, by interface.
 pub fn own_subnets() -> Vec<(String, Ipv4Net)> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let subnets = interfaces.filter(|one| !netfabric::is_our_link(&one.interface_name)).filter_map(|one| {
-        let length = one.netmask?.as_sockaddr_in()?.ip().to_bits().count_ones() as u8;
-        Some((one.interface_name, Ipv4Net::around(one.address?.as_sockaddr_in()?.ip(), length)))
-    });
+    let subnets = interfaces
+        .filter(|interface| !netfabric::is_our_link(&interface.interface_name))
+        .filter_map(|interface| {
+            let length = interface.netmask?.as_sockaddr_in()?.ip().to_bits().count_ones() as u8;
+            Some((
+                interface.interface_name,
+                Ipv4Net::around(interface.address?.as_sockaddr_in()?.ip(), length),
+            ))
+        });
     subnets.collect()
 }
 

@@ -100,7 +100,7 @@ impl Objects {
 
             match self.store.transact(charged.build(), None).await {
                 Err(TransactError::CompareFailed { key, .. })
-                    if charges.iter().any(|(own, ..)| key.0.as_ref() == own.as_bytes()) => {}
+                    if charges.iter().any(|(quota_key, ..)| key.0.as_ref() == quota_key.as_bytes()) => {}
                 outcome => return Ok(outcome),
             }
         }

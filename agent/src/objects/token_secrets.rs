@@ -64,10 +64,14 @@ fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action 
         None if uid.is_some() => Action::Issue,
         // It names this cluster's account by UID, so the token is from before a restore.
         Some(None) if uid.is_some() && uid == expected => Action::Issue,
-        Some(Some(Claims::Secret(own)))
-            if (own.namespace.as_str(), own.secret.as_str()) == (secret.namespace(), secret.name()) =>
+        Some(Some(Claims::Secret(claims)))
+            if (claims.namespace.as_str(), claims.secret.as_str()) == (secret.namespace(), secret.name()) =>
         {
-            if uid == Some(own.account_uid.as_str()) { Action::Complete } else { Action::Delete }
+            if uid == Some(claims.account_uid.as_str()) {
+                Action::Complete
+            } else {
+                Action::Delete
+            }
         }
         _ => Action::Keep,
     }
@@ -101,13 +105,17 @@ async fn lead(objects: &Objects) {
     loop {
         let view = changes.view();
         let mut has_failed = false;
-        secrets.follow(&view, |key, _, _| drop(done.remove(key)));
+        secrets.follow(&view, |key, _, _| {
+            done.remove(key);
+        });
         done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
 
         for (key, _) in secrets.entries().filter(|_| view.version() >= features::ACCESS_CONTROL) {
             let Some(entry) = view.get(key).filter(|_| !done.contains_key(key)) else { continue };
             match reconcile(objects, &view, entry).await {
-                Ok(seen) => drop(done.insert(key.clone(), seen)),
+                Ok(seen) => {
+                    done.insert(key.clone(), seen);
+                }
                 Err(error) => {
                     debug!(key = %String::from_utf8_lossy(key), %error, "cannot reconcile a token Secret");
                     has_failed = true;

@@ -99,7 +99,9 @@ impl Admission<'_> {
     /// The configurations of one kind whose rules match, in the order of their names.
     fn configurations(&self, view: &View, kind: &Kind) -> Vec<Arc<Object>> {
         let mut all = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
-        all.retain(|one| webhooks::of(one).any(|webhook| self.action().version_for(webhook).is_some()));
+        all.retain(|configuration| {
+            webhooks::of(configuration).any(|webhook| self.action().version_for(webhook).is_some())
+        });
         all
     }
 
@@ -379,7 +381,7 @@ impl Admission<'_> {
             Err(failure) => return Err(failure.error(webhook, kind, name)),
         }
 
-        for caller in self.objects.caller.iter() {
+        if let Some(caller) = &self.objects.caller {
             warn(caller, review.warnings());
         }
 

@@ -34,7 +34,7 @@ pub(super) fn check(
 /// Whether the built-in proxy serves an Ingress.
 fn is_served(write: Write<'_>) -> impl Fn(&Object) -> bool {
     let classes = all(write.view, IngressClass::KIND, None);
-    move |one| ingress_hosts::is_served(one, classes.iter().map(|class| &**class))
+    move |ingress| ingress_hosts::is_served(ingress, classes.iter().map(|class| &**class))
 }
 
 /// Checks the hosts and backends that the write adds, or that become served through it.
@@ -86,7 +86,7 @@ fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
 
     let is_served = is_served(write);
     let ingresses = all(write.view, Ingress::KIND, Some(write.new.namespace()));
-    if ingresses.iter().any(|one| is_served(one) && backends(one).contains(write.new.name())) {
+    if ingresses.iter().any(|ingress| is_served(ingress) && backends(ingress).contains(write.new.name())) {
         check_backend(caller, write, write.new)?;
     }
 

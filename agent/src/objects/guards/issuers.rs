@@ -13,7 +13,7 @@ use crate::store::shared_object;
 
 /// The ClusterIssuer that an object names, and what it asks of it.
 fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Value)> {
-    let (kind, name, asked) = match write.kind.id() {
+    let (kind, name, requested) = match write.kind.id() {
         Ingress::ID => {
             let (kind, name) = api::ingress::issuer(object)?;
             (kind, name, Ingress::of(object).spec().tls().json())
@@ -25,7 +25,7 @@ fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Val
         _ => return None,
     };
 
-    (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, asked))
+    (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, requested))
 }
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {

@@ -42,7 +42,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     }
 
     let namespace = namespace_in(write.view, write.new.namespace());
-    let own = namespace.as_deref().and_then(network::named_by).unwrap_or(DEFAULT);
+    let home_network = namespace.as_deref().and_then(network::named_by).unwrap_or(DEFAULT);
     let (old, new) = match templates {
         Some((old, new)) => (old.map(PodTemplateSpec::metadata), new.metadata()),
         None => (write.old.map(|old| old.meta()), write.new.meta()),
@@ -50,8 +50,8 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     // A Service without endpoints is in the network that its pods were last seen in.
     for key in [NETWORK, FOUND_IN] {
-        let added =
-            named(new, key).filter(|name| *name != own && old.and_then(|old| named(old, key)) != Some(name));
+        let added = named(new, key)
+            .filter(|name| *name != home_network && old.and_then(|old| named(old, key)) != Some(name));
         added.map_or(Ok(()), |name| require(name, ""))?;
     }
 
@@ -59,26 +59,28 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let pod = |template: PodTemplateSpec<'_>| Object(template.json().clone());
     let old_pod = old_pod.map(pod);
     let new_pod = pod(new_pod);
-    let known = old_pod.as_ref().map(|old| networks(write, old, own)).unwrap_or_default();
-    let names = dns_names(&new_pod, &networks(write, &new_pod, own));
+    let known = old_pod.as_ref().map(|old| networks(write, old, home_network)).unwrap_or_default();
+    let names = dns_names(&new_pod, &networks(write, &new_pod, home_network));
 
     // A pod can use the networks of those whose namespaces it joins.
     if write.old.is_none() && write.kind == Pod::KIND {
-        let theirs =
-            neighbours(write.view, write.new).into_iter().flat_map(|other| networks(write, &other, own));
-        theirs.filter(|name| name != own).try_for_each(|name| require(&name, ""))?;
+        let theirs = neighbours(write.view, write.new)
+            .into_iter()
+            .flat_map(|other| networks(write, &other, home_network));
+        theirs.filter(|name| name != home_network).try_for_each(|name| require(&name, ""))?;
     }
 
-    let listed = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, own);
+    let listed = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, home_network);
     let before = old_pod.as_ref().map(listed).unwrap_or_default();
     let entered =
         listed(&new_pod).into_iter().filter(|new| before.iter().all(|old| old.network != new.network));
-    entered.filter(|new| new.network != own).try_for_each(|new| require(&new.network, ""))?;
+    entered.filter(|new| new.network != home_network).try_for_each(|new| require(&new.network, ""))?;
 
     let known = old_pod.map(|old| dns_names(&old, &known)).unwrap_or_default();
     // Everyone resolves the names of the default network, where one with a dot could replace any domain.
-    let is_foreign =
-        |(network, name): &&(String, String)| network != own || (network == DEFAULT && name.contains('.'));
+    let is_foreign = |(network, name): &&(String, String)| {
+        network != home_network || (network == DEFAULT && name.contains('.'))
+    };
     match names.difference(&known).find(is_foreign) {
         Some((network, name)) => require(network, &format!(" for the DNS name {name:?}")),
         None => Ok(()),
@@ -90,9 +92,14 @@ fn named<'a>(metadata: ObjectMeta<'a>, key: &str) -> Option<&'a str> {
 }
 
 /// The networks that a pod asks for, and those that it is in: it stays there even if its namespace moves to another.
-fn networks(write: Write<'_>, pod: &Object, own: &str) -> BTreeSet<String> {
-    let wanted = Sandbox::of(pod).unwrap_or_default().endpoints(pod, own).into_iter().map(|one| one.network);
-    let reported = Report::of(pod).unwrap_or_default().interfaces.into_iter().map(|one| one.network);
+fn networks(write: Write<'_>, pod: &Object, home_network: &str) -> BTreeSet<String> {
+    let wanted = Sandbox::of(pod)
+        .unwrap_or_default()
+        .endpoints(pod, home_network)
+        .into_iter()
+        .map(|endpoint| endpoint.network);
+    let reported =
+        Report::of(pod).unwrap_or_default().interfaces.into_iter().map(|endpoint| endpoint.network);
     let address = Pod::of(pod).status().pod_ip().parse();
     let is_in_default = address.is_ok_and(|address| stored_network(write.view).pod_cidr.contains(address));
     wanted.chain(reported).chain(is_in_default.then(|| DEFAULT.into())).collect()
@@ -102,8 +109,9 @@ fn networks(write: Write<'_>, pod: &Object, own: &str) -> BTreeSet<String> {
 fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, String)> {
     let metadata = pod.meta();
     let sandbox = Sandbox::of(pod).unwrap_or_default();
-    let own = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
-    let everywhere = [named(metadata, NAME).or(own), named(metadata, HOSTNAME)].into_iter().flatten();
+    let container_name = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
+    let everywhere =
+        [named(metadata, NAME).or(container_name), named(metadata, HOSTNAME)].into_iter().flatten();
     let all = networks.iter().flat_map(|network| {
         let names = sandbox.aliases_in(pod, network).into_iter().chain(everywhere.clone().map(String::from));
         names.filter(|name| !name.is_empty()).map(|name| (network.clone(), name))

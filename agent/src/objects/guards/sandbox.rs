@@ -81,8 +81,8 @@ fn unpublished(write: Write<'_>) -> Option<String> {
     ports.find(|port| port.host_port() != 0)?;
 
     let namespace = super::namespace_in(write.view, write.new.namespace());
-    let usual = namespace.as_deref().and_then(api::network::named_by).unwrap_or(api::network::DEFAULT);
-    let all = Sandbox::of(write.new).ok()?.endpoints(write.new, usual);
+    let home_network = namespace.as_deref().and_then(api::network::named_by).unwrap_or(api::network::DEFAULT);
+    let all = Sandbox::of(write.new).ok()?.endpoints(write.new, home_network);
     let is_internal = |name: &str| network(write, name).is_some_and(|network| network.is_internal);
 
     (!all.is_empty() && all.iter().all(|endpoint| is_internal(&endpoint.network)))

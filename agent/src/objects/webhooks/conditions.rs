@@ -12,8 +12,8 @@ use crate::objects::catalog::compute;
 pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> {
     let mut expressions = Vec::new();
     for (index, webhook) in webhooks::of(configuration).enumerate() {
-        for (place, condition) in webhook.match_conditions().enumerate() {
-            let field = format!("webhooks[{index}].matchConditions[{place}].expression");
+        for (position, condition) in webhook.match_conditions().enumerate() {
+            let field = format!("webhooks[{index}].matchConditions[{position}].expression");
             expressions.push((field, condition.expression().to_string()));
         }
     }

@@ -122,21 +122,21 @@ fn print_table(headers: &[&str], mut rows: Vec<Vec<String>>) {
 
 /// How many of its pods are ready or have completed, and how many it should have.
 fn counts(workload: &Object) -> (i64, i64) {
-    let (have, want) = match workload.kind() {
+    let (ready_path, desired_path) = match workload.kind() {
         "Job" => ("/status/succeeded", "/spec/completions"),
         "DaemonSet" => ("/status/numberReady", "/status/desiredNumberScheduled"),
         _ => ("/status/readyReplicas", "/spec/replicas"),
     };
-    (workload.int(have) + workload.int("/status/ready"), workload.int(want))
+    (workload.int(ready_path) + workload.int("/status/ready"), workload.int(desired_path))
 }
 
 async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     let mut stacks: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
         let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
-        let (have, want) = counts(&workload);
+        let (running, desired) = counts(&workload);
         *all += 1;
-        *ready += usize::from(have >= want);
+        *ready += usize::from(running >= desired);
     }
 
     let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
@@ -167,8 +167,8 @@ impl Deployed<'_> {
     async fn services(self) -> Result<(), CommandError> {
         let published = self.own(&[Service::KIND]).await?;
         let rows = self.workloads().await?.into_iter().map(|workload| {
-            let own = published.iter().filter(|service| service.name() == workload.name());
-            let on_all = own
+            let matching = published.iter().filter(|service| service.name() == workload.name());
+            let on_all = matching
                 .flat_map(|service| service.list("/spec/ports"))
                 .map(|port| ("*:", port, "nodePort", "targetPort"));
             let on_host = workload.list("/spec/template/spec/containers/0/ports").iter();
@@ -184,11 +184,11 @@ impl Deployed<'_> {
                 },
             );
 
-            let (have, want) = counts(&workload);
+            let (running, desired) = counts(&workload);
             vec![
                 workload.label(SERVICE).unwrap_or("").into(),
                 format!("{}/{}", workload.kind().to_lowercase(), workload.name()),
-                format!("{have}/{want}"),
+                format!("{running}/{desired}"),
                 workload.text("/spec/template/spec/containers/0/image").into(),
                 ports.collect::<Vec<_>>().join(", "),
             ]

@@ -181,7 +181,7 @@ impl Deploy {
 }
 
 fn has_left(stack: &Stack, object: &Object) -> bool {
-    !stack.objects().any(|own| own.kind() == object.kind() && own.name() == object.name())
+    !stack.objects().any(|declared| declared.kind() == object.kind() && declared.name() == object.name())
 }
 
 /// Whether a pod still refers to an object, which the file may now call external.
@@ -195,7 +195,7 @@ fn is_used(stack: &Stack, object: &Object) -> bool {
         pod.list("/spec/volumes").iter().any(mounts)
             || api::containers::sandbox::attached(&pod)
                 .iter()
-                .any(|one| one.endpoint.network == object.name())
+                .any(|attachment| attachment.endpoint.network == object.name())
     })
 }
 
@@ -269,7 +269,9 @@ impl Deployed<'_> {
             match object.kind() {
                 "Service" if ports_move => {}
                 "Job" if stored.is_some() => {}
-                _ => drop(self.send(object, "&dryRun=All").await?),
+                _ => {
+                    self.send(object, "&dryRun=All").await?;
+                }
             }
         }
 

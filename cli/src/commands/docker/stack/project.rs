@@ -30,9 +30,15 @@ impl Project {
     pub fn load(&self, name: &str) -> Result<Value, CommandError> {
         let mut command = compose::program()?;
         command.args(["--project-name", name]);
-        self.compose_file.iter().for_each(|file| _ = command.arg("--file").arg(file));
-        self.env_file.iter().for_each(|file| _ = command.arg("--env-file").arg(file));
-        self.profile.iter().for_each(|profile| _ = command.arg("--profile").arg(profile));
+        for file in &self.compose_file {
+            command.arg("--file").arg(file);
+        }
+        for file in &self.env_file {
+            command.arg("--env-file").arg(file);
+        }
+        for profile in &self.profile {
+            command.arg("--profile").arg(profile);
+        }
 
         let output = command
             .args(["config", "--format", "json"])

@@ -20,21 +20,24 @@ const STABLE: Duration = Duration::from_secs(5);
 const LEAVING_SECONDS: u64 = 10;
 
 pub fn has_condition(object: &Object, name: &str) -> bool {
-    object.list("/status/conditions").iter().any(|one| one["type"] == name && one["status"] == "True")
+    object
+        .list("/status/conditions")
+        .iter()
+        .any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
 fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bool, CommandError> {
     let is_job = workload.kind() == "Job";
     let has_started =
         |pod: &Object| !pod.is_deleting() && !["", "Pending"].contains(&pod.text("/status/phase"));
-    let (have, want) = counts(workload);
+    let (running, desired) = counts(workload);
     Ok(match condition {
         Condition::Started if pods.iter().any(has_started) => true,
         _ if is_job && has_condition(workload, "Failed") => {
             return Err(CommandError::Failed(format!("it failed: see 'skein logs job/{}'", workload.name())));
         }
         Condition::Completed => has_condition(workload, "Complete"),
-        _ if is_job => have >= want,
+        _ if is_job => running >= desired,
         _ => matches!(progress::of(workload.kind(), &workload.0)?, Progress::Done(_)),
     })
 }
@@ -121,7 +124,9 @@ impl Deployed<'_> {
         let mut waited = Duration::ZERO;
         loop {
             let mut all = self.own(&[Pod::KIND]).await?;
-            all.retain(|pod| sandbox::attached(pod).iter().any(|one| one.endpoint.network == network));
+            all.retain(|pod| {
+                sandbox::attached(pod).iter().any(|attachment| attachment.endpoint.network == network)
+            });
 
             let grace =
                 all.iter().map(|pod| pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs()).max();

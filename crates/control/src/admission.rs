@@ -29,7 +29,7 @@ use crate::template::NewObject;
 use crate::volumes::class;
 
 /// The kinds that controllers charge to quotas.
-const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
+const CHARGED_KINDS: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
 
 /// The object to create in this step, which the caller must do. `None` if it has to wait or was refused, as recorded
 /// in the step's notes.
@@ -86,11 +86,14 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
 
     // In a simulation, a mutating webhook is assumed to do what it did for the running pods.
     let is_checked = new.kind == Pod::KIND && !cx.is_simulation;
-    let insecure =
-        is_checked.then(|| pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object)));
-    let outside = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
+    let insecure = if is_checked {
+        pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object))
+    } else {
+        None
+    };
+    let limit_violation = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
 
-    if let Some(message) = insecure.flatten().or_else(|| outside().map(|why| forbidden(new.kind, &why))) {
+    if let Some(message) = insecure.or_else(|| limit_violation().map(|why| forbidden(new.kind, &why))) {
         step.admission.refuse(namespace, message);
         return None;
     }
@@ -113,9 +116,9 @@ fn is_matched(
     object: &Object,
 ) -> bool {
     let configurations = configurations.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    let mut all = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+    let mut hooks = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
 
-    all.any(|webhook| matches(cx, webhook, namespace, kind, object))
+    hooks.any(|webhook| matches(cx, webhook, namespace, kind, object))
 }
 
 /// Whether a webhook's rules and selectors match the creation of this object.
@@ -159,8 +162,10 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     let earlier = step.writes.iter().filter_map(|(key, write)| {
         let old = cx.cached(key);
         let new = write.object.as_ref();
-        let kind =
-            new.map(|(kind, _)| *kind).or(old.map(|old| old.kind)).filter(|kind| CHARGED.contains(kind))?;
+        let kind = new
+            .map(|(kind, _)| *kind)
+            .or(old.map(|old| old.kind))
+            .filter(|kind| CHARGED_KINDS.contains(kind))?;
         Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
     });
 

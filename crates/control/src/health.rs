@@ -84,6 +84,7 @@ pub fn with_health(node: &Object, health: Health, now: Timestamp) -> Object {
                 .push(json!({"key": UNREACHABLE, "effect": effect, "timeAdded": duration::rfc3339(now)}));
         }
     }
+
     new
 }
 
@@ -105,6 +106,7 @@ pub fn with_verdict(node: &Object, verdict: Option<Cause>, now: Timestamp) -> Ob
     if is_in_service(node) {
         set_ready(&mut new, Health::Healthy, now);
     }
+
     new
 }
 
@@ -184,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recorded_health_is_read_back_and_cleared_on_recovery() {
+    fn health_round_trips_and_clears_on_recovery() {
         let node =
             Object(json!({"spec": {"taints": [{"key": "mine", "effect": "NoSchedule"}]}, "status": {}}));
         let agent_down = with_health(&node, Health::AgentDown, Timestamp::UNIX_EPOCH);
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_outlasts_an_agent_restart_and_only_the_leader_lifts_it() {
+    fn verdict_outlasts_an_agent_restart() {
         let now = Timestamp::UNIX_EPOCH;
         let ready = with_health(&Object(json!({"spec": {}, "status": {}})), Health::Healthy, now);
 
@@ -208,19 +210,19 @@ mod tests {
             assert_eq!(Health::of(&unfit) == Health::Stale, cause.is_stale());
             assert!(!conditions::is_true(&unfit, "Ready"));
 
-            let away = with_health(&unfit, Health::AgentDown, now);
-            let returned = with_health(&away, Health::Healthy, now);
+            let agent_down = with_health(&unfit, Health::AgentDown, now);
+            let returned = with_health(&agent_down, Health::Healthy, now);
             assert_eq!(Cause::of(&returned), Some(cause));
             assert!(!conditions::is_true(&returned, "Ready"));
             assert_eq!(with_health(&returned, Health::Healthy, now), returned, "the node rewrites nothing");
 
             assert!(conditions::is_true(&with_verdict(&returned, None, now), "Ready"));
-            assert_eq!(Health::of(&with_verdict(&away, None, now)), Health::AgentDown);
+            assert_eq!(Health::of(&with_verdict(&agent_down, None, now)), Health::AgentDown);
         }
     }
 
     #[test]
-    fn a_node_that_an_older_leader_has_declared_dead_is_dead() {
+    fn death_recorded_by_an_older_leader_is_read() {
         let node = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}]}});
         assert_eq!(Health::of(&Object(node)), Health::Dead);
     }

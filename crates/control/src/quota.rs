@@ -21,7 +21,7 @@ use crate::step::{Context, Step};
 use crate::volumes::class;
 
 /// The kinds whose objects use more than a count.
-const METERED: [&Kind; 3] = [Pod::KIND, Service::KIND, PersistentVolumeClaim::KIND];
+const METERED_KINDS: [&Kind; 3] = [Pod::KIND, Service::KIND, PersistentVolumeClaim::KIND];
 
 /// One write: the object before and after.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +29,14 @@ pub struct Transition<'a> {
     pub kind: &'static Kind,
     pub old: Option<&'a Object>,
     pub new: Option<&'a Object>,
+}
+
+/// A resource of which a write would use more than the quota allows.
+struct Excess<'a> {
+    name: &'a str,
+    requested: Quantity,
+    used: Quantity,
+    limit: Quantity,
 }
 
 fn decode(entry: &Entry) -> Option<Object> {
@@ -41,8 +49,8 @@ pub fn meter(view: &View, now: Timestamp) -> Meter {
     Meter { now, default_class: class::default_of(classes.iter()).map(String::from) }
 }
 
-fn hard(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
-    ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, most)| Some((name, most.quantity()?)))
+fn hard_limits(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
+    ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, limit)| Some((name, limit.quantity()?)))
 }
 
 /// The quota with the writes added to its status; `None` if they do not increase its usage. `recount` is called for a
@@ -62,7 +70,7 @@ pub fn charge(
 
     let mut charged = None;
     let mut exceeded = Vec::new();
-    for (name, most) in hard(quota) {
+    for (name, limit) in hard_limits(quota) {
         let usage = |kind, object: Option<&Object>| {
             object
                 .filter(|object| in_scope(kind, object))
@@ -81,9 +89,9 @@ pub fn charge(
         let recorded = ResourceQuota::of(quota).status().used().quantity(name);
 
         let used =
-            recorded.filter(|used| plus_demand(*used) <= most).unwrap_or_else(|| recount(name, recorded));
-        if plus_demand(used) > most {
-            exceeded.push((name, [Quantity(demand), used, most]));
+            recorded.filter(|used| plus_demand(*used) <= limit).unwrap_or_else(|| recount(name, recorded));
+        if plus_demand(used) > limit {
+            exceeded.push(Excess { name, requested: Quantity(demand), used, limit });
         }
 
         // The value has to change: writing the same bytes would not make a concurrent write conflict.
@@ -96,10 +104,15 @@ pub fn charge(
         return Ok(charged);
     }
 
-    let [requested, used, limited] = [0, 1, 2].map(|column| {
-        let items = exceeded.iter().map(|(name, all)| format!("{name}={}", quota::format(name, all[column])));
+    let list = |amount: fn(&Excess<'_>) -> Quantity| {
+        let items = exceeded
+            .iter()
+            .map(|excess| format!("{}={}", excess.name, quota::format(excess.name, amount(excess))));
         items.collect::<Vec<_>>().join(",")
-    });
+    };
+    let requested = list(|excess| excess.requested);
+    let used = list(|excess| excess.used);
+    let limited = list(|excess| excess.limit);
 
     Err(format!("exceeded quota: {}, requested: {requested}, used: {used}, limited: {limited}", quota.name()))
 }
@@ -123,7 +136,8 @@ impl<'a> Census<'a> {
         let Some((group, plural)) = quota::resource_of(name) else { return Quantity(0) };
         let view = self.view;
         let prefix = keys::prefix_of_resource(group, plural, self.namespace);
-        let Some(kind) = METERED.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural)) else {
+        let Some(kind) = METERED_KINDS.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural))
+        else {
             let count = view.prefix(prefix.as_bytes(), None).count();
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
         };
@@ -162,14 +176,14 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
         (Some(before), Some(after)) if is_of(Pod::KIND) => {
             let state = |entry| {
                 let pod = decode(entry)?;
-                let has_ended = crate::pod::has_ended(&pod);
+                let has_ended = Pod::of(&pod).has_ended();
                 Some((has_ended, quota::released_at(&pod), pod.generation(), pod.uid().to_string()))
             };
             state(before) != state(after)
         }
-        (Some(_), Some(_)) => METERED.into_iter().any(is_of),
+        (Some(_), Some(_)) => METERED_KINDS.into_iter().any(is_of),
         _ => quotas
-            .flat_map(hard)
+            .flat_map(hard_limits)
             .filter_map(|(name, _)| quota::resource_of(name))
             .any(|(group, plural)| key.starts_with(&keys::prefix_of_resource(group, plural, namespace))),
     };
@@ -202,7 +216,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
         status.hard().set_or_omit(ResourceQuota::of(quota).spec().hard());
         status.used().remove();
 
-        for (name, _) in hard(quota).filter(|(name, _)| quota::resource_of(name).is_some()) {
+        for (name, _) in hard_limits(quota).filter(|(name, _)| quota::resource_of(name).is_some()) {
             status.used().key(name).set_json(quota::format(name, census.usage(quota, name)));
         }
 

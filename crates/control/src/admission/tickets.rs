@@ -20,7 +20,7 @@ use crate::template::NewObject;
 /// The maximum number of an owner's objects with webhook requests in flight. After a rejection, the limit is one.
 const MAX_IN_FLIGHT: usize = 16;
 /// How long a webhook's approval stays valid.
-const VALID_MS: u64 = 30_000;
+const APPROVAL_TTL_MS: u64 = 30_000;
 /// The backoff after the first rejection. It doubles with each further one.
 const FIRST_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 30_000;
@@ -40,8 +40,8 @@ impl Tickets {
         let version = (owner.object.uid().to_string(), owner.object.generation());
         let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
-        let own = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
-        let mut admitted = own().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
+        let matching = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
+        let mut admitted = matching().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
 
         // A StatefulSet's replacement is admitted while the old pod still has its name.
         let is_usable = |object: &Object| key(object) == new.key || cx.cached(&key(object)).is_none();
@@ -50,7 +50,7 @@ impl Tickets {
             return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
         }
 
-        let pending = own().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
+        let pending = matching().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
         let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
         let refusal = self.refusals.get(&version);
         let current = self.by_id.values().filter(|ticket| ticket.owner == version);
@@ -133,9 +133,8 @@ impl Admissions {
             self.requests.push(Request { id: self.last_id, ..request });
         }
 
-        if let Some(event) =
-            notes.event.take().filter(|event| tickets.reported.as_ref() != Some(&event.message))
-        {
+        let is_new = |event: &EventRecord| tickets.reported.as_ref() != Some(&event.message);
+        if let Some(event) = notes.event.take().filter(is_new) {
             tickets.reported = Some(event.message.clone());
             self.events.push(event);
         }
@@ -146,7 +145,7 @@ impl Admissions {
     }
 
     /// Each ticket creates at most one object, even if its transaction is rejected.
-    pub fn use_up(&mut self, work: &Work, notes: &Notes) {
+    pub fn consume_tickets(&mut self, work: &Work, notes: &Notes) {
         if let Some(tickets) = self.by_work.get_mut(work) {
             tickets.by_id.retain(|id, _| !notes.redeemed.contains(id));
         }
@@ -159,7 +158,9 @@ impl Admissions {
         match result {
             Ok(object) => {
                 tickets.refusals.retain(|owner, refusal| *owner != ticket.owner || refusal.retry_at > now_ms);
-                tickets.by_id.insert(id, Ticket { admitted: Some((object, now_ms + VALID_MS)), ..ticket });
+                tickets
+                    .by_id
+                    .insert(id, Ticket { admitted: Some((object, now_ms + APPROVAL_TTL_MS)), ..ticket });
             }
             Err(message) => match tickets.refusals.get(&ticket.owner) {
                 // Another object of the same attempt.

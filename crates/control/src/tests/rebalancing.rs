@@ -31,8 +31,8 @@ fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.kill_node("c");
 
-    for one in deployments {
-        drop(fixture.create("Deployment", one));
+    for workload in deployments {
+        fixture.create("Deployment", workload);
     }
 
     fixture.converge();
@@ -48,9 +48,13 @@ fn run(fixture: &mut Fixture, seconds: u64) {
     for _ in 0..seconds {
         fixture.advance(1);
         let mut extra = 0;
-        for one in fixture.list("Deployment") {
-            assert!(one.int("/status/readyReplicas") >= one.int("/spec/replicas"), "{}", one.0);
-            extra += one.int("/status/replicas") - one.int("/spec/replicas");
+        for workload in fixture.list("Deployment") {
+            assert!(
+                workload.int("/status/readyReplicas") >= workload.int("/spec/replicas"),
+                "{}",
+                workload.0
+            );
+            extra += workload.int("/status/replicas") - workload.int("/spec/replicas");
         }
 
         assert!(extra <= 1, "{extra} moves at once");
@@ -82,7 +86,7 @@ fn new_pod(fixture: &Fixture) -> Object {
 }
 
 #[test]
-fn replicas_spread_out_once_the_node_has_settled_and_then_nothing_happens() {
+fn replicas_spread_once_the_node_has_settled() {
     let mut fixture = after_failure([deployment("web", 6)]);
     run(&mut fixture, 10);
     assert_eq!(counts(&fixture), [3, 3, 0], "off in an upgraded cluster");
@@ -100,7 +104,7 @@ fn replicas_spread_out_once_the_node_has_settled_and_then_nothing_happens() {
 }
 
 #[test]
-fn small_deployments_share_the_load_and_the_plan_predicts_the_moves() {
+fn plan_predicts_the_moves_of_small_deployments() {
     let mut fixture = after_failure((0..6).map(|index| deployment(&format!("app{index}"), 2)));
     let planned = plan(&fixture).moves;
     assert_eq!(counts(&fixture), [6, 6, 0]);
@@ -119,7 +123,7 @@ fn small_deployments_share_the_load_and_the_plan_predicts_the_moves() {
 }
 
 #[test]
-fn deployments_that_must_stay_are_skipped_with_a_reason() {
+fn immovable_deployments_are_skipped_with_a_reason() {
     let volumes = |volume: Value| json!([volume]);
     let empty_dir = volumes(json!({"name": "v", "emptyDir": {}}));
     let mut scratch = Object(pod_spec("scratch", "volumes", empty_dir.clone()));
@@ -141,7 +145,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
     fixture.settle();
 
     let reasons: BTreeMap<_, _> =
-        plan(&fixture).skipped.into_iter().map(|one| (one.deployment, one.reason)).collect();
+        plan(&fixture).skipped.into_iter().map(|skipped| (skipped.deployment, skipped.reason)).collect();
     for (name, reason) in [
         ("single", "single replica"),
         ("budget", "PodDisruptionBudget none"),
@@ -168,7 +172,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
 }
 
 #[test]
-fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
+fn moves_respect_affinity_rules() {
     let term = |app: &str| json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}}]);
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
 
@@ -201,7 +205,7 @@ fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
 }
 
 #[test]
-fn a_new_leader_finishes_a_move() {
+fn new_leader_finishes_a_move() {
     let mut fixture = after_failure([deployment("web", 3)]);
     enable(&mut fixture, 100);
     fixture.advance(101);
@@ -216,10 +220,10 @@ fn a_new_leader_finishes_a_move() {
 }
 
 #[test]
-fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
-    type Fate = fn(&mut Fixture, &Object);
+fn move_is_abandoned_if_the_new_pod_fails() {
+    type Fault = fn(&mut Fixture, &Object);
 
-    let fates: [(Fate, usize); 3] = [
+    let faults: [(Fault, usize); 3] = [
         (|_, _| {}, 1),
         (|fixture, pod| fixture.set_pod(pod, "Failed", false), 5),
         (
@@ -232,7 +236,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
         ),
     ];
 
-    for (fate, attempts) in fates {
+    for (fault, attempts) in faults {
         let mut fixture = after_failure([deployment("web", 3)]);
         let before = fixture.active();
         enable(&mut fixture, 1);
@@ -241,7 +245,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
             fixture.advance(2);
             if fixture.active().len() > 3 {
                 let pod = new_pod(&fixture);
-                fate(&mut fixture, &pod);
+                fault(&mut fixture, &pod);
             }
         }
 
@@ -251,16 +255,16 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
 }
 
 #[test]
-fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods() {
+fn interrupted_move_keeps_the_replica_count() {
     type Event = fn(&mut Fixture);
 
     let events: [(Event, usize); 5] = [
-        (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(2))), 2),
-        (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(4))), 4),
+        (|fixture| fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2))), 2),
+        (|fixture| fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(4))), 4),
         (
             |fixture| {
-                fixture.change("Deployment", "web", |one| {
-                    one.set(&["spec", "template", "spec", "hostname"], json!("x"))
+                fixture.change("Deployment", "web", |web| {
+                    web.set(&["spec", "template", "spec", "hostname"], json!("x"))
                 })
             },
             3,
@@ -291,7 +295,7 @@ fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods(
 
 /// A node alternates between health and death, with uptimes below, near and above the waiting time.
 #[test]
-fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up() {
+fn flapping_node_causes_a_bounded_number_of_moves() {
     const WAIT: u64 = 10;
 
     for seed in 0..8 {
@@ -307,7 +311,10 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
         for cycle in 0..12 {
             let before = fixture.event_count("Rebalancing");
             run(&mut fixture, 1 + random.next() % longest);
-            cycles_with_moves.extend((fixture.event_count("Rebalancing") > before).then_some(cycle));
+            if fixture.event_count("Rebalancing") > before {
+                cycles_with_moves.push(cycle);
+            }
+
             fixture.kill_node("c");
             fixture.converge();
             fixture.advance(1 + random.next() % 5);
@@ -329,7 +336,7 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
 }
 
 #[test]
-fn a_move_to_a_node_that_dies_is_reported_as_failed() {
+fn move_to_a_node_that_dies_is_reported_as_failed() {
     let mut fixture = after_failure([deployment("web", 3)]);
     put(&mut fixture, REQUEST, json!({}));
     fixture.advance(2);

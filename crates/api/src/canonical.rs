@@ -135,9 +135,15 @@ fn descend(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Type(name), value) => rewrite(name, value),
         (Shape::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|element| descend(item, element))
+            for element in items {
+                descend(item, element);
+            }
         }
-        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|element| descend(item, element)),
+        (Shape::Map(item), Value::Object(map)) => {
+            for element in map.values_mut() {
+                descend(item, element);
+            }
+        }
         (Shape::Quantity, Value::String(text)) => {
             if let Some(canonical) = Quantity::canonical(text) {
                 *text = canonical;

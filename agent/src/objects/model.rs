@@ -11,7 +11,7 @@ use api::document::Document;
 use api::errors::{ApiError, Cause};
 use api::kinds::Kind;
 use api::managed::Topology;
-use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
+use api::typed::{AnyObject, CustomResourceDefinition, CustomResourceDefinitionVersion};
 use api::{Object, canonical, defaults, tables, validate};
 use control::features;
 use jiff::Timestamp;
@@ -51,7 +51,7 @@ impl Objects {
 
         let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
         let is_served = |found: &Arc<Definition>| {
-            found.kinds.iter().any(|one| *one == kind && one.namespaced == kind.namespaced)
+            found.kinds.iter().any(|known| *known == kind && known.namespaced == kind.namespaced)
         };
         let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
         let versions = definition.versions().await?;
@@ -219,8 +219,8 @@ impl Model {
         let others = CustomResourceDefinition::of(summary)
             .spec()
             .versions()
-            .filter(|one| one.served() && !one.deprecated());
-        let newest = others.map(|one| one.name()).min_by_key(|one| definitions::preference(one));
+            .filter(|other| other.served() && !other.deprecated());
+        let newest = others.map(|other| other.name()).min_by_key(|other| definitions::preference(other));
         let newer = newest.filter(|newest| definitions::preference(newest) < definitions::preference(name));
         let advice = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
 
@@ -280,8 +280,8 @@ fn decode_with(
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
 
-    let version = body["apiVersion"].as_str().unwrap_or("");
-    let name = body["kind"].as_str().unwrap_or("");
+    let version = AnyObject::new(&body).api_version();
+    let name = AnyObject::new(&body).kind();
     if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
         return Err(ApiError::BadRequest(format!(
             "{name} in version \"{version}\" cannot be handled as a {}: this path accepts {} {}",
@@ -291,8 +291,8 @@ fn decode_with(
         )));
     }
 
-    body["apiVersion"] = json!(kind.api_version());
-    body["kind"] = json!(kind.kind);
+    AnyObject::edit_json(&mut body).api_version().set(&kind.api_version());
+    AnyObject::edit_json(&mut body).kind().set(kind.kind);
 
     let mut object = Object(body);
     let found = decode(&mut object);

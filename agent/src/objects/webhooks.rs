@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::typed::{LimitRange, MutatingWebhookConfiguration, Pod, Secret, ValidatingWebhookConfiguration};
+use api::typed::{
+    LimitRange, MutatingWebhookConfiguration, Pod, Scale, Secret, ValidatingWebhookConfiguration,
+};
 use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, limit_range};
 use control::features;
@@ -97,7 +99,9 @@ impl Admission<'_> {
     /// The configurations of one kind whose rules match, in the order of their names.
     fn configurations(&self, view: &View, kind: &Kind) -> Vec<Arc<Object>> {
         let mut all = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
-        all.retain(|one| webhooks::of(one).any(|webhook| self.action().version_for(webhook).is_some()));
+        all.retain(|configuration| {
+            webhooks::of(configuration).any(|webhook| self.action().version_for(webhook).is_some())
+        });
         all
     }
 
@@ -133,7 +137,7 @@ impl Admission<'_> {
         let old = old.map(|old| self.scale_of(old));
         let mut scale = self.scale_of(new);
         self.run_mutating(view, &configurations, &name, old.as_ref(), Some(&mut scale)).await?;
-        new.set(&self.model.replicas_path(), scale.int("/spec/replicas").into());
+        new.set(&self.model.replicas_path(), Scale::of(&scale).spec().replicas().into());
 
         Ok(())
     }
@@ -377,7 +381,7 @@ impl Admission<'_> {
             Err(failure) => return Err(failure.error(webhook, kind, name)),
         }
 
-        for caller in self.objects.caller.iter() {
+        if let Some(caller) = &self.objects.caller {
             warn(caller, review.warnings());
         }
 

@@ -134,9 +134,11 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
             path.extend([".", key]);
             let form = keywords.iter().find(|(_, name, _)| name == key).map(|(.., form)| *form);
             let kept = form.filter(|form| !is_omitted(*form, value));
-            found.unknown.extend(form.is_none().then(|| path.clone()));
+            if form.is_none() {
+                found.unknown.push(path.clone());
+            }
 
-            for form in kept {
+            if let Some(form) = kept {
                 check(form, value, path, found);
             }
 

@@ -71,8 +71,8 @@ fn command(draft: &mut Draft<'_>) {
 
     let stdin = switch(&mut draft.config.open_stdin);
     let once = switch(&mut draft.config.stdin_once) && stdin;
-    for (field, is) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
-        if is {
+    for (field, flag) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
+        if flag {
             draft.container()[field] = json!(true);
         }
     }
@@ -109,7 +109,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
     match set(&mut draft.config.user).map(|user| numbers(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
             context["runAsUser"] = json!(user);
-            for group in group {
+            if let Some(group) = group {
                 context["runAsGroup"] = json!(group);
             }
 
@@ -121,11 +121,11 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
         None => {}
     }
 
-    for (field, is) in [
+    for (field, flag) in [
         ("privileged", &mut draft.host.privileged),
         ("readOnlyRootFilesystem", &mut draft.host.readonly_rootfs),
     ] {
-        if switch(is) {
+        if switch(flag) {
             context[field] = json!(true);
         }
     }
@@ -182,8 +182,8 @@ fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
 fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
     let path = mapping.path_on_host.unwrap_or_default();
     let target = set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
-
     let permissions = set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
+
     if !path.starts_with('/')
         || !target.starts_with('/')
         || !permissions.chars().all(|letter| "rwm".contains(letter))
@@ -202,7 +202,7 @@ fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> R
     }
 
     let push = |list: &mut Value, item| {
-        for list in list.as_array_mut() {
+        if let Some(list) = list.as_array_mut() {
             list.push(Value::clone(item));
         }
     };
@@ -234,7 +234,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     }
 
     let memory = positive(&mut host.memory, "--memory")?;
-    for bytes in memory {
+    if let Some(bytes) = memory {
         limits["memory"] = json!(bytes.to_string());
     }
 
@@ -259,7 +259,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     process.oom_score_adj =
         set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
 
-    for limit in set(&mut host.pids_limit) {
+    if let Some(limit) = set(&mut host.pids_limit) {
         draft.annotate(PIDS_LIMIT, limit);
     }
 

@@ -46,7 +46,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         );
     }
 
-    if has_local_volume && draft.tie.is_none() && kind == "Deployment" {
+    if has_local_volume && draft.pinned_by.is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }
 
@@ -136,13 +136,15 @@ fn update(
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     let spec = &mut workload.0["spec"];
 
-    match is_deployment {
-        true if is_single && !starts_first => spec["strategy"] = json!({"type": "Recreate"}),
-        true => spec["strategy"] = rolling,
-        false => spec["updateStrategy"] = rolling,
+    if !is_deployment {
+        spec["updateStrategy"] = rolling;
+    } else if is_single && !starts_first {
+        spec["strategy"] = json!({"type": "Recreate"});
+    } else {
+        spec["strategy"] = rolling;
     }
 
-    for delay in keys.duration("delay")? {
+    if let Some(delay) = keys.duration("delay")? {
         spec["minReadySeconds"] = json!(delay.as_secs());
     }
 

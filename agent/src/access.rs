@@ -25,9 +25,9 @@ pub use rules::Attributes;
 /// The group whose members may do everything, whatever the roles say.
 pub const MASTERS: &str = "system:masters";
 pub const AUTHENTICATED: &str = "system:authenticated";
-const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// How long a denial waits for the leader to confirm that this node's roles are current.
-const CONFIRMATION: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The user who makes a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl User {
 
     pub fn service_account(namespace: &str, name: &str) -> User {
         User {
-            name: format!("{SERVICE_ACCOUNT}{namespace}:{name}"),
+            name: format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}"),
             groups: vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
             ..User::default()
         }
@@ -63,7 +63,7 @@ impl User {
 
     /// The namespace and name, if this is a service account.
     pub fn as_service_account(&self) -> Option<(&str, &str)> {
-        let (namespace, name) = self.name.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?;
+        let (namespace, name) = self.name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
         (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
     }
 
@@ -132,7 +132,7 @@ impl Authorizer {
 
     /// Waits briefly for all acknowledged writes. Without a quorum, the local state decides.
     pub async fn catch_up(&self) {
-        let _ = tokio::time::timeout(CONFIRMATION, self.store.linearizable()).await;
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.store.linearizable()).await;
     }
 
     /// Returns once the user no longer has this permission.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use api::skein_v1::{BuildEvent, BuildRequest};
 use bytes::Bytes;
-use images::build::{LineError, Machine, Made, Run};
+use images::build::{BuildHost, LineError, Run, StepResult};
 use images::{Digest, Layer, Loaded};
 use runtime::Runtime;
 use serde_json::json;
@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::Sender;
 
 use crate::clock;
-use crate::images::{ImageError, Images, build_cache, copies, find, named, platforms, pulls};
+use crate::images::{ImageError, Images, build_cache, copies, find, parse_name, platforms, pulls};
 use crate::network::FabricHandle;
 use crate::pods::addresses::Addresses;
 
@@ -40,7 +40,7 @@ pub async fn run(
     request: BuildRequest,
     lines: Sender<Bytes>,
 ) -> Result<Digest, LineError> {
-    let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, why: error.to_string() };
+    let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, message: error.to_string() };
     let _building = builder.images.building.read().await;
 
     // Files that are exported need no image, unless it was given a name.
@@ -51,7 +51,7 @@ pub async fn run(
         network: request.network,
         hosts: request.hosts,
         lines,
-        tasks: Handle::current(),
+        tokio: Handle::current(),
     };
 
     let building = clock::blocking(move || {
@@ -63,7 +63,7 @@ pub async fn run(
         )?;
 
         if should_record {
-            host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
+            host.report(BuildEvent::Step("replicating the image in the cluster".into()))
                 .map_err(|error| build_error(&error))?;
         }
 
@@ -79,9 +79,10 @@ pub async fn run(
 }
 
 async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
-    let names = tags.iter().map(|tag| Ok(named(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
+    let names =
+        tags.iter().map(|tag| Ok(parse_name(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
     let first = names.first().cloned().unwrap_or(format!("{UNTAGGED}@{}", image.manifest));
-    let recorded = copies::keep_and_record(images, &first, image, true).await?;
+    let recorded = copies::replicate_and_record(images, &first, image, true).await?;
     for name in names.iter().skip(1) {
         copies::tag(&images.cluster.store, &recorded, name).await?;
     }
@@ -94,11 +95,11 @@ struct Host {
     network: Option<String>,
     hosts: Vec<(String, String)>,
     lines: Sender<Bytes>,
-    tasks: Handle,
+    tokio: Handle,
 }
 
 impl Host {
-    async fn report(&self, progress: BuildEvent) -> io::Result<()> {
+    async fn send_progress(&self, progress: BuildEvent) -> io::Result<()> {
         self.lines
             .send(format!("{}\n", json!(progress)).into())
             .await
@@ -114,12 +115,12 @@ impl Host {
     }
 }
 
-impl Machine for Host {
+impl BuildHost for Host {
     fn now(&self) -> jiff::Timestamp {
         clock::wall()
     }
 
-    fn image(&self, name: &str) -> io::Result<Digest> {
+    fn fetch_image(&self, name: &str) -> io::Result<Digest> {
         let images = &self.builder.images;
         let fetched = async {
             // The client has already pulled the images that it could foresee, with its credentials.
@@ -133,26 +134,26 @@ impl Machine for Host {
             images.fetch_all(&image).await
         };
 
-        self.tasks.block_on(fetched).map_err(io::Error::other)
+        self.tokio.block_on(fetched).map_err(io::Error::other)
     }
 
-    fn recall(&self, key: &Digest) -> Option<Made> {
-        self.tasks.block_on(build_cache::recall(&self.builder.images, key))
+    fn cache_get(&self, key: &Digest) -> Option<StepResult> {
+        self.tokio.block_on(build_cache::get(&self.builder.images, key))
     }
 
-    fn remember(&self, key: &Digest, made: &Made) {
-        self.tasks.block_on(build_cache::remember(&self.builder.images.cluster.store, key, *made));
+    fn cache_put(&self, key: &Digest, made: &StepResult) {
+        self.tokio.block_on(build_cache::put(&self.builder.images.cluster.store, key, *made));
     }
 
     fn run(&self, run: Run) -> io::Result<Option<Layer>> {
-        self.tasks.block_on(step::run(self, run))
+        self.tokio.block_on(step::run(self, run))
     }
 
     fn download(&self, url: &str, to: &mut File) -> io::Result<()> {
-        self.tasks.block_on(self.until_disconnect(images::registry::download(url, to)))
+        self.tokio.block_on(self.until_disconnect(images::registry::download(url, to)))
     }
 
-    fn tell(&self, progress: BuildEvent) -> io::Result<()> {
-        self.tasks.block_on(self.report(progress))
+    fn report(&self, progress: BuildEvent) -> io::Result<()> {
+        self.tokio.block_on(self.send_progress(progress))
     }
 }

@@ -33,9 +33,9 @@ pub const TAINT: &str = "node.kubernetes.io/disk-pressure";
 /// Interval between disk checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks between two garbage collections while disk space is low.
-const COLLECT: u32 = 12;
+const CHECKS_PER_COLLECTION: u32 = 12;
 /// The same while there is enough space: one day.
-const COLLECT_WHEN_IDLE: u32 = 17_280;
+const CHECKS_PER_IDLE_COLLECTION: u32 = 17_280;
 /// Newer blobs may belong to an image that is still being loaded.
 const MIN_GARBAGE_AGE: Duration = Duration::from_secs(3600);
 /// A tenth of a disk must be free, as with the kubelet, but at most this many bytes.
@@ -55,15 +55,15 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
         let mut checks = 0u32;
         let mut is_recheck = false;
         for round in 1u32.. {
-            images.catalog.uploads.give_up(clock::millis());
+            images.catalog.uploads.expire_idle(clock::millis());
             let data = cluster.config.data.clone();
             let before = sender.borrow().clone();
 
             // A disk that hangs keeps its last result.
-            if let Ok(shortage) = clock::blocking(move || short(&data, before.is_some())).await {
+            if let Ok(shortage) = clock::blocking(move || shortage_message(&data, before.is_some())).await {
                 // These logs go first, and that may be enough.
                 if shortage.is_some()
-                    && deleted_logs::release(&runtime).await
+                    && deleted_logs::erase_all(&runtime).await
                     && !std::mem::replace(&mut is_recheck, true)
                 {
                     continue;
@@ -77,15 +77,17 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
             let reason =
                 sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
             match reason {
-                None if round.is_multiple_of(COLLECT_WHEN_IDLE) => collect(&runtime, &images, true).await,
+                None if round.is_multiple_of(CHECKS_PER_IDLE_COLLECTION) => {
+                    collect_garbage(&runtime, &images, true).await
+                }
                 None => {
                     waiting.clear();
                     checks = 0;
                 }
                 Some(reason) => {
-                    deleted_logs::release(&runtime).await;
-                    if checks.is_multiple_of(COLLECT) {
-                        collect(&runtime, &images, false).await;
+                    deleted_logs::erase_all(&runtime).await;
+                    if checks.is_multiple_of(CHECKS_PER_COLLECTION) {
+                        collect_garbage(&runtime, &images, false).await;
                     }
 
                     checks += 1;
@@ -101,7 +103,7 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
 }
 
 /// A message about the first path that is low on space. It stays the same while the shortage lasts.
-pub fn short(data: &Path, was_low: bool) -> Option<String> {
+pub fn shortage_message(data: &Path, was_low: bool) -> Option<String> {
     let is_low = |path: &PathBuf| {
         statvfs(path).is_ok_and(|disk| {
             let bytes = |blocks| blocks * disk.fragment_size();
@@ -133,7 +135,7 @@ fn is_below_reserve(total: u64, free: u64, max_reserve: u64, was_low: bool) -> b
 }
 
 /// Deletes the images that are no longer in the cluster.
-pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool) {
+pub async fn collect_garbage(runtime: &Runtime, images: &Images, keeps_build_cache: bool) {
     let Ok(_exclusive) = images.building.try_write() else { return };
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return };
@@ -143,7 +145,7 @@ pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool
     let live = records.map(|entry| images::digests(&read_object(entry)?)).collect::<Option<Vec<_>>>();
     let Some(live) = live else { return };
 
-    let pushed = images.catalog.uploads.needed();
+    let pushed = images.catalog.uploads.linked_blobs();
     let cached = if keeps_build_cache { build_cache::blobs(&view) } else { Vec::new() };
     let held = holds::all(&view).filter_map(|image| images::digests(&image));
     let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
@@ -238,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_low_disk_needs_extra_space_to_recover() {
+    fn low_disk_needs_extra_space_to_recover() {
         let shortage = |free, was_low| is_below_reserve(1000, free, u64::MAX, was_low);
         assert_eq!([shortage(99, false), shortage(100, false)], [true, false]);
         assert_eq!([shortage(149, true), shortage(150, true)], [true, false]);

@@ -75,7 +75,7 @@ pub async fn check_unjoined(
     let vxlan_port = Layout::default().vxlan_port;
     let mut findings = machine::examine(config, &[vxlan_port]).await;
     findings.push(encryption::support().await);
-    findings.extend([machine::own_ports(config, vxlan_port), Finding::of("agent", agent)]);
+    findings.extend([machine::check_ports(config, vxlan_port), Finding::of("agent", agent)]);
     vec![("this machine".into(), findings)]
 }
 
@@ -101,7 +101,7 @@ pub(crate) async fn check_cluster(
         }
 
         let findings = match cluster.mesh
-            .request_for(member.node_id(), Request::Examine { revision, newcomer }, RESPONSE_TIMEOUT)
+            .request_with_timeout(member.node_id(), Request::Examine { revision, newcomer }, RESPONSE_TIMEOUT)
             .await
         {
             Ok(Response::Findings(findings)) => serde_json::from_slice(&findings).unwrap_or_default(),
@@ -127,7 +127,7 @@ pub(crate) async fn check_cluster(
             local.insert(0, Finding::of("quorum", Err(why)));
         }
 
-        local.extend(images(cluster));
+        local.extend(check_images(cluster));
         local.extend(tenants::examine(&cluster.store.view()));
     }
 
@@ -135,7 +135,7 @@ pub(crate) async fn check_cluster(
 }
 
 /// The images of the whole cluster that have too few copies. One copy is enough to use an image, so that is only a note.
-fn images(cluster: &Cluster) -> Vec<Finding> {
+fn check_images(cluster: &Cluster) -> Vec<Finding> {
     let notes = ImageHealth::of(&cluster.store.view(), &cluster.suspects()).notes();
     let finding = |(text, is_fault): (String, bool)| Finding {
         topic: "images".into(),
@@ -158,7 +158,8 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
     };
 
     if view.version() >= control::features::KERNEL_PROBES {
-        let follows = |member: Member| draining::follows(cluster, fabric, member.node_id(), view.revision());
+        let follows =
+            |member: Member| draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
         join_all(members(cluster, true).map(follows)).await;
     }
 }
@@ -170,7 +171,7 @@ pub(crate) async fn check_node(
     revision: u64,
     newcomer: Option<u64>,
 ) -> Vec<Finding> {
-    draining::answer(fabric, revision).await;
+    draining::respond_when_applied(fabric, revision).await;
     let me = cluster.me().0;
     let others: Vec<Member> = members(cluster, newcomer.is_some())
         .filter(|member| member.id != me && newcomer.is_none_or(|new| [me, member.id].contains(&new)))
@@ -193,12 +194,12 @@ pub(crate) async fn check_node(
     };
 
     // With a wrong address, the checks of the paths would blame ports that are open.
-    if let Some(fault) = own_address(cluster).await {
+    if let Some(fault) = check_address(cluster).await {
         findings.push(fault);
         return findings;
     }
 
-    findings.extend(distance(&others).await);
+    findings.extend(check_latency(&others).await);
     if newcomer.is_some() {
         findings.extend(paths.await.into_iter().flatten());
         return findings;
@@ -232,7 +233,7 @@ pub(crate) async fn check_node(
 }
 
 /// A note if the longest round trip to the other nodes needs a larger timeout factor, or else if one is set.
-async fn distance(others: &[Member]) -> Option<Finding> {
+async fn check_latency(others: &[Member]) -> Option<Finding> {
     let measure = async |member: &Member| {
         Some((peer::round_trip((member.address.ip(), member.api_port).into()).await?, member.name.clone()))
     };
@@ -260,7 +261,7 @@ fn network_faults(fabric: &FabricHandle) -> Vec<Finding> {
 }
 
 /// A fault if no interface has this node's address, or if other nodes see another than it advertises.
-async fn own_address(cluster: &Cluster) -> Option<Finding> {
+async fn check_address(cluster: &Cluster) -> Option<Finding> {
     let listed = cluster.identity.local_ip();
     if listed.is_loopback() || address::local_addresses().contains(&listed) {
         let behind_nat = cluster.identity.local_address.map(|_| cluster.identity.member.address.ip());

@@ -43,7 +43,7 @@ pub(crate) struct Drills {
 
 /// A request for a drill, as it is sent to the drill's node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Order {
+struct StartRequest {
     id: String,
     user: String,
     request: DrillRequest,
@@ -75,18 +75,18 @@ impl Drills {
         let _ = timeout(timing::DRILL_RETURN, changes.wait_for(have_returned)).await;
 
         let member = admission::check(&store.view(), &request)?;
-        let order = Order { id: clock::uuid(), user: user.into(), request };
+        let order = StartRequest { id: clock::uuid(), user: user.into(), request };
         if member.node_id() == self.cluster.me() {
-            Ok(self.start_here(order).await?)
+            Ok(self.start_local(order).await?)
         } else {
             self.forward(&member, &order).await
         }
     }
 
-    async fn forward(&self, member: &Member, order: &Order) -> Result<DrillResponse, ApiError> {
+    async fn forward(&self, member: &Member, order: &StartRequest) -> Result<DrillResponse, ApiError> {
         let Cluster { mesh, store, .. } = &*self.cluster;
         let request = Request::StartDrill(serde_json::to_vec(order).unwrap_or_default());
-        let why = match mesh.request_for(member.node_id(), request, timing::DRILL_START).await {
+        let why = match mesh.request_with_timeout(member.node_id(), request, timing::DRILL_START).await {
             Ok(Response::Drill(bytes)) => match serde_json::from_slice::<Result<_, DrillError>>(&bytes) {
                 Ok(result) => return Ok(result?),
                 Err(error) => error.to_string(),
@@ -115,14 +115,14 @@ impl Drills {
     }
 
     /// The records of the other nodes.
-    fn others(&self, view: &View) -> impl Iterator<Item = Record> {
+    fn remote_records(&self, view: &View) -> impl Iterator<Item = Record> {
         records::all(view).into_iter().filter(|record| record.drill.node != self.cluster.name())
     }
 
     pub async fn status(&self) -> DrillStatus {
         let view = self.view().await;
         let local_drill = local::running(&self.cluster.config.run).map(|local_drill| local_drill.current());
-        let others = self.others(&view).filter(Record::is_running).map(|record| record.current());
+        let others = self.remote_records(&view).filter(Record::is_running).map(|record| record.current());
         let mut drills: Vec<Drill> = others.chain(local_drill).collect();
         drills.sort_by(|a, b| a.node.cmp(&b.node));
         DrillStatus { enabled: records::is_enabled(&view), drills }
@@ -142,12 +142,12 @@ impl Drills {
         if let Some(local_drill) = local::running(&cluster.config.run)
             && is_selected(cluster.name())
         {
-            self.end_here(&local_drill.record.drill.id).await?;
+            self.end_local(&local_drill.record.drill.id).await?;
             result.stopped.push(local_drill.current());
         }
 
         let view = self.view().await;
-        let selected = self.others(&view).filter(|record| is_selected(&record.drill.node));
+        let selected = self.remote_records(&view).filter(|record| is_selected(&record.drill.node));
         let stops = selected.map(async |record| (record.current(), self.stop_remote(&record).await));
         for (drill, is_confirmed) in join_all(stops).await {
             if drill.remaining_seconds == 0 {

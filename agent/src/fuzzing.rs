@@ -12,12 +12,14 @@ use crate::access::tokens::claims::Claims;
 use crate::identity::pki::Token;
 use crate::members::membership::{Effect, Input, Membership};
 use crate::mesh::wire::{
-    self, Datagram, ExecFrame, FileAction, FileStat, Forwarded, JoinAnswer, JoinRequest, LogSelection,
-    Request, Response, SessionMode, Settled, Supports,
+    self, Datagram, ExecFrame, FileAction, FileStat, ForwardOutcome, Forwarded, JoinRequest, JoinResponse,
+    LogSelection, Request, Response, SessionMode, SupportedVersions,
 };
 use crate::server::pod_streams::multiplex::Event;
 use crate::server::pod_streams::spdy;
-use crate::server::store_stream::protocol::{self, Answer, Ask, Held, Question, Read, Reply};
+use crate::server::store_stream::protocol::{
+    self, Answer, KeylessEntry, Operation, Read, Reply, StoreRequest,
+};
 use crate::volume_moves::tree::{Message, Meta};
 
 /// A name, the seed inputs, and the check, which returns whether the input was accepted or what went wrong.
@@ -39,15 +41,15 @@ decoders! {
         "mesh-response": Response, responses;
         "mesh-exec": ExecFrame, exec_frames;
         "mesh-join-request": JoinRequest, join_requests;
-        "mesh-join-answer": JoinAnswer, join_answers;
-        "mesh-supports": Supports, supports;
+        "mesh-join-answer": JoinResponse, join_responses;
+        "mesh-supports": SupportedVersions, supported_versions;
         "mesh-forwarded": Forwarded, forwarded;
-        "mesh-settled": Settled, settled;
+        "mesh-settled": ForwardOutcome, forward_outcomes;
         "mesh-command": Command, commands;
         "mesh-outcome": Outcome, outcomes;
         "mesh-marks": Marks, marks;
         "mesh-volume-copy": Message, volume_copies;
-        "stream-question": Question, questions;
+        "stream-question": StoreRequest, stream_requests;
         "stream-reply": Reply, replies;
     }
     others: {
@@ -56,7 +58,7 @@ decoders! {
         ("join-token", tokens, check_token);
         ("service-account-token", account_tokens, check_account_token);
         ("gossip-packet", gossip_packets, check_gossip_packet);
-        ("gossip-knowledge", gossip_knowledge, check_gossip_knowledge);
+        ("gossip-knowledge", gossip_states, check_gossip_state);
     }
 }
 
@@ -124,13 +126,13 @@ fn requests() -> Vec<Vec<u8>> {
         Request::Survey,
         Request::Recover { lost: vec!["host2".into()] },
         Request::NewEpoch { epoch: 2, members: "[]".into() },
-        Request::Await { epoch: 1 << 33, instead_of: vec![1 << 32] },
-        Request::Marks,
+        Request::ClaimEpoch { epoch: 1 << 33, instead_of: vec![1 << 32] },
+        Request::Checksums,
         Request::Progress { node: 77 },
         Request::StartDrill(b"{}".to_vec()),
         Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),
-        Request::Life { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
+        Request::Incarnation { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
     ];
 
     all.iter().map(wire::encode).collect()
@@ -148,8 +150,8 @@ fn responses() -> Vec<Vec<u8>> {
         Response::Certificate("c".into()),
         Response::Refused("why".into()),
         Response::Survey(b"{}".to_vec()),
-        Response::Marks(vec![0; 34]),
-        Response::Doubled("a and b".into()),
+        Response::Checksums(vec![0; 34]),
+        Response::DuplicateIdentity("a and b".into()),
         Response::InEpoch(3),
         Response::Progress(wire::Progress { applied: 1 << 33, is_loading: true }),
         Response::NotPulled { why: "why".into(), settled: true },
@@ -192,8 +194,8 @@ fn join_requests() -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn join_answers() -> Vec<Vec<u8>> {
-    let welcome = JoinAnswer::Welcome {
+fn join_responses() -> Vec<Vec<u8>> {
+    let welcome = JoinResponse::Welcome {
         cluster: "00".repeat(16),
         epoch: 1,
         certificate: "c".into(),
@@ -203,7 +205,7 @@ fn join_answers() -> Vec<Vec<u8>> {
         members: "[]".into(),
     };
 
-    [welcome, JoinAnswer::Refused("why".into())].iter().map(wire::encode).collect()
+    [welcome, JoinResponse::Refused("why".into())].iter().map(wire::encode).collect()
 }
 
 fn spdy_clients() -> Vec<Vec<u8>> {
@@ -268,8 +270,8 @@ fn check_account_token(bytes: &[u8]) -> Result<bool, String> {
     Ok(Claims::unverified(&String::from_utf8_lossy(bytes)).map(|claims| claims.user()).is_some())
 }
 
-fn supports() -> Vec<Vec<u8>> {
-    vec![wire::encode(&Supports { oldest: 1, newest: 2 })]
+fn supported_versions() -> Vec<Vec<u8>> {
+    vec![wire::encode(&SupportedVersions { oldest: 1, newest: 2 })]
 }
 
 fn transaction() -> Transaction {
@@ -308,8 +310,8 @@ fn forwarded() -> Vec<Vec<u8>> {
     all.map(|forwarded| wire::encode(&forwarded)).collect()
 }
 
-fn settled() -> Vec<Vec<u8>> {
-    let all = outcomes().into_iter().map(|outcome| Settled { id: 70_000, outcome });
+fn forward_outcomes() -> Vec<Vec<u8>> {
+    let all = outcomes().into_iter().map(|outcome| ForwardOutcome { id: 70_000, outcome });
     all.map(|settled| wire::encode(&settled)).collect()
 }
 
@@ -318,21 +320,21 @@ fn marks() -> Vec<Vec<u8>> {
     [Marks::default(), Marks { newest: (5_000, [9; 32]), every }].iter().map(wire::encode).collect()
 }
 
-fn some_questions() -> Vec<Question> {
+fn sample_requests() -> Vec<StoreRequest> {
     let key = || Key::from("stream/a");
-    let range = Ask::Range { start: key(), end: "stream/z".into(), limit: 10, read: Read::Local };
+    let range = Operation::Range { start: key(), end: "stream/z".into(), limit: 10, read: Read::Local };
     let operations = [
-        Ask::Transact(transaction()),
-        Ask::Get { key: key(), read: Read::Linearizable },
-        Ask::Get { key: key(), read: Read::AtLeast(Revision(300)) },
+        Operation::Transact(transaction()),
+        Operation::Get { key: key(), read: Read::Linearizable },
+        Operation::Get { key: key(), read: Read::AtLeast(Revision(300)) },
         range,
     ];
 
-    operations.into_iter().map(|ask| Question { id: 70_000, ask }).collect()
+    operations.into_iter().map(|ask| StoreRequest { id: 70_000, operation: ask }).collect()
 }
 
-fn questions() -> Vec<Vec<u8>> {
-    some_questions().iter().map(wire::encode).collect()
+fn stream_requests() -> Vec<Vec<u8>> {
+    sample_requests().iter().map(wire::encode).collect()
 }
 
 fn replies() -> Vec<Vec<u8>> {
@@ -343,7 +345,7 @@ fn replies() -> Vec<Vec<u8>> {
         Answer::CompareFailed { index: 0, key: "stream/a".into(), actual: None },
         Answer::Entry {
             revision,
-            entry: Some(Held(raft_store::Entry::new(&[], b"value", revision, revision))),
+            entry: Some(KeylessEntry(raft_store::Entry::new(&[], b"value", revision, revision))),
         },
         Answer::Entries { revision, entries: vec![entry(), entry()], more: true },
         Answer::NoLeader("no".into()),
@@ -354,7 +356,7 @@ fn replies() -> Vec<Vec<u8>> {
 
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
-    for question in &some_questions() {
+    for question in &sample_requests() {
         protocol::put_frame(question, &mut bytes);
     }
     vec![bytes]
@@ -365,7 +367,7 @@ fn check_frame(bytes: &[u8]) -> Result<bool, String> {
     let take = |bytes: &[u8]| {
         let mut used = 0;
         let mut questions = Vec::new();
-        while let Ok(Some((question, length))) = protocol::take_frame::<Question>(&bytes[used..]) {
+        while let Ok(Some((question, length))) = protocol::take_frame::<StoreRequest>(&bytes[used..]) {
             used += length;
             questions.push(question);
         }
@@ -387,7 +389,7 @@ fn check_frame(bytes: &[u8]) -> Result<bool, String> {
 }
 
 /// Member `id` of a small cluster, and its first packets.
-fn gossiper(id: u64) -> (Membership, Vec<Vec<u8>>) {
+fn gossip_member(id: u64) -> (Membership, Vec<Vec<u8>>) {
     let mut core = Membership::new(NodeId(id), 3, id);
     let effects = core.handle(Input::Members(vec![1, 2, 3, 4]));
     (core, packets(effects))
@@ -400,7 +402,7 @@ fn packets(effects: Vec<Effect>) -> Vec<Vec<u8>> {
 
 /// Three members, and the packets that they exchange until they know each other.
 fn gossip() -> (Vec<Membership>, Vec<Vec<u8>>) {
-    let (mut cores, mut sent): (Vec<Membership>, Vec<_>) = (1..=3).map(gossiper).unzip();
+    let (mut cores, mut sent): (Vec<Membership>, Vec<_>) = (1..=3).map(gossip_member).unzip();
     let mut all = Vec::new();
     for _ in 0..3 {
         let received: Vec<Vec<u8>> = sent.drain(..).flatten().collect();
@@ -424,13 +426,13 @@ fn gossip_packets() -> Vec<Vec<u8>> {
     gossip().1
 }
 
-fn gossip_knowledge() -> Vec<Vec<u8>> {
+fn gossip_states() -> Vec<Vec<u8>> {
     gossip().0.iter().map(Membership::state).collect()
 }
 
 /// After any input from a peer, a member must keep working and send only what others can decode.
 fn check_gossip(input: Input) -> Result<bool, String> {
-    let (mut core, _) = gossiper(4);
+    let (mut core, _) = gossip_member(4);
     let before = core.state();
     let mut effects = core.handle(input);
     let accepted = core.state() != before;
@@ -446,7 +448,7 @@ fn check_gossip(input: Input) -> Result<bool, String> {
     }
 
     core.handle(Input::Members(vec![1, 2, 3, 4]));
-    let (mut other, _) = gossiper(5);
+    let (mut other, _) = gossip_member(5);
     other.handle(Input::Exchange(core.state()));
 
     Ok(accepted)
@@ -456,6 +458,6 @@ fn check_gossip_packet(bytes: &[u8]) -> Result<bool, String> {
     check_gossip(Input::Datagram(bytes.to_vec()))
 }
 
-fn check_gossip_knowledge(bytes: &[u8]) -> Result<bool, String> {
+fn check_gossip_state(bytes: &[u8]) -> Result<bool, String> {
     check_gossip(Input::Exchange(bytes.to_vec()))
 }

@@ -34,7 +34,7 @@ pub const CREDENTIAL_FILES: [&str; 3] = ["node.key", "node.crt", "ca.crt"];
 /// The number of times the agent has started.
 const BOOT: &str = "boot";
 /// Holds the cluster's ID while the cluster is being created.
-const FOUNDING: &str = "founding";
+const CREATION_MARKER: &str = "founding";
 /// The sealed keyring of a new cluster, until it is in the store.
 pub(crate) const FIRST_KEYRING: &str = "keyring.first";
 /// The last known member list.
@@ -43,7 +43,7 @@ pub const MEMBERS: &str = "members.json";
 pub const ENCRYPTION: &str = "encryption.json";
 
 /// Bytes of a large file that are written between two syncs. This bounds the delay of the store's own syncs.
-pub const SYNC_EVERY: usize = 8 << 20;
+pub const SYNC_INTERVAL_BYTES: usize = 8 << 20;
 
 /// This node as a member of a cluster.
 #[derive(Clone, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ impl Identity {
 
     /// Like [`Identity::save`], but into the given directory.
     pub fn save_in(&self, directory: &Path) -> Result<(), IdentityError> {
-        make_private_directory(directory)?;
+        create_private_directory(directory)?;
         write_durably(&directory.join("node.key"), self.key.as_bytes())?;
         write_durably(&directory.join("node.crt"), self.certificate.as_bytes())?;
         write_durably(&directory.join("ca.crt"), self.ca_certificate.as_bytes())?;
@@ -168,20 +168,21 @@ pub fn stored_network(view: &View) -> ClusterNetwork {
 /// ([`is_half_created`]).
 pub fn begin_creation(data: &Path, cluster: &str) -> Result<(), IdentityError> {
     let directory = data.join("member");
-    make_private_directory(&directory)?;
-    write_durably(&directory.join(FOUNDING), cluster.as_bytes())
+    create_private_directory(&directory)?;
+    write_durably(&directory.join(CREATION_MARKER), cluster.as_bytes())
 }
 
 /// Whether the agent stopped while creating this cluster, which then lacks its initial objects and a join
 /// token.
 pub fn is_half_created(data: &Path, identity: &Identity) -> bool {
-    fs::read_to_string(data.join("member").join(FOUNDING)).is_ok_and(|cluster| cluster == identity.cluster)
+    fs::read_to_string(data.join("member").join(CREATION_MARKER))
+        .is_ok_and(|cluster| cluster == identity.cluster)
 }
 
 /// Records that the cluster's creation is complete.
 pub fn finish_creation(data: &Path) -> Result<(), IdentityError> {
     let directory = data.join("member");
-    let path = directory.join(FOUNDING);
+    let path = directory.join(CREATION_MARKER);
     fs::remove_file(&path)
         .and_then(|()| File::open(&directory)?.sync_all())
         .map_err(|cause| IdentityError::File { path, cause })
@@ -202,7 +203,7 @@ pub fn forget(data: &Path) {
     let _ = fs::remove_file(member.join(RECORD));
     let _ = File::open(&member).and_then(|directory| directory.sync_all());
 
-    let state_files = [STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, FOUNDING];
+    let state_files = [STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, CREATION_MARKER];
     for name in CREDENTIAL_FILES.into_iter().chain(state_files) {
         let _ = fs::remove_file(member.join(name));
     }
@@ -215,7 +216,7 @@ pub fn forget(data: &Path) {
 /// lost response is recognized as the same node.
 pub fn joining_key(data: &Path, ca_hash: &[u8; 32]) -> Result<String, IdentityError> {
     let directory = data.join(JOINING);
-    make_private_directory(&directory)?;
+    create_private_directory(&directory)?;
 
     let path = directory.join(format!("{}.key", pki::hex(ca_hash)));
     match fs::read_to_string(&path) {
@@ -230,7 +231,7 @@ pub fn joining_key(data: &Path, ca_hash: &[u8; 32]) -> Result<String, IdentityEr
 }
 
 /// Removes the keys of unfinished joins after a successful one.
-pub fn joined(data: &Path) {
+pub fn remove_joining_keys(data: &Path) {
     // A leftover key is harmless: the next join is to another cluster, or as the same node.
     let _ = fs::remove_dir_all(data.join(JOINING));
 }
@@ -255,15 +256,16 @@ fn write_number(path: &Path, text: &str) -> Result<(), IdentityError> {
             if matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
                 && path.exists() =>
         {
-            let mut file = OpenOptions::new().write(true).open(path).map_err(|cause| failed(path, cause))?;
+            let mut file =
+                OpenOptions::new().write(true).open(path).map_err(|cause| file_error(path, cause))?;
             let written = file.write_all(text.as_bytes()).and_then(|()| file.set_len(text.len() as u64));
-            written.and_then(|()| file.sync_all()).map_err(|cause| failed(path, cause))
+            written.and_then(|()| file.sync_all()).map_err(|cause| file_error(path, cause))
         }
         written => written,
     }
 }
 
-fn failed(path: &Path, cause: io::Error) -> IdentityError {
+fn file_error(path: &Path, cause: io::Error) -> IdentityError {
     IdentityError::File { path: path.to_path_buf(), cause }
 }
 
@@ -300,14 +302,14 @@ pub fn record_store_opened(data: &Path, boot: u64, node: NodeId) -> Result<(), I
 
 /// Detects a store that was rolled back to an older copy. Returns the boot that the store recorded and the
 /// latest boot. Another node's store is not reported here: opening it fails.
-pub fn store_is_older(data: &Path) -> Option<(u64, u64)> {
+pub fn detect_store_rollback(data: &Path) -> Option<(u64, u64)> {
     let in_store = BootMark::read(&Stores::in_data_dir(data).boot())?;
     let seen = BootMark::read(&data.join("member").join(STORE_SEEN))?;
     (in_store.node == seen.node && in_store.boot < seen.boot).then_some((in_store.boot, seen.boot))
 }
 
 /// Creates a directory that only root can enter.
-pub fn make_private_directory(path: &Path) -> Result<(), IdentityError> {
+pub fn create_private_directory(path: &Path) -> Result<(), IdentityError> {
     let created = images::durable::create_directory(path, 0o700);
     created.map_err(|cause| IdentityError::File { path: path.to_path_buf(), cause })
 }
@@ -341,7 +343,7 @@ fn write_synced<P: AsRef<[u8]>>(path: &Path, chunks: impl Iterator<Item = P>) ->
         file.write_all(chunk.as_ref())?;
         unsynced += chunk.as_ref().len();
 
-        if unsynced >= SYNC_EVERY {
+        if unsynced >= SYNC_INTERVAL_BYTES {
             file.sync_data()?;
             unsynced = 0;
         }
@@ -375,13 +377,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_retried_join_reuses_its_key_and_each_cluster_gets_its_own() {
+    fn joining_key_is_reused_per_cluster() {
         let directory = std::env::temp_dir().join(format!("skein-joining-{}", std::process::id()));
         let first = joining_key(&directory, &[1; 32]).unwrap();
         assert_eq!(joining_key(&directory, &[1; 32]).unwrap(), first);
         assert_ne!(joining_key(&directory, &[2; 32]).unwrap(), first);
 
-        joined(&directory);
+        remove_joining_keys(&directory);
         assert_ne!(joining_key(&directory, &[1; 32]).unwrap(), first);
 
         fs::remove_dir_all(&directory).unwrap();
@@ -390,7 +392,7 @@ mod tests {
     #[test]
     fn boots_are_counted_across_restarts() {
         let directory = std::env::temp_dir().join(format!("skein-boot-{}", std::process::id()));
-        make_private_directory(&directory.join("member")).unwrap();
+        create_private_directory(&directory.join("member")).unwrap();
         assert_eq!(next_boot(&directory).unwrap(), 1);
         assert_eq!(next_boot(&directory).unwrap(), 2);
         assert!(Identity::load(&directory).unwrap().is_none());
@@ -399,26 +401,26 @@ mod tests {
     }
 
     #[test]
-    fn a_rolled_back_store_is_detected_but_a_new_one_is_not_reported() {
+    fn store_rollback_is_detected() {
         let data = std::env::temp_dir().join(format!("skein-older-{}", std::process::id()));
         let stores = Stores::in_data_dir(&data);
-        make_private_directory(&data.join("member")).unwrap();
-        make_private_directory(&stores.log()).unwrap();
+        create_private_directory(&data.join("member")).unwrap();
+        create_private_directory(&stores.log()).unwrap();
 
         let me = NodeId(0xab);
         record_store_opened(&data, 3, me).unwrap();
-        assert_eq!(store_is_older(&data), None);
+        assert_eq!(detect_store_rollback(&data), None);
 
         let copy = fs::read(stores.boot()).unwrap();
         record_store_opened(&data, 4, me).unwrap();
-        assert_eq!(store_is_older(&data), None);
+        assert_eq!(detect_store_rollback(&data), None);
         assert_eq!(next_boot(&data).unwrap(), 5, "even if the boot counter is lost");
 
         fs::write(stores.boot(), copy).unwrap();
-        assert_eq!(store_is_older(&data), Some((3, 4)));
+        assert_eq!(detect_store_rollback(&data), Some((3, 4)));
 
         fs::write(stores.boot(), "3 cd").unwrap();
-        assert_eq!(store_is_older(&data), None, "another node's store is not a rollback");
+        assert_eq!(detect_store_rollback(&data), None, "another node's store is not a rollback");
 
         record_store_opened(&data, 6, me).unwrap();
 
@@ -426,15 +428,15 @@ mod tests {
         let temporary = stores.boot().with_extension(TEMPORARY_EXTENSION);
         fs::create_dir(&temporary).unwrap();
         record_store_opened(&data, 7, me).unwrap();
-        assert_eq!(store_is_older(&data), None);
+        assert_eq!(detect_store_rollback(&data), None);
 
         fs::remove_file(data.join("member").join(STORE_SEEN)).unwrap();
         record_store_opened(&data, 8, me).unwrap();
-        assert_eq!(store_is_older(&data), None);
+        assert_eq!(detect_store_rollback(&data), None);
         assert!(data.join("member").join(STORE_SEEN).exists(), "the store's existence is still recorded");
 
         stores.move_aside("of-old").unwrap();
-        assert_eq!(store_is_older(&data), None, "a new store is not a rollback");
+        assert_eq!(detect_store_rollback(&data), None, "a new store is not a rollback");
 
         fs::remove_dir_all(&data).unwrap();
     }

@@ -68,7 +68,7 @@ pub enum ImageError {
     #[error(transparent)]
     Unpack(#[from] UnpackError),
     #[error("the image's record is corrupted: {0}; remove the image with 'skein image rm' and load it again")]
-    Damaged(String),
+    Corrupted(String),
     #[error("{0}")]
     Archive(String),
     #[error("fetching a blob from {from} failed: {why}")]
@@ -82,7 +82,7 @@ pub enum ImageError {
     #[error("{0}")]
     NotPushed(String),
     #[error("there is no image {name:?}: list the images with 'skein images'")]
-    NoSuch { name: String },
+    NotFound { name: String },
     #[error("the ID prefix {id:?} matches several images ({}): use a longer prefix", .images.join(", "))]
     Ambiguous { id: String, images: Vec<String> },
     #[error(
@@ -90,11 +90,11 @@ pub enum ImageError {
     )]
     NoName,
     #[error("the cluster's registry is {OWN_REGISTRY}, not {registry}: include the port")]
-    OtherPort { registry: String },
+    WrongPort { registry: String },
     #[error(
         "there is no image {name:?}, but there is localhost/{name} (podman adds this prefix): use that name, or run 'skein tag localhost/{name} {name}'"
     )]
-    OfPodman { name: String },
+    PodmanName { name: String },
 }
 
 /// The kind of images.
@@ -103,24 +103,24 @@ pub fn images() -> &'static Kind {
 }
 
 /// Validates the name of a new image.
-pub fn named(name: &str) -> Result<Reference, ImageError> {
+pub fn parse_name(name: &str) -> Result<Reference, ImageError> {
     let reference = Reference::parse(name)
         .map_err(|why| ImageError::Name { name: name.chars().take(60).collect(), why })?;
-    lacks_port(reference.registry()).map_or(Ok(reference), Err)
+    wrong_port_error(reference.registry()).map_or(Ok(reference), Err)
 }
 
 /// Rejects the cluster's own registry with a missing or wrong port.
-pub fn lacks_port(registry: &str) -> Option<ImageError> {
+pub fn wrong_port_error(registry: &str) -> Option<ImageError> {
     let host = |registry: &str| registry.split(':').next().map(str::to_ascii_lowercase);
     let is_other = registry != OWN_REGISTRY && host(registry) == host(OWN_REGISTRY);
-    is_other.then(|| ImageError::OtherPort { registry: registry.into() })
+    is_other.then(|| ImageError::WrongPort { registry: registry.into() })
 }
 
 /// Podman names an image built as `app` `localhost/app`, whereas other tools resolve `app` to Docker Hub.
-fn of_podman(view: &View, name: &str) -> Option<ImageError> {
+fn podman_name_hint(view: &View, name: &str) -> Option<ImageError> {
     let short = name.strip_prefix("docker.io/library/").unwrap_or(name);
     let exists = !short.contains(['/', '@']) && find(view, &format!("localhost/{short}")).is_some();
-    exists.then(|| ImageError::OfPodman { name: short.into() })
+    exists.then(|| ImageError::PodmanName { name: short.into() })
 }
 
 /// The record of an image, by its name or else by the reference's digest under any name.
@@ -138,17 +138,17 @@ pub fn find(view: &View, reference: &str) -> Option<Object> {
 }
 
 /// Resolves a user's argument: the image with this name, or else all names of the image with this ID prefix.
-pub fn meant(view: &View, text: &str) -> Result<Vec<Object>, ImageError> {
+pub fn resolve_argument(view: &View, text: &str) -> Result<Vec<Object>, ImageError> {
     if let Some(image) = find(view, text) {
         return Ok(vec![image]);
     }
 
     let prefix = keys::prefix(images(), None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(read_object);
-    with_id(all, text).map_err(|error| of_podman(view, text).unwrap_or(error))
+    find_by_id_prefix(all, text).map_err(|error| podman_name_hint(view, text).unwrap_or(error))
 }
 
-fn with_id(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>, ImageError> {
+fn find_by_id_prefix(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>, ImageError> {
     let shown = || text.chars().take(100).collect::<String>();
     let id = text.strip_prefix("sha256:").unwrap_or(text);
 
@@ -159,7 +159,7 @@ fn with_id(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>,
     let distinct: BTreeSet<&str> = found.iter().map(|image| Image::of(image).spec().digest()).collect();
 
     match distinct.len() {
-        0 => Err(ImageError::NoSuch { name: shown() }),
+        0 => Err(ImageError::NotFound { name: shown() }),
         1 => Ok(found),
         _ => {
             let names = found.iter().map(|image| Image::of(image).spec().reference().to_string());
@@ -177,17 +177,17 @@ pub fn is_built_locally(image: &Object) -> bool {
 }
 
 fn blobs_of(image: &Object) -> Result<Vec<(Digest, u64)>, ImageError> {
-    listed(Image::of(image).spec().blobs())
+    parse_blobs(Image::of(image).spec().blobs())
 }
 
 /// The blobs of the image's first platform, starting with its manifest and config.
 fn primary_blobs(image: &Object) -> Result<Vec<(Digest, u64)>, ImageError> {
     let spec = Image::of(image).spec();
     let is_index = |digest: &str| digest == spec.index() && digest != spec.digest();
-    listed(spec.blobs().filter(|blob| !blob.is_elsewhere() && !is_index(blob.digest())))
+    parse_blobs(spec.blobs().filter(|blob| !blob.is_elsewhere() && !is_index(blob.digest())))
 }
 
-fn listed<'a>(blobs: impl Iterator<Item = ImageBlob<'a>>) -> Result<Vec<(Digest, u64)>, ImageError> {
+fn parse_blobs<'a>(blobs: impl Iterator<Item = ImageBlob<'a>>) -> Result<Vec<(Digest, u64)>, ImageError> {
     blobs.map(|blob| Ok((parse_digest(blob.digest())?, u64::try_from(blob.size()).unwrap_or(0)))).collect()
 }
 
@@ -198,7 +198,7 @@ pub fn digests(image: &Object) -> Option<Vec<Digest>> {
 
 /// A digest from its text form.
 pub fn parse_digest(text: &str) -> Result<Digest, ImageError> {
-    serde_json::from_value(json!(text)).map_err(|error| ImageError::Damaged(error.to_string()))
+    serde_json::from_value(json!(text)).map_err(|error| ImageError::Corrupted(error.to_string()))
 }
 
 /// This node's image store, and its access to the images of other nodes and registries.
@@ -210,7 +210,7 @@ pub struct Images {
     fetching: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
     pub catalog: catalog::Catalog,
-    pub sums: images::build::Sums,
+    pub sums: images::build::DigestCache,
     /// Shared by builds, whose blobs are not recorded yet, and held exclusively by garbage collection.
     pub building: tokio::sync::RwLock<()>,
 }
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_found_by_every_form_of_its_name() {
+    fn image_is_found_by_every_form_of_its_name() {
         let [name, _] = object_names("docker.io/library/nginx:latest");
         for form in ["nginx", "docker.io/nginx", "nginx:latest", "index.docker.io/library/nginx"] {
             assert_eq!(object_names(form)[0], name, "{form}");
@@ -245,11 +245,11 @@ mod tests {
     }
 
     #[test]
-    fn an_id_may_be_shortened_while_it_is_unambiguous() {
+    fn id_may_be_shortened_while_unambiguous() {
         let image = |name: &str, digest: &str| Object(json!({"spec": {"reference": name, "digest": digest}}));
         let all = [image("a:1", "sha256:12ab"), image("b:1", "sha256:12ab"), image("c:1", "sha256:12cd")];
         let names = |text: &str| {
-            let found = with_id(all.iter().cloned(), text).map_err(|error| error.to_string())?;
+            let found = find_by_id_prefix(all.iter().cloned(), text).map_err(|error| error.to_string())?;
             Ok(found.iter().map(|image| image.text("/spec/reference").to_string()).collect::<Vec<_>>())
         };
         assert_eq!(names("12a").unwrap(), ["a:1", "b:1"]);

@@ -27,13 +27,13 @@ use crate::metrics::METRICS;
 use crate::network::ingress_state::{IngressState, Listening};
 use crate::network::paths::Paths;
 use crate::objects::Objects;
-use crate::objects::sealed::Opener;
+use crate::objects::sealed::Cipher;
 use crate::store::object_cache::{Key, ObjectCache};
 use groups::{Groups, Update};
 use ports::Ports;
 
 /// Interval for retrying a port that is in use, or loading the keys of Secrets.
-const ROUND: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A warning event: the key of an Ingress, a reason and a message.
 type Fault = (Key, &'static str, String);
@@ -76,7 +76,7 @@ impl Ingresses {
     }
 
     /// The reason and message for an Ingress that no controller serves.
-    fn why_unserved(&self, key: &Key) -> Option<(&'static str, String)> {
+    fn unserved_reason(&self, key: &Key) -> Option<(&'static str, String)> {
         let object = self.objects.get(key)?;
         if ingress::is_ours(object, self.classes.all()) {
             Some(("Withheld", ingress_hosts::withheld_message(object)?))
@@ -86,7 +86,7 @@ impl Ingresses {
     }
 
     /// The oldest first.
-    fn ours(&self) -> Vec<&Object> {
+    fn all_served(&self) -> Vec<&Object> {
         let mut served: Vec<_> = self.objects.entries().filter_map(|(key, _)| self.served(key)).collect();
         served.sort_by_key(|object| object.meta().creation_timestamp().as_str());
         served
@@ -126,7 +126,7 @@ struct Driver {
     groups: Groups,
     /// At most one.
     settings: ObjectCache<Result<TrustedProxies, String>>,
-    opener: Opener,
+    opener: Cipher,
     ports: Ports,
     /// For how many rounds each fault has existed.
     ages: BTreeMap<Fault, u32>,
@@ -141,7 +141,7 @@ pub async fn run(
     lifecycle: Lifecycle,
 ) {
     cluster.store.startup_view().await;
-    crate::network::encryption::routes_exist(&cluster).await;
+    crate::network::encryption::wait_for_routes(&cluster).await;
 
     let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
     let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
@@ -156,12 +156,12 @@ pub async fn run(
         lifecycle,
         groups,
         settings,
-        opener: Opener::default(),
+        opener: Cipher::default(),
         ports: Ports::default(),
         ages: BTreeMap::new(),
     };
 
-    let mut rounds = tokio::time::interval(ROUND);
+    let mut rounds = tokio::time::interval(ROUND_INTERVAL);
     let mut is_round = true;
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
@@ -181,15 +181,16 @@ impl Driver {
         let is_new = self.groups.follow(view, &self.opener);
         if (is_new || is_round)
             && self.groups.is_locked()
-            && let Ok(Ok(opener)) = tokio::time::timeout(ROUND / 2, self.objects.opener(Secret::KIND)).await
+            && let Ok(Ok(opener)) =
+                tokio::time::timeout(ROUND_INTERVAL / 2, self.objects.cipher(Secret::KIND)).await
         {
             self.groups.unlock(view, &opener);
             self.opener = opener;
         }
 
         let was_running = self.ports.proxy().is_some();
-        let must_toggle_ports =
-            (is_new || is_round) && self.ports.want(&self.cluster, &self.lifecycle, !self.groups.is_empty());
+        let must_toggle_ports = (is_new || is_round)
+            && self.ports.set_wanted(&self.cluster, &self.lifecycle, !self.groups.is_empty());
         self.configure(view, !was_running && self.ports.proxy().is_some());
 
         if must_toggle_ports || is_round {

@@ -194,7 +194,7 @@ pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
             }
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            identity::make_private_directory(&directory)?;
+            identity::create_private_directory(&directory)?;
             let key = SealKey::from_bytes(fresh());
             let text = Zeroizing::new(pki::hex(key.to_bytes().as_slice()));
             identity::write_durably(&path, text.as_bytes())?;

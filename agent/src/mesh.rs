@@ -45,7 +45,7 @@ use links::Links;
 use port::Half;
 use refusals::Refusals;
 pub use timers::{Timer, Timers};
-use udp::Watched;
+use udp::MeshSocket;
 use unknown_nodes::UnknownNodes;
 use wire::{Request, Response};
 
@@ -74,7 +74,7 @@ struct Lane {
     thread: thread::Handle,
     endpoint: Endpoint,
     /// Weak, so that the port is released with the endpoint.
-    socket: Arc<OnceLock<Weak<Watched>>>,
+    socket: Arc<OnceLock<Weak<MeshSocket>>>,
 }
 
 /// A message from a peer, with its authenticated sender.
@@ -139,7 +139,7 @@ pub enum MeshError {
 type Queues = HashMap<(NodeId, Class), mpsc::Sender<Vec<u8>>>;
 
 struct Inner {
-    mesh: Lane,
+    mesh_lane: Lane,
     raft_lane: Lane,
     roster: Roster,
     me: NodeId,
@@ -149,14 +149,14 @@ struct Inner {
     network: api::network::ClusterNetwork,
     wireguard_ports: tokio::sync::watch::Sender<Vec<u16>>,
     is_behind_nat: bool,
-    client: HashMap<Class, quinn::ClientConfig>,
+    client_configs: HashMap<Class, quinn::ClientConfig>,
     links: Links,
     packets: OnceLock<Mutex<packets::Packets>>,
     is_on_demand: AtomicBool,
     refusals: Refusals,
-    unknown: Arc<UnknownNodes>,
+    unknown_nodes: Arc<UnknownNodes>,
     hints: hints::Hints,
-    raft: Mutex<Queues>,
+    raft_queues: Mutex<Queues>,
     incoming: mpsc::Sender<Incoming>,
     /// Receives Raft messages, once the store is open.
     raft_sink: OnceLock<Sink>,
@@ -217,7 +217,7 @@ impl Mesh {
         }
 
         let inner = Inner {
-            mesh,
+            mesh_lane: mesh,
             raft_lane,
             roster,
             me: identity.member.node_id(),
@@ -225,14 +225,14 @@ impl Mesh {
             network: identity.network,
             wireguard_ports: Default::default(),
             is_behind_nat: identity.local_address.is_some(),
-            client,
+            client_configs: client,
             links: Links::default(),
             packets: OnceLock::new(),
             is_on_demand: AtomicBool::new(false),
             refusals: Refusals::default(),
-            unknown,
+            unknown_nodes: unknown,
             hints: Default::default(),
-            raft: Mutex::default(),
+            raft_queues: Mutex::default(),
             incoming,
             raft_sink: OnceLock::new(),
             gossip_sink: OnceLock::new(),
@@ -256,7 +256,7 @@ impl Mesh {
 
     /// The timers of the mesh's thread.
     pub fn timers(&self) -> &Timers {
-        self.0.mesh.thread.timers()
+        self.0.mesh_lane.thread.timers()
     }
 
     /// Runs the replica on the thread that handles its messages, with that thread's timers. It may block on the disk.
@@ -274,7 +274,7 @@ impl Mesh {
 
     fn lane(&self, half: Half) -> &Lane {
         match half {
-            Half::Mesh => &self.0.mesh,
+            Half::Mesh => &self.0.mesh_lane,
             Half::Raft => &self.0.raft_lane,
         }
     }
@@ -294,7 +294,7 @@ impl Mesh {
     }
 
     /// The number of open connections, and of those that were ever opened.
-    pub fn connections(&self) -> (usize, u64) {
+    pub fn connection_counts(&self) -> (usize, u64) {
         self.0.links.counts()
     }
 
@@ -305,17 +305,17 @@ impl Mesh {
 
     /// The names of the recently rejected peers that have a node certificate of this cluster.
     pub fn unknown_nodes(&self) -> BTreeSet<String> {
-        self.0.unknown.names(&self.0.roster, clock::millis())
+        self.0.unknown_nodes.names(&self.0.roster, clock::millis())
     }
 
     /// Whether the members' rejections prove that this node has been removed. `is_unlisted` if its own member list agrees.
     pub fn is_removal_confirmed(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
-        self.0.refusals.prove_removal(voters, is_unlisted)
+        self.0.refusals.is_removal_proven(voters, is_unlisted)
     }
 
     /// Whether a control connection to this member is open.
     pub fn is_connected(&self, id: NodeId) -> bool {
-        self.0.links.used((id, Class::Control)).is_some()
+        self.0.links.active((id, Class::Control)).is_some()
     }
 
     /// A member's name, or its ID if it is not listed.
@@ -327,7 +327,7 @@ impl Mesh {
     /// as Raft allows. The result is reported as [`Incoming::RaftSent`].
     pub fn send_raft(&self, to: NodeId, bytes: Vec<u8>, bulk: bool) {
         let class = if bulk { Class::Bulk } else { Class::Raft };
-        let mut queues = self.0.raft.lock();
+        let mut queues = self.0.raft_queues.lock();
         let queue = queues.entry((to, class)).or_insert_with(|| {
             // A snapshot is the whole state, so only one may be queued behind the one in flight.
             let (sender, receiver) = mpsc::channel(if bulk { 1 } else { 1024 });
@@ -344,11 +344,11 @@ impl Mesh {
 
     /// Sends a request and waits for its response.
     pub async fn request(&self, to: NodeId, request: Request) -> Result<Response, MeshError> {
-        self.request_for(to, request, timing::MESH_REQUEST.get()).await
+        self.request_with_timeout(to, request, timing::MESH_REQUEST.get()).await
     }
 
     /// Like [`Mesh::request`], with the given timeout.
-    pub async fn request_for(
+    pub async fn request_with_timeout(
         &self,
         to: NodeId,
         request: Request,
@@ -386,8 +386,8 @@ impl Mesh {
 
     /// Closes the mesh and releases its port.
     pub fn close(&self) {
-        for lane in [&self.0.mesh, &self.0.raft_lane] {
-            lane.end();
+        for lane in [&self.0.mesh_lane, &self.0.raft_lane] {
+            lane.close();
         }
     }
 
@@ -397,7 +397,7 @@ impl Mesh {
 
         // The timeout covers connections that were still being established, whose peer may never respond.
         let idle = async {
-            self.0.mesh.endpoint.wait_idle().await;
+            self.0.mesh_lane.endpoint.wait_idle().await;
             self.0.raft_lane.endpoint.wait_idle().await;
         };
         let _ = tokio::time::timeout(timing::MESH_CLOSE, idle).await;
@@ -411,7 +411,7 @@ impl Mesh {
         if let Some(mut packets) = self.packets() {
             packets.retain(is_listed);
         }
-        self.0.raft.lock().retain(|(id, _), _| is_listed(*id));
+        self.0.raft_queues.lock().retain(|(id, _), _| is_listed(*id));
     }
 
     fn broken(&self, to: NodeId, why: String) -> MeshError {
@@ -421,7 +421,7 @@ impl Mesh {
     /// Returns the open connection, or dials one. Callers that wait for another's dial share its result.
     async fn connection(&self, to: NodeId, class: Class) -> Result<Connection, MeshError> {
         let pair = (to, class);
-        if let Some(connection) = self.0.links.used(pair) {
+        if let Some(connection) = self.0.links.active(pair) {
             return Ok(connection);
         }
 
@@ -429,7 +429,7 @@ impl Mesh {
         let dial_lock = self.0.links.dial_lock(pair);
         let mut last_failure = dial_lock.lock().await;
 
-        if let Some(connection) = self.0.links.used(pair) {
+        if let Some(connection) = self.0.links.active(pair) {
             return Ok(connection);
         }
 
@@ -470,8 +470,8 @@ impl Mesh {
     }
 
     /// Dials a member ahead of any message, unless a connection is open.
-    pub fn greet(&self, to: NodeId, class: Class) {
-        if self.0.links.used((to, class)).is_none() {
+    pub fn preconnect(&self, to: NodeId, class: Class) {
+        if self.0.links.active((to, class)).is_none() {
             self.dial_in_background(to, class);
         }
     }
@@ -494,15 +494,15 @@ impl Mesh {
 
 impl Drop for Lane {
     fn drop(&mut self) {
-        self.end();
+        self.close();
     }
 }
 
 impl Lane {
     /// Releases the port. Idempotent.
-    fn end(&self) {
+    fn close(&self) {
         self.endpoint.close(0u32.into(), b"closing");
-        self.thread.end();
+        self.thread.stop();
     }
 
     fn start(
@@ -516,12 +516,12 @@ impl Lane {
             Half::Raft => "replica",
         };
         let mut config = quinn::EndpointConfig::default();
-        config.cid_generator(move || Box::new(port::Ids(half)));
+        config.cid_generator(move || Box::new(port::IdGenerator(half)));
 
         let shared = Arc::new(OnceLock::new());
         let slot = shared.clone();
         let listen = move |timers| {
-            let socket = Arc::new(Watched::new(socket, packets)?);
+            let socket = Arc::new(MeshSocket::new(socket, packets)?);
             let _ = slot.set(Arc::downgrade(&socket));
 
             Endpoint::new_with_abstract_socket(

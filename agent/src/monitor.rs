@@ -28,7 +28,7 @@ use usage::{NodeUsage, Sampler};
 /// How long a node may take to report. Its first sample takes a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of nodes that are asked at once.
-const CONCURRENT: usize = 64;
+const MAX_CONCURRENT_REQUESTS: usize = 64;
 
 /// What a node reports about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Report {
         (Report::Usage, "stats/usage"),
     ];
 
-    pub fn at(path: &str) -> Option<Report> {
+    pub fn from_path(path: &str) -> Option<Report> {
         Report::PATHS.iter().find(|(_, known)| *known == path).map(|(report, _)| *report)
     }
 
@@ -100,7 +100,7 @@ impl Monitor {
 
     /// Handles another node's request.
     pub async fn handle(&self, path: &str) -> Response {
-        match Report::at(path) {
+        match Report::from_path(path) {
             Some(report) => Response::Usage(self.report(report).await),
             None => Response::Refused(format!("this node's release does not report {path}")),
         }
@@ -138,7 +138,8 @@ impl Monitor {
             let bytes = self.report_of(&node, Report::Usage).await.ok()?;
             Some((node, serde_json::from_slice(&bytes).ok()?))
         };
-        let responses = futures_util::stream::iter(nodes).map(usage).buffer_unordered(CONCURRENT);
+        let responses =
+            futures_util::stream::iter(nodes).map(usage).buffer_unordered(MAX_CONCURRENT_REQUESTS);
 
         responses.filter_map(std::future::ready).collect().await
     }

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::network::{ClusterNetwork, overlay};
+use api::network::{ClusterNetwork, node_address};
 use api::typed::{EndpointSlice, NetworkPolicy, Node, Pod, Service};
 use netfabric::{
     ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
@@ -49,7 +49,7 @@ use services::{Excluded, Services};
 const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// The prefix of the UIDs of build steps. They are not pods, and no policy selects them.
-pub const BUILD_STEP: &str = "build-";
+pub const BUILD_STEP_PREFIX: &str = "build-";
 
 /// One of a local pod's addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub enum FabricError {
     #[error("the network could not be attached: {0}")]
     Attach(Reason),
     #[error("the network driver has stopped")]
-    Ended,
+    Stopped,
 }
 
 enum Command {
@@ -113,15 +113,17 @@ impl FabricHandle {
     /// Gives a pod exactly these interfaces. Those that it already has are not disturbed.
     pub async fn attach_all(&self, uid: &str, interfaces: Vec<LocalPod>) -> Result<(), FabricError> {
         let (reply, response) = oneshot::channel();
-        self.commands.send(Command::Attach(uid.into(), interfaces, reply)).map_err(|_| FabricError::Ended)?;
-        response.await.map_err(|_| FabricError::Ended)?
+        self.commands
+            .send(Command::Attach(uid.into(), interfaces, reply))
+            .map_err(|_| FabricError::Stopped)?;
+        response.await.map_err(|_| FabricError::Stopped)?
     }
 
     /// Describes how the kernel differs from the desired state.
     pub async fn check(&self) -> Vec<String> {
         let (reply, response) = oneshot::channel();
         let _ = self.commands.send(Command::Check(reply));
-        response.await.unwrap_or_else(|_| vec![FabricError::Ended.to_string()])
+        response.await.unwrap_or_else(|_| vec![FabricError::Stopped.to_string()])
     }
 
     pub async fn detach(&self, uid: &str) {
@@ -186,8 +188,18 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
 
-    let driver =
-        Driver { fabric, sources, held, changes, known, pods, conditions, published, applied, failed };
+    let driver = Driver {
+        fabric,
+        sources,
+        held,
+        changes,
+        state: known,
+        pods,
+        conditions,
+        published,
+        applied,
+        failures: failed,
+    };
     spawn(driver.run(receiver, refresh.clone()));
 
     let dns_revision = watch::Sender::new(Revision(0));
@@ -206,7 +218,7 @@ struct Driver {
     fabric: Fabric,
     sources: Sources,
     changes: Subscription,
-    known: NetworkState,
+    state: NetworkState,
     /// The load balancer addresses that this node holds, once they are known.
     held: watch::Receiver<Option<holding::Addresses>>,
     pods: BTreeMap<String, Vec<LocalPod>>,
@@ -214,28 +226,28 @@ struct Driver {
     published: watch::Sender<BTreeSet<Ipv4Addr>>,
     applied: watch::Sender<Revision>,
     /// The failures of the last pass, which have been logged.
-    failed: Vec<Failure>,
+    failures: Vec<Failure>,
 }
 
 /// Interval between full passes, which run even if nothing has changed.
-const FULL_PASS: Duration = Duration::from_secs(30);
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 /// A full pass reads every Service back from the kernel, so this many of them add one interval.
 const SERVICES_PER_INTERVAL: usize = 1_000;
 /// The interval while a condition is reported, so that a fix is noticed soon.
-const FULL_PASS_BLOCKED: Duration = Duration::from_secs(5);
+const BLOCKED_FULL_PASS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Driver {
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>, refresh: Arc<Notify>) {
         // The kernel may hold a previous agent's configuration, which a stale or empty state must not replace.
         let _ = self.held.wait_for(Option::is_some).await;
-        self.sources.tunnels.known().await;
+        self.sources.tunnels.wait_until_known().await;
         self.read_view();
 
         let desired = self.desired();
         self.reconcile(desired, true).await;
 
         let mut last_desired = None;
-        let mut full_pass = tokio::time::interval(FULL_PASS);
+        let mut full_pass = tokio::time::interval(FULL_PASS_INTERVAL);
         loop {
             let mut batch = Vec::new();
             let mut is_full_pass = false;
@@ -255,7 +267,7 @@ impl Driver {
                 changed = self.sources.removed.changed() => if changed.is_err() { return },
                 changed = self.held.changed() => if changed.is_err() { return },
                 () = self.sources.tunnels.changed() => {}
-                () = self.fabric.disturbed() => has_drifted = true,
+                () = self.fabric.wait_for_drift() => has_drifted = true,
                 _ = full_pass.tick() => is_full_pass = true,
             }
 
@@ -297,10 +309,11 @@ impl Driver {
 
             let failures = self.reconcile(desired.clone(), is_full_pass).await;
             if is_full_pass && !self.conditions.borrow().is_empty() {
-                full_pass.reset_after(FULL_PASS_BLOCKED);
+                full_pass.reset_after(BLOCKED_FULL_PASS_INTERVAL);
             } else if is_full_pass {
-                full_pass
-                    .reset_after(FULL_PASS * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32);
+                full_pass.reset_after(
+                    FULL_PASS_INTERVAL * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32,
+                );
             }
 
             self.check(checks, &desired).await;
@@ -339,7 +352,7 @@ impl Driver {
             self.published.send_replace(report.node_port_addresses.clone());
         }
 
-        for failure in new_failures(&self.failed, &report.failures) {
+        for failure in new_failures(&self.failures, &report.failures) {
             warn!(?failure, "part of the network could not be configured");
         }
 
@@ -356,16 +369,16 @@ impl Driver {
             }
         }
 
-        self.failed = report.failures;
+        self.failures = report.failures;
         self.publish_applied();
         by_pod
     }
 
     /// Publishes the revision that the rules reflect, unless they could not be changed.
     fn publish_applied(&self) {
-        self.sources.tunnels.record(&self.failed);
-        if self.failed.iter().all(|failure| failure.subject != Subject::Rules) {
-            self.applied.send_replace(self.known.revision);
+        self.sources.tunnels.record(&self.failures);
+        if self.failures.iter().all(|failure| failure.subject != Subject::Rules) {
+            self.applied.send_replace(self.state.revision);
         }
     }
 
@@ -373,16 +386,16 @@ impl Driver {
     fn read_view(&mut self) -> bool {
         let view = self.changes.view();
         // Not `||`: both must advance.
-        self.known.follow(&view) | self.sources.tunnels.follow(&view)
+        self.state.follow(&view) | self.sources.tunnels.follow(&view)
     }
 
     fn desired(&mut self) -> Arc<Desired> {
         let suspects = self.sources.avoided.borrow_and_update().clone();
         let pods = self.pods.values().flatten().cloned().collect();
-        self.known.services.hold(self.held.borrow_and_update().clone().unwrap_or_default());
+        self.state.services.hold(self.held.borrow_and_update().clone().unwrap_or_default());
 
-        let mut desired = self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
-        desired.encryption = self.sources.tunnels.desired(&self.known.members, &self.sources.roster);
+        let mut desired = self.state.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
+        desired.encryption = self.sources.tunnels.desired(&self.state.members, &self.sources.roster);
 
         if *self.sources.removed.borrow_and_update() {
             desired.services = Default::default();
@@ -401,7 +414,7 @@ fn new_failures<'a>(before: &'a [Failure], now: &'a [Failure]) -> impl Iterator<
 struct NetworkState {
     settings: Settings,
     revision: Revision,
-    listed: PrefixChanges,
+    key_changes: PrefixChanges,
     members: Vec<Member>,
     fixed: BTreeMap<Ipv4Addr, String>,
     /// The unhealthy nodes.
@@ -414,7 +427,7 @@ impl NetworkState {
     fn new(settings: Settings) -> NetworkState {
         NetworkState {
             revision: Revision(0),
-            listed: PrefixChanges::below([roster::PREFIX, fixed::PREFIX]),
+            key_changes: PrefixChanges::below([roster::PREFIX, fixed::PREFIX]),
             fixed: BTreeMap::new(),
             members: Vec::new(),
             unhealthy: ObjectCache::of(Node::KIND, |node| {
@@ -430,7 +443,7 @@ impl NetworkState {
     /// Advances to this view. Returns whether the network's state has changed.
     fn follow(&mut self, view: &View) -> bool {
         self.revision = view.revision();
-        let mut has_changed = self.listed.has_changed(view);
+        let mut has_changed = self.key_changes.has_changed(view);
         if has_changed {
             self.members = in_view(view);
             self.fixed = fixed::all(view);
@@ -475,12 +488,12 @@ impl NetworkState {
         let peer = |member: &Member| Peer {
             name: member.name.as_str().into(),
             underlay: member.address.ip(),
-            networks: networks.all().filter_map(|network| part(network, member)).collect(),
+            networks: networks.all().filter_map(|network| peer_network(network, member)).collect(),
             serves_dns: !excluded.suspected.contains(&member.name) && !excluded.dead.contains(&member.name),
         };
 
         let local_networks = networks.all().filter_map(|network| {
-            let PeerNetwork { id, block, overlay } = part(network, me)?;
+            let PeerNetwork { id, block, overlay } = peer_network(network, me)?;
             let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
             let fixed = fixed.map(|(address, node)| (*address, node.as_str().into())).collect();
             Some(Network {
@@ -533,9 +546,9 @@ fn published(setting: &PublishAddresses, primary: IpAddr) -> (BTreeSet<Ipv4Addr>
 }
 
 /// A member's part of a network.
-fn part(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
+fn peer_network(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
     let block = network.block(member.block)?;
-    Some(PeerNetwork { id: networks::id(network), block, overlay: overlay(block) })
+    Some(PeerNetwork { id: networks::id(network), block, overlay: node_address(block) })
 }
 
 /// A local pod's interfaces. Its host ports lead to the first.

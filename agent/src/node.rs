@@ -47,7 +47,7 @@ pub const PEERS_UNREACHABLE: &str = "PeersUnreachable";
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
 /// The maximum number of pods on a node (Kubernetes' default).
-const PODS: u32 = 110;
+const MAX_PODS: u32 = 110;
 
 /// The sources of the Node object's status.
 pub struct StatusSources {
@@ -152,15 +152,15 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
         set_condition(&mut new, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
 
-    disk_condition(&mut new, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
-    disk_taint(&mut new);
-    network_condition(&mut new, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
+    set_disk_condition(&mut new, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
+    set_disk_taint(&mut new);
+    set_network_conditions(&mut new, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
     set_taint(&mut new, rule_failures::TAINT, problems.rules.is_some());
 
     let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
-    paths_condition(&mut new, &sources.paths.broken.borrow(), port);
-    ingress_condition(&mut new, sources.ingress.borrow().as_ref());
-    clock_condition(&mut new, *cluster.clock_suspicion.borrow());
+    set_paths_condition(&mut new, &sources.paths.broken.borrow(), port);
+    set_ingress_condition(&mut new, sources.ingress.borrow().as_ref());
+    set_clock_condition(&mut new, *cluster.clock_suspicion.borrow());
     annotate_published(&mut new, &cluster.publish_addresses(), &sources.fabric.published.borrow());
 
     let volumes = cluster.config.data.join("volumes");
@@ -175,7 +175,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
 
     // Prometheus scrapes a node at this port.
     edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
-    edit.status().node_info().set_json(info(cluster.config.commit));
+    edit.status().node_info().set_json(node_info(cluster.config.commit));
 
     let address = |type_, address: &str| json!({"type": type_, "address": address});
     let mut addresses = vec![address("InternalIP", &cluster.host_ip()), address("Hostname", cluster.name())];
@@ -208,7 +208,7 @@ fn set_condition(node: &mut Object, name: &str, status: &str, reason: &str, mess
 }
 
 /// A node whose store's disk is full cannot persist new entries, which weakens the quorum if it is a voter.
-fn disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str>) {
+fn set_disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str>) {
     let full =
         "the store's disk is full, so this node cannot accept writes. Free up space in its data directory";
     if store_full {
@@ -220,7 +220,7 @@ fn disk_condition(node: &mut Object, store_full: bool, shortage: Option<&str>) {
     }
 }
 
-fn paths_condition(node: &mut Object, broken: &tracker::Broken, vxlan_port: u16) {
+fn set_paths_condition(node: &mut Object, broken: &tracker::BrokenPaths, vxlan_port: u16) {
     if !broken.is_empty() {
         let (reason, message) = tracker::describe(broken, vxlan_port);
         set_condition(node, PEERS_UNREACHABLE, "True", reason, &message);
@@ -238,7 +238,7 @@ fn paths_condition(node: &mut Object, broken: &tracker::Broken, vxlan_port: u16)
     }
 }
 
-fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
+fn set_ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     let name = api::ingress::READY;
     match listening {
         Some(Listening::Open) => set_condition(
@@ -256,7 +256,7 @@ fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     }
 }
 
-fn clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
+fn set_clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
     if let Some(suspicion) = suspicion {
         set_condition(node, CLOCK_SUSPECT, "True", suspicion.reason(), &suspicion.to_string());
     } else if has_condition(node, CLOCK_SUSPECT) {
@@ -271,7 +271,7 @@ fn clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
 }
 
 /// The taint follows the condition.
-fn disk_taint(node: &mut Object) {
+fn set_disk_taint(node: &mut Object) {
     let has_pressure = is_true(node, DISK_PRESSURE);
     set_taint(node, disks::TAINT, has_pressure);
 }
@@ -320,7 +320,7 @@ fn conditions(node: &Object) -> impl Iterator<Item = NodeCondition<'_>> {
 }
 
 /// Reports network failures, and foreign firewalls that drop pod traffic.
-fn network_condition(node: &mut Object, conditions: &[Condition], rules: Option<&str>) {
+fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Option<&str>) {
     let unavailable = conditions.iter().find_map(|condition| match condition {
         Condition::NetworkUnavailable(text) => Some(text.as_str()),
         _ => None,
@@ -386,7 +386,7 @@ fn capacity(config: &crate::config::Config) -> Value {
     let mut capacity = vec![
         ("cpu", cpus().to_string()),
         ("memory", format!("{}Ki", memory_bytes() >> 10)),
-        ("pods", PODS.to_string()),
+        ("pods", MAX_PODS.to_string()),
     ];
 
     // The directory does not exist before the first pod, unless it is a disk of its own.
@@ -400,7 +400,7 @@ fn capacity(config: &crate::config::Config) -> Value {
     capacity.into_iter().collect()
 }
 
-fn info(commit: Option<&str>) -> Value {
+fn node_info(commit: Option<&str>) -> Value {
     let uname = nix::sys::utsname::uname().ok();
     let text = |field: Option<&std::ffi::OsStr>| {
         field.map(|text| text.to_string_lossy().into_owned()).unwrap_or_default()
@@ -438,8 +438,8 @@ mod tests {
         let foreign = json!({"key": "theirs", "effect": "NoSchedule"});
         let mut node = Object(json!({"metadata": {}, "spec": {"taints": [foreign]}, "status": {}}));
         let mut after = |store_full: bool, shortage: Option<&str>| {
-            disk_condition(&mut node, store_full, shortage);
-            disk_taint(&mut node);
+            set_disk_condition(&mut node, store_full, shortage);
+            set_disk_taint(&mut node);
             let taints =
                 node.list("/spec/taints").iter().map(|taint| taint["key"].clone()).collect::<Vec<_>>();
             let condition = &node.list("/status/conditions").first().cloned().unwrap_or_default();

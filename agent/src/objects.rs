@@ -173,7 +173,7 @@ impl Objects {
 
     /// A stored object as a client sees it.
     pub async fn present(&self, kind: &'static Kind, entry: &Entry) -> Result<Object, ApiError> {
-        let stored = self.opener(kind).await?.read(entry)?;
+        let stored = self.cipher(kind).await?.read(entry)?;
         self.model(kind).await?.present(stored).await
     }
 }

@@ -119,7 +119,7 @@ impl Worker {
         self.wait_for_quorum().await;
 
         self.shared.confirm();
-        let mut seen = self.begin().await;
+        let mut seen = self.load_all().await;
         if self.cluster.config.evicts_for_storage {
             spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
         }
@@ -159,12 +159,12 @@ impl Worker {
         let states = self.host.runtime.pods().await.into_iter();
         let present: BTreeSet<PodUid> =
             states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
-        let mut assigned = self.own(view);
+        let mut assigned = self.assigned_pods(view);
         for (_, pod) in assigned.extract_if(.., |uid, _| !present.contains(uid)) {
-            let reason = without_quorum::Hold::NotSetUp;
+            let reason = without_quorum::WaitReason::NotSetUp;
             info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
         }
-        self.keep_addresses(view, &assigned);
+        self.restore_addresses(view, &assigned);
 
         let mut wanted = BTreeMap::new();
         for (uid, pod) in assigned {
@@ -182,10 +182,10 @@ impl Worker {
     }
 
     /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
-    async fn begin(&mut self) -> Revision {
+    async fn load_all(&mut self) -> Revision {
         let view = self.cluster.store.view();
-        let assigned = self.own(&view);
-        self.keep_addresses(&view, &assigned);
+        let assigned = self.assigned_pods(&view);
+        self.restore_addresses(&view, &assigned);
 
         // Assigned pods come first: a task that starts without an object removes its pod.
         self.load(&view, assigned);
@@ -194,7 +194,7 @@ impl Worker {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
                 self.mark_replaced(&uid, replaced::saved(&self.host.runtime, &uid));
-                self.set(uid, None);
+                self.update_task(uid, None);
             }
         }
 
@@ -202,7 +202,7 @@ impl Worker {
     }
 
     /// The pods of this node, as the store has them.
-    fn own(&self, view: &View) -> BTreeMap<PodUid, Object> {
+    fn assigned_pods(&self, view: &View) -> BTreeMap<PodUid, Object> {
         let prefix = keys::prefix(Pod::KIND, None);
         let pods = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
         let assigned = pods.filter(|pod| Pod::of(pod).spec().node_name() == self.cluster.name());
@@ -210,7 +210,7 @@ impl Worker {
     }
 
     /// Restores the pods' addresses from the store, because a reboot clears the allocations.
-    fn keep_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
+    fn restore_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
         let networks = Networks::in_view(view);
         let block_number = self.cluster.identity.member.block;
         for (uid, pod) in pods {
@@ -220,7 +220,7 @@ impl Worker {
                 && let Some(block) =
                     networks.of_address(address).and_then(|network| network.block(block_number))
             {
-                self.host.addresses.keep(uid.as_str(), address, block);
+                self.host.addresses.restore(uid.as_str(), address, block);
             }
         }
     }
@@ -231,12 +231,12 @@ impl Worker {
         // Without the history, any of them may have been deleted while this node was unreachable.
         for uid in gone {
             self.mark_replaced(&uid, self.last_known(&uid));
-            self.set(uid, None);
+            self.update_task(uid, None);
         }
 
         self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
         for (uid, pod) in wanted {
-            self.set(uid, Some(pod));
+            self.update_task(uid, Some(pod));
         }
     }
 
@@ -244,7 +244,7 @@ impl Worker {
     fn follow(&mut self, view: &View, since: Revision) -> Revision {
         let prefix = keys::prefix(Pod::KIND, None);
         let Ok(changes) = view.changes(since) else {
-            self.load(view, self.own(view));
+            self.load(view, self.assigned_pods(view));
             return view.revision();
         };
 
@@ -278,13 +278,13 @@ impl Worker {
         if let Some(uid) = before_uid.filter(|uid| Some(uid) != after_uid.as_ref())
             && let Ok(uid) = PodUid::new(uid)
         {
-            self.set(uid, None);
+            self.update_task(uid, None);
         }
 
         if let Some(pod) = after
             && let Ok(uid) = PodUid::new(pod.uid())
         {
-            self.set(uid, Some(pod.clone()));
+            self.update_task(uid, Some(pod.clone()));
         }
     }
 
@@ -305,7 +305,7 @@ impl Worker {
         }
     }
 
-    fn set(&mut self, uid: PodUid, pod: Option<Object>) {
+    fn update_task(&mut self, uid: PodUid, pod: Option<Object>) {
         self.tasks.retain(|_, sender| !sender.is_closed());
         if let Some(sender) = self.tasks.get(&uid) {
             sender.send_replace(pod);

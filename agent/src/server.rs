@@ -60,10 +60,10 @@ use crate::recovery::Recovery;
 use crate::server::passwords::Passwords;
 use crate::server::pod_streams::PodAccess;
 use audit::{AuditLog, Entry};
-use http::{Answer, Reply};
+use http::{HttpResponse, Reply};
 use listen::Connection;
 use path::{Query, Route};
-use permissions::Asked;
+use permissions::RequestInfo;
 
 /// The handles of the API's handlers. Only the routers see all of them, and pass on those that a handler uses.
 pub(crate) struct ApiServer {
@@ -93,10 +93,10 @@ pub(crate) async fn handle(
     server: Arc<ApiServer>,
     user: Option<User>,
     mut request: Request<Incoming>,
-) -> Answer {
+) -> HttpResponse {
     let path = request.uri().path().trim_end_matches('/').to_string();
     if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
-        return readiness::answer(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
+        return readiness::handle(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
     }
 
     let began = crate::clock::monotonic();
@@ -110,11 +110,11 @@ pub(crate) async fn handle(
     }
 
     let info =
-        Asked::new(request.method(), &path, target.as_ref().ok(), &Query::parse(request.uri().query()));
-    let [verb, resource] = info.labels(target.as_ref().ok());
+        RequestInfo::new(request.method(), &path, target.as_ref().ok(), &Query::parse(request.uri().query()));
+    let [verb, resource] = info.metric_labels(target.as_ref().ok());
 
     let is_unknown_endpoint =
-        matches!(&target, Ok(Route::Own(route)) if Endpoint::parse(request.method(), route).is_none());
+        matches!(&target, Ok(Route::Skein(route)) if Endpoint::parse(request.method(), route).is_none());
 
     let reply = match admit(&server, user, &info, target, &mut request, &mut entry).await {
         Ok((caller, target)) => {
@@ -165,7 +165,7 @@ fn record_metrics(verb: String, resource: String, status: StatusCode, duration: 
 async fn admit(
     server: &ApiServer,
     connection_user: Option<User>,
-    info: &Asked,
+    info: &RequestInfo,
     route: Result<Route, ApiError>,
     request: &mut Request<Incoming>,
     entry: &mut Entry,
@@ -192,7 +192,7 @@ async fn admit(
 
     if let Some(impersonated) = impersonation::take(request.headers_mut())? {
         require(server, &user, &impersonation::permissions(&impersonated), entry).await?;
-        user = impersonation::completed(impersonated);
+        user = impersonation::with_implied_groups(impersonated);
         entry.impersonated = Some(user.clone());
     }
 
@@ -288,9 +288,9 @@ async fn dispatch(
         | Route::Group(_)
         | Route::GroupVersion(..)
         | Route::OpenApiIndex
-        | Route::OpenApi(_) => discovery::answer(objects, &server.credential, target, accept).await,
+        | Route::OpenApi(_) => discovery::handle(objects, &server.credential, target, accept).await,
         Route::Aggregated(remote) => {
-            aggregation::answer(objects, &server.credential, &caller.user, &remote, request).await
+            aggregation::handle(objects, &server.credential, &caller.user, &remote, request).await
         }
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
@@ -299,12 +299,12 @@ async fn dispatch(
         Route::Review(kind, _) if kind.kind == "TokenReview" => {
             tokens::review(&server.tokens, kind, request).await
         }
-        Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
+        Route::Review(kind, namespace) => reviews::handle(kind, &namespace, caller, request).await,
         Route::Report(report) => {
             metrics::report(&server.monitor, server.cluster.name(), report, request).await
         }
-        Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
-        Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
+        Route::Metrics(resource) => metrics::handle(&server.monitor, objects, resource, request).await,
+        Route::Skein(rest) => skein_api::handle(server, caller, &rest, request).await,
         Route::Resource(resource) => {
             dispatch_resource(server, caller, objects, resource, accept, request).await
         }
@@ -322,7 +322,7 @@ async fn dispatch_resource(
     match (request.method().clone(), resource.subresource.as_deref()) {
         (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
             let query = Query::parse(request.uri().query());
-            local_pods::answer(&server.access, &resource, query).await
+            local_pods::handle(&server.access, &resource, query).await
         }
         (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
         (Method::GET | Method::POST, Some("exec" | "attach")) => {
@@ -331,7 +331,7 @@ async fn dispatch_resource(
         (Method::GET | Method::POST, Some("portforward")) => {
             pod_streams::forward(&server.access, &resource, request).await
         }
-        (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
+        (Method::POST, Some("eviction")) => eviction::handle(objects, &resource, request).await,
         (Method::POST, Some("token")) => tokens::request(objects, &resource, request).await,
         (_, Some("log" | "exec" | "attach" | "portforward" | "eviction" | "token")) => {
             http::refuse(request, ApiError::MethodNotAllowed).await
@@ -339,13 +339,13 @@ async fn dispatch_resource(
         (_, Some("proxy")) if !resource.kind.namespaced => {
             metrics::node_proxy(&server.monitor, &resource, request).await
         }
-        (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
-        _ => match resource.kind.newer() {
-            Some(newer) => conversion::answer(objects, resource, newer, accept, request).await,
+        (_, Some("proxy")) => proxy::handle(objects, &resource, request).await,
+        _ => match resource.kind.storage_version() {
+            Some(newer) => conversion::handle(objects, resource, newer, accept, request).await,
             None => {
                 let deprecation = objects.model(resource.kind).await?.deprecation();
                 caller.notes().warnings.extend(deprecation);
-                resources::answer(objects, resource, accept, request).await
+                resources::handle(objects, resource, accept, request).await
             }
         },
     }

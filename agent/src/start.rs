@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info, warn};
 
-use creation::{Keys, init, restore_cluster, restore_from_repository};
+use creation::{KeySource, init, restore_cluster, restore_from_repository};
 use host_network::Origin;
 use wiring::start;
 
@@ -36,12 +36,12 @@ use crate::images::copies::report::ImageHealth;
 use crate::keyring;
 use crate::keyring::seal::SealKey;
 use crate::members::{address, advertised, duplicate_members, timeout_factor};
-use crate::mesh::wire::{JoinAnswer, JoinRequest};
+use crate::mesh::wire::{JoinRequest, JoinResponse};
 use crate::mesh::{check_port, join};
 use crate::recovery::{order, rebuild};
 use crate::restart;
 use crate::server;
-use crate::server::http::{self, Answer};
+use crate::server::http::{self, HttpResponse};
 use crate::server::listen::{self, Handler};
 use crate::server::skein_api::Upload;
 use crate::server::{ApiServer, docker_api};
@@ -103,7 +103,7 @@ pub enum RunError {
     #[error("no leader within 10 s")]
     NoLeader,
     #[error("cannot create the cluster's initial objects: {0}")]
-    First(store::TransactError),
+    InitialObjects(store::TransactError),
 }
 
 /// The header that carries the recovery key in a restore request.
@@ -170,8 +170,8 @@ pub async fn run(config: Config) -> Result<(), RunError> {
 
     crate::timing::set_factor(timeout_factor::saved(&config.data));
     restart::reap_earlier_children();
-    identity::make_private_directory(&config.data)?;
-    identity::make_private_directory(&config.run)?;
+    identity::create_private_directory(&config.data)?;
+    identity::create_private_directory(&config.run)?;
 
     let _lock = listen::claim(&config.socket()).await?;
     drill::wait_for_end(&config).await;
@@ -273,7 +273,7 @@ fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -
         Box::pin(async move {
             match state.get() {
                 Phase::Member(server) => server::handle(server, user, request).await,
-                Phase::Unjoined => answer_unjoined(config, requests, user, request).await,
+                Phase::Unjoined => handle_unjoined(config, requests, user, request).await,
                 Phase::Starting if user.is_none() => http::status(&ApiError::Unauthorized),
                 Phase::Starting => http::refuse(request, ApiError::Starting)
                     .await
@@ -309,12 +309,12 @@ fn docker_handler(state: State) -> Handler {
 }
 
 /// Handles a request on a node that is not in a cluster.
-async fn answer_unjoined(
+async fn handle_unjoined(
     config: Config,
     requests: mpsc::Sender<SetupRequest>,
     user: Option<server::User>,
     request: Request<hyper::body::Incoming>,
-) -> Answer {
+) -> HttpResponse {
     if user.is_none() {
         return http::status(&ApiError::Unauthorized);
     }
@@ -341,7 +341,7 @@ async fn request_setup(
     if endpoint == Some(Endpoint::RestoreSnapshot) {
         let name = server::path::Query::parse(request.uri().query()).get("name").map(String::from);
         let upload = Upload(config.data.join("uploads").join(clock::uuid()));
-        let recovery_key = given_recovery_key(&request)?;
+        let recovery_key = parse_recovery_key(&request)?;
         server::skein_api::receive(&upload.0, request).await?;
         return submit(requests, SetupCommand::Restore { upload, name, recovery_key }).await;
     }
@@ -381,7 +381,7 @@ async fn request_setup(
 }
 
 /// The recovery key of a restore request. It is sent in a header, because paths may be logged.
-fn given_recovery_key(request: &Request<hyper::body::Incoming>) -> Result<Option<SealKey>, ApiError> {
+fn parse_recovery_key(request: &Request<hyper::body::Incoming>) -> Result<Option<SealKey>, ApiError> {
     let Some(text) = request.headers().get(RECOVERY_KEY_HEADER) else { return Ok(None) };
     let key = text.to_str().ok().and_then(keyring::recovery_key);
     key.map(Some).ok_or_else(|| ApiError::BadRequest(server::skein_api::maintenance::NO_RECOVERY_KEY.into()))
@@ -433,7 +433,7 @@ async fn wait_for_setup(
         }
 
         let Some((command, reply)) = request else { continue };
-        match attempt(config, command).await {
+        match execute_setup(config, command).await {
             Ok((server, response)) => {
                 // Before the reply, because the client's next request follows at once.
                 state.set(Phase::Member(server));
@@ -467,7 +467,7 @@ async fn wait_for_setup(
 }
 
 /// Executes a command, and removes what it wrote if it fails.
-async fn attempt(
+async fn execute_setup(
     config: &Config,
     command: SetupCommand,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
@@ -485,7 +485,7 @@ async fn attempt(
         SetupCommand::Init { name, network, encrypt, .. } => init(config, name, network, encrypt).await,
         SetupCommand::Join { address, token, name, .. } => join_cluster(config, address, &token, name).await,
         SetupCommand::Restore { upload, name, recovery_key } => {
-            restore_cluster(config, &upload, name, Keys::Recovery(recovery_key.as_ref())).await
+            restore_cluster(config, &upload, name, KeySource::Recovery(recovery_key.as_ref())).await
         }
         SetupCommand::RestoreFromRepository(request) => restore_from_repository(config, request).await,
     };
@@ -498,7 +498,7 @@ async fn attempt(
     })
 }
 
-fn own_name(config: &Config, name: Option<String>) -> Result<String, RunError> {
+fn node_name(config: &Config, name: Option<String>) -> Result<String, RunError> {
     let config = Config { name: name.or_else(|| config.name.clone()), ..config.clone() };
     Ok(config.node_name()?)
 }
@@ -518,7 +518,7 @@ async fn join_cluster(
     token: &Token,
     name: Option<String>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
-    let name = own_name(config, name)?;
+    let name = node_name(config, name)?;
     let node_address = match config.address {
         Some(node_address) => node_address,
         None => address::source_address(address).map_or_else(|| config.own_address(), Ok)?,
@@ -548,8 +548,8 @@ async fn join_cluster(
         signing_request,
     };
 
-    let response = connect().await?.ask(&request).await?;
-    let JoinAnswer::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = response
+    let response = connect().await?.send_request(&request).await?;
+    let JoinResponse::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = response
     else {
         return Err(RunError::InvalidResponse("refused".into()));
     };
@@ -572,14 +572,14 @@ async fn join_cluster(
     timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));
 
     let server = start(config, identity, OpenMode::Joining).await?;
-    identity::joined(&config.data);
+    identity::remove_joining_keys(&config.data);
 
-    let response = SetupResponse { warnings, ..membership(&server.cluster) };
+    let response = SetupResponse { warnings, ..base_response(&server.cluster) };
     Ok((server, response))
 }
 
 /// The fields that all setup responses have.
-fn membership(cluster: &crate::cluster::Cluster) -> SetupResponse {
+fn base_response(cluster: &crate::cluster::Cluster) -> SetupResponse {
     SetupResponse {
         cluster: cluster.identity.cluster.clone(),
         name: cluster.name().into(),

@@ -46,7 +46,7 @@ const TICK: Duration = Duration::from_millis(500);
 const REMOVAL_TICK: Duration = Duration::from_secs(30);
 
 /// A directory to fill with the data of an origin.
-pub struct Filling {
+pub struct FillRequest {
     pub origin: Value,
     pub claim: String,
     pub directory: PathBuf,
@@ -54,7 +54,7 @@ pub struct Filling {
 
 /// Fills an empty directory durably. It must stop writing when its future is dropped.
 pub type Fill =
-    Arc<dyn Fn(Filling) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
+    Arc<dyn Fn(FillRequest) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
 pub struct Mover {
     cluster: Arc<Cluster>,
@@ -203,7 +203,7 @@ async fn drive(mover: &Mover, id: &str, target: &Target) {
         };
         tokio::select! {
             () = work => {}
-            () = observer.until_other_than(&record, &action) => {}
+            () = observer.wait_for_other_action(&record, &action) => {}
         }
     }
 }
@@ -285,14 +285,14 @@ impl Observer<'_> {
             source_absent_ms,
             target_absent_ms,
             obstacle: if takes_part { moves::obstacle(&view, &record) } else { None },
-            is_keeper_removed: view.get(roster::key(moves::keeper(&record)).as_bytes()).is_none(),
+            is_cleanup_node_removed: view.get(roster::key(moves::cleanup_node(&record)).as_bytes()).is_none(),
         };
 
         let action = moves::next(&record, &facts);
         Some((record, action))
     }
 
-    async fn until_other_than(&mut self, record: &VolumeMove, action: &Action) {
+    async fn wait_for_other_action(&mut self, record: &VolumeMove, action: &Action) {
         let tick = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
         while self.decide().is_some_and(|(current, next)| current.phase == record.phase && next == *action) {
             tokio::select! {

@@ -27,7 +27,7 @@ use crate::identity::credential::Credential;
 use crate::store::Store;
 use crate::timing;
 use endpoints::Address;
-pub use endpoints::{Place, Unreachable, avoid_nodes};
+pub use endpoints::{Destination, Unreachable, avoid_nodes};
 pub use tls::Trust;
 
 /// The limit of a response, in addition to twice the size of its request.
@@ -38,7 +38,7 @@ const NEXT_ENDPOINT_AFTER: Duration = Duration::from_secs(1);
 /// A server, and how both sides authenticate.
 #[derive(Clone)]
 pub struct Peer {
-    pub place: Place,
+    pub place: Destination,
     pub trust: Trust,
     /// The client certificate. Webhooks get none.
     pub credential: Option<Credential>,
@@ -55,10 +55,10 @@ pub async fn call(
     let (place, path) = match (config.url(), config.service()) {
         (Some(url), _) => {
             let Url { host, port, path } = Url::parse(url).map_err(|why| format!("the URL {why}"))?;
-            (Place::Host { name: host.into(), port }, path)
+            (Destination::Host { name: host.into(), port }, path)
         }
         (None, service) => (
-            Place::service(service.namespace(), service.name(), service.port()),
+            Destination::service(service.namespace(), service.name(), service.port()),
             service.path().unwrap_or(""),
         ),
     };
@@ -80,7 +80,8 @@ impl Peer {
         timeout: Duration,
     ) -> Result<Value, String> {
         let exchange = async {
-            let _permit = pool::turn(format!("{}{}", self.place.authority(), request.uri().path())).await;
+            let _permit =
+                pool::acquire_permit(format!("{}{}", self.place.authority(), request.uri().path())).await;
             self.exchange(&store.view(), &request).await
         };
         let timed_out =

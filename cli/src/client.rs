@@ -31,10 +31,10 @@ use local_reads::LocalReads;
 use remote::Remote;
 
 /// The number of retries while the agent is starting, and their interval.
-const TRIES: usize = 20;
-const PAUSE: Duration = Duration::from_millis(250);
+const STARTING_RETRIES: usize = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for an agent to return.
-const RESTART: Duration = Duration::from_secs(20);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum ClientError {
     InvalidResponse(String),
 }
 
-fn no_agent(path: &Path, cause: &std::io::Error) -> String {
+fn no_agent_message(path: &Path, cause: &std::io::Error) -> String {
     let drill = path.parent().and_then(agent::drills::local::running).map(|drill| drill.current());
     if let Some(drill) = drill.filter(|drill| drill.kind != api::skein_v1::DrillKind::Isolate) {
         return format!(
@@ -142,7 +142,7 @@ async fn send_to_socket(path: &Path, request: Request<Body>) -> Result<Response<
         UnixStream::connect(path).await.map_err(|cause| ClientError::NoAgent { path: path.into(), cause })?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    start(async move {
+    spawn(async move {
         let _ = connection.with_upgrades().await;
     });
 
@@ -240,7 +240,7 @@ impl Client {
     }
 
     /// Sends a request, and retries while the agent is starting.
-    pub async fn send_patiently(
+    pub async fn send_with_retries(
         &self,
         make_request: impl Fn() -> Result<Request<Body>, hyper::http::Error>,
     ) -> Result<Response<Incoming>, ClientError> {
@@ -248,7 +248,7 @@ impl Client {
         loop {
             let request = make_request().map_err(|error| ClientError::Broken(error.to_string()))?;
             match self.send(request).await {
-                Err(ClientError::Starting(_)) if retries < TRIES => {}
+                Err(ClientError::Starting(_)) if retries < STARTING_RETRIES => {}
                 other => return other,
             }
 
@@ -257,7 +257,7 @@ impl Client {
             }
 
             retries += 1;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -269,27 +269,27 @@ impl Client {
     /// Upgrades a connection to another protocol.
     pub async fn upgrade(&self, path: &str, protocol: &str) -> Result<TokioIo<Upgraded>, ClientError> {
         let make_request = || {
-            let request = build(Method::POST, path).header(CONNECTION, "upgrade");
+            let request = request_builder(Method::POST, path).header(CONNECTION, "upgrade");
             request.header(UPGRADE, protocol).body(full(Vec::new()))
         };
-        let response = self.send_patiently(make_request).await?;
+        let response = self.send_with_retries(make_request).await?;
         let upgraded = hyper::upgrade::on(response).await;
 
         Ok(TokioIo::new(upgraded.map_err(|error| ClientError::Broken(error.to_string()))?))
     }
 
     /// A request with a JSON response.
-    pub async fn ask(
+    pub async fn request_json(
         &self,
         method: Method,
         path: &str,
         content_type: &str,
         body: Vec<u8>,
     ) -> Result<ApiResponse, ClientError> {
-        self.ask_as(method, path, content_type, body, "application/json").await
+        self.request_json_accepting(method, path, content_type, body, "application/json").await
     }
 
-    pub async fn ask_as(
+    pub async fn request_json_accepting(
         &self,
         method: Method,
         path: &str,
@@ -299,10 +299,10 @@ impl Client {
     ) -> Result<ApiResponse, ClientError> {
         let body = Bytes::from(body);
         let make_request = || {
-            let request = build(method.clone(), path).header(CONTENT_TYPE, content_type);
+            let request = request_builder(method.clone(), path).header(CONTENT_TYPE, content_type);
             request.header(ACCEPT, accept).body(full(body.clone()))
         };
-        let response = self.send_patiently(make_request).await?;
+        let response = self.send_with_retries(make_request).await?;
         let warnings = response.headers().get_all("warning").iter().filter_map(|value| value.to_str().ok());
         let warnings = warnings.map(warning_text).collect();
 
@@ -310,7 +310,7 @@ impl Client {
     }
 
     pub async fn get(&self, path: &str) -> Result<Value, ClientError> {
-        match self.ask(Method::GET, &self.read_path(path), "application/json", Vec::new()).await {
+        match self.request_json(Method::GET, &self.read_path(path), "application/json", Vec::new()).await {
             Ok(response) => Ok(response.value),
             Err(error) => Box::pin(self.retry_locally(path, error)).await,
         }
@@ -338,16 +338,17 @@ impl Client {
     }
 
     pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        decode(self.ask(Method::DELETE, path, "application/json", Vec::new()).await?.value)
+        decode(self.request_json(Method::DELETE, path, "application/json", Vec::new()).await?.value)
     }
 
     async fn send_json(&self, method: Method, path: &str, body: Value) -> Result<Value, ClientError> {
-        Ok(self.ask(method, path, "application/json", body.to_string().into_bytes()).await?.value)
+        Ok(self.request_json(method, path, "application/json", body.to_string().into_bytes()).await?.value)
     }
 
     /// One attempt, for callers that expect the agent to restart and retry by themselves: it does not wait or warn.
     pub async fn poll(&self, path: &str) -> Result<Value, ClientError> {
-        let request = build(Method::GET, path).header(ACCEPT, "application/json").body(full(Vec::new()));
+        let request =
+            request_builder(Method::GET, path).header(ACCEPT, "application/json").body(full(Vec::new()));
         let response = self.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await?;
         read_json(response.into_body()).await
     }
@@ -355,7 +356,10 @@ impl Client {
     /// A table of a collection or an object.
     pub async fn table(&self, path: &str) -> Result<Value, ClientError> {
         let accept = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-        Ok(self.ask_as(Method::GET, path, "application/json", Vec::new(), accept).await?.value)
+        Ok(self
+            .request_json_accepting(Method::GET, path, "application/json", Vec::new(), accept)
+            .await?
+            .value)
     }
 
     /// The whole body of a response that is not JSON.
@@ -366,8 +370,9 @@ impl Client {
 
     /// A streamed response body.
     pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming, ClientError> {
-        let make_request = || build(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
-        Ok(self.send_patiently(make_request).await?.into_body())
+        let make_request =
+            || request_builder(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
+        Ok(self.send_with_retries(make_request).await?.into_body())
     }
 }
 
@@ -382,9 +387,9 @@ pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
             Err(error)
                 if (error.is_unreachable()
                     || matches!(error, ClientError::Broken(_) | ClientError::Starting(_)))
-                    && agent::clock::monotonic().duration_since(started) < RESTART =>
+                    && agent::clock::monotonic().duration_since(started) < RESTART_TIMEOUT =>
             {
-                tokio::time::sleep(PAUSE).await
+                tokio::time::sleep(RETRY_INTERVAL).await
             }
             result => return result,
         }
@@ -398,7 +403,7 @@ fn warning_text(header: &str) -> String {
     inner.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 
-pub fn build(method: Method, path: &str) -> hyper::http::request::Builder {
+pub fn request_builder(method: Method, path: &str) -> hyper::http::request::Builder {
     Request::builder()
         .method(method)
         .uri(path)
@@ -408,31 +413,31 @@ pub fn build(method: Method, path: &str) -> hyper::http::request::Builder {
 
 /// Starts a connection's task.
 #[expect(clippy::disallowed_methods, reason = "the connection of one request; ends with it")]
-pub fn start(future: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(future);
 }
 
 /// Reads newline-delimited JSON from a stream.
 pub struct Lines {
     body: Incoming,
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Lines {
     pub fn new(body: Incoming) -> Lines {
-        Lines { body, rest: Vec::new() }
+        Lines { body, buffer: Vec::new() }
     }
 
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(newline) = self.rest.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.rest.drain(..=newline).collect();
+            if let Some(newline) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=newline).collect();
                 return serde_json::from_slice(&line).ok();
             }
 
             let frame = self.body.frame().await?.ok()?;
             if let Some(bytes) = frame.data_ref() {
-                self.rest.extend_from_slice(bytes);
+                self.buffer.extend_from_slice(bytes);
             }
         }
     }

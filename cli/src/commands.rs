@@ -261,14 +261,14 @@ pub fn run(skein: Skein, client: Client) -> Result<ExitCode, CommandError> {
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(ask(client, skein.command));
+    let result = runtime.block_on(dispatch(client, skein.command));
 
     // A read of standard input may block forever.
     runtime.shutdown_background();
     result
 }
 
-async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError> {
+async fn dispatch(client: Client, command: Command) -> Result<ExitCode, CommandError> {
     match command {
         Command::Agent(_) => {}
         Command::Init(init) => init.run(&client).await?,

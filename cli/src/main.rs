@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use commands::parser::{self, ParseError};
 
 /// The exit code for an invalid command line, as in clap.
-const MISUSE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     runtime::use_builtin_name_services();
@@ -25,7 +25,7 @@ fn main() -> ExitCode {
         Some("nfs-helper") => return runtime::nfs::main(text(args)),
         Some(runtime::helper::COMMAND) => return agent::start::volume_helper::main(text(args)),
         Some("oci") => return runtime::oci::main(text(args)),
-        _ => commands::completion::answer_a_tab(),
+        _ => commands::completion::complete_if_requested(),
     }
 
     let arguments = || std::env::args_os().skip(1).collect();
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         Err(ParseError::Clap(error)) => error.exit(),
         Err(ParseError::Hint(hint)) => {
             output::error(&hint);
-            return ExitCode::from(MISUSE);
+            return ExitCode::from(EXIT_USAGE);
         }
     };
 

@@ -27,24 +27,24 @@ macro_rules! eprintln {
 }
 
 /// The error that ended writes to standard output.
-static ENDED: OnceLock<ErrorKind> = OnceLock::new();
+static WRITE_ERROR: OnceLock<ErrorKind> = OnceLock::new();
 
 /// Writes to standard output, unless an earlier write failed.
 pub fn write(bytes: &[u8]) {
     let mut out = io::stdout().lock();
-    if let (None, Err(error)) = (ENDED.get(), out.write_all(bytes).and_then(|()| out.flush())) {
-        let _ = ENDED.set(error.kind());
+    if let (None, Err(error)) = (WRITE_ERROR.get(), out.write_all(bytes).and_then(|()| out.flush())) {
+        let _ = WRITE_ERROR.set(error.kind());
     }
 }
 
 /// Whether the reader has closed the pipe, so that commands that only print can stop.
-pub fn has_ended() -> bool {
-    ENDED.get().is_some()
+pub fn is_closed() -> bool {
+    WRITE_ERROR.get().is_some()
 }
 
 /// Why the output is incomplete, as with a full disk. A closed pipe is not a failure.
 pub fn failure() -> Option<String> {
-    let kind = ENDED.get().filter(|kind| **kind != ErrorKind::BrokenPipe)?;
+    let kind = WRITE_ERROR.get().filter(|kind| **kind != ErrorKind::BrokenPipe)?;
     Some(format!("cannot write the output: {kind}"))
 }
 
@@ -53,7 +53,7 @@ pub fn line(text: Arguments) {
 }
 
 pub fn error_line(text: Arguments) {
-    styled_error_line(&escaped(&text.to_string(), LAYOUT));
+    styled_error_line(&escaped(&text.to_string(), LAYOUT_CHARACTERS));
 }
 
 /// Writes a line with this program's own escape sequences to standard error.
@@ -65,7 +65,7 @@ pub fn styled_error_line(text: &str) {
 /// Prints human-readable text. Logs, documents and this program's own escape sequences go through
 /// [`write()`].
 pub fn print(text: &str) {
-    write(escaped(text, LAYOUT).as_bytes());
+    write(escaped(text, LAYOUT_CHARACTERS).as_bytes());
 }
 
 /// Prints a document or a template's result unchanged.
@@ -74,7 +74,7 @@ pub fn raw(text: &str) {
 }
 
 /// The control characters that text may contain outside table cells.
-const LAYOUT: &[char] = &['\n', '\t'];
+const LAYOUT_CHARACTERS: &[char] = &['\n', '\t'];
 
 /// Escapes all control characters, including line breaks.
 pub fn one_line(text: &str) -> String {
@@ -109,16 +109,20 @@ pub fn is_confirmed(what: &str) -> io::Result<bool> {
 
 /// Prints a warning to standard error.
 pub fn warn(text: &str) {
-    styled_error_line(&format!("{} {}", marked("Warning:", "\x1b[33m"), escaped(text, LAYOUT)));
+    styled_error_line(&format!("{} {}", colored("Warning:", "\x1b[33m"), escaped(text, LAYOUT_CHARACTERS)));
 }
 
 /// Prints an error to standard error.
 pub fn error(error: &dyn std::fmt::Display) {
-    styled_error_line(&format!("{} {}", marked("error:", "\x1b[31m"), escaped(&error.to_string(), LAYOUT)));
+    styled_error_line(&format!(
+        "{} {}",
+        colored("error:", "\x1b[31m"),
+        escaped(&error.to_string(), LAYOUT_CHARACTERS)
+    ));
 }
 
 /// Colors the word on a terminal, unless the user has disabled color (<https://no-color.org>).
-fn marked(word: &str, color: &str) -> String {
+fn colored(word: &str, color: &str) -> String {
     let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     if std::io::stderr().is_terminal() && !is_disabled {
         format!("{color}{word}\x1b[0m")
@@ -159,7 +163,7 @@ pub fn layout(headers: &[String], rows: &[Vec<String>]) -> String {
 }
 
 /// Which columns of a table document are shown.
-fn shown(table: &Value, wide: bool) -> Vec<(usize, String)> {
+fn visible_columns(table: &Value, wide: bool) -> Vec<(usize, String)> {
     let definitions = table["columnDefinitions"].as_array().into_iter().flatten().enumerate();
     definitions
         .filter(|(_, column)| wide || column["priority"] == 0)
@@ -177,7 +181,7 @@ fn cell(value: &Value) -> String {
 
 /// A `Table` document as text. `namespaces` adds a first column.
 pub fn table(table: &Value, wide: bool, namespaces: bool) -> String {
-    let columns = shown(table, wide);
+    let columns = visible_columns(table, wide);
     let mut headers: Vec<String> = columns.iter().map(|(_, name)| name.clone()).collect();
     if namespaces {
         headers.insert(0, "NAMESPACE".into());

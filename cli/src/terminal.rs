@@ -5,19 +5,19 @@ use std::io::{self, Read};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
 /// A terminal in raw mode, which is restored on drop.
-pub struct Raw(Termios);
+pub struct RawMode(Termios);
 
-impl Raw {
-    pub fn begin() -> io::Result<Raw> {
+impl RawMode {
+    pub fn enable() -> io::Result<RawMode> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);
         tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
-        Ok(Raw(before))
+        Ok(RawMode(before))
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &self.0);
     }
@@ -25,7 +25,7 @@ impl Drop for Raw {
 
 /// Reads a line without echo, and strips its newline.
 pub fn read_hidden() -> io::Result<String> {
-    let raw = Raw::begin()?;
+    let raw = RawMode::enable()?;
     let mut typed = Vec::new();
     let mut keys = io::stdin().lock().bytes();
     let result = loop {

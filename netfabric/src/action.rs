@@ -79,7 +79,7 @@ pub enum Action {
     /// One nft transaction.
     Table(Transaction),
     /// Delete tracked connections, so that their next packet is translated again.
-    Forget { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
+    DeleteConnections { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
     /// Delete the tracked UDP flows that began before these frontends had endpoints, and so bypass them.
     DeleteBypassingFlows { frontends: BTreeSet<Frontend> },
 }
@@ -132,7 +132,7 @@ impl Action {
             Self::DeleteTunnelPeer { link, key } => format!("key {key:?} on {link} belongs to no node"),
             Self::Table(transaction) => return transaction.differences(),
             // Tracked connections are transient, so they are not configuration differences.
-            Self::Forget { .. } | Self::DeleteBypassingFlows { .. } => return Vec::new(),
+            Self::DeleteConnections { .. } | Self::DeleteBypassingFlows { .. } => return Vec::new(),
         }]
     }
 }
@@ -141,7 +141,7 @@ impl Action {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// Delete our table first, if it exists.
-    pub fresh: bool,
+    pub recreate: bool,
     /// Chains to create or to rewrite.
     pub put_chains: Vec<Chain>,
     /// Chains to delete, which are no longer referenced.
@@ -154,7 +154,7 @@ pub struct Transaction {
 
 impl Transaction {
     fn differences(&self) -> Vec<String> {
-        if self.fresh {
+        if self.recreate {
             return vec!["the table is missing or has a different version".into()];
         }
 

@@ -67,7 +67,7 @@ fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
 }
 
 /// Announces an unassigned address on the interfaces in its subnet or, if there are none, on all interfaces.
-pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
+pub fn announce_unassigned(address: Ipv4Addr) -> io::Result<()> {
     let bits =
         |address: Option<nix::sys::socket::SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
     let all: Vec<_> = getifaddrs()?

@@ -98,7 +98,7 @@ impl Fabric {
 
     /// Waits until a pass is needed although the desired state is unchanged: another program changed the
     /// kernel, or an action failed.
-    pub async fn disturbed(&self) {
+    pub async fn wait_for_drift(&self) {
         self.drift.notified().await;
     }
 

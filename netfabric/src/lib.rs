@@ -37,8 +37,8 @@ pub use desired::{
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::Hook;
 pub use kernel::address_changes::AddressChanges;
-pub use kernel::firewalls::{legacy_firewall_in_the_way, suspected_firewall, unreadable_tables};
+pub use kernel::firewalls::{blocking_legacy_firewall, suspected_firewall, unreadable_tables};
 pub use kernel::inside;
-pub use kernel::observe::firewall_in_the_way;
+pub use kernel::observe::blocking_firewall;
 pub use kernel::wireguard::check_wireguard;
 pub use net::{Ipv4Net, LinkName, Mac, is_our_link};

@@ -325,7 +325,7 @@ impl Observed {
                 self.tunnels.entry(link).or_default().peers.remove(&key);
             }
             Action::Table(transaction) => self.absorb_transaction(transaction),
-            Action::Forget { flows, dead } => {
+            Action::DeleteConnections { flows, dead } => {
                 for flow in &flows {
                     self.flows.remove(flow);
                 }
@@ -355,7 +355,7 @@ impl Observed {
     }
 
     fn absorb_transaction(&mut self, transaction: Transaction) {
-        if transaction.fresh {
+        if transaction.recreate {
             self.table = Some(Table { version: crate::table::VERSION.to_owned(), ..Table::default() });
         }
 

@@ -41,7 +41,7 @@ impl Planner {
         let frontends = services::frontends(desired, &pods, observed, &scope, &mut self.history.refused);
         draft.plan.refused.extend(self.history.refused.values().flatten().cloned());
 
-        let wanted = links::Wanted::of(desired, &peers, &pods, observed, &mut draft);
+        let wanted = links::DesiredLinks::of(desired, &peers, &pods, observed, &mut draft);
         wanted.remove_links(&mut draft);
 
         let mut table = rules::DesiredTable::new(&scope, observed);
@@ -52,15 +52,15 @@ impl Planner {
         let changes = table.changes();
         let bypassed = services::bypassed(&frontends, &changes.first, observed);
         draft.table(changes.first);
-        services::forget(desired, &frontends, table.flows(), observed, &mut draft);
+        services::delete_stale_connections(desired, &frontends, table.flows(), observed, &mut draft);
 
         if !bypassed.is_empty() {
             draft.push(Subject::Rules, Action::DeleteBypassingFlows { frontends: bypassed });
         }
 
         forwarding::enable(&mut draft);
-        wanted.settle(&mut draft);
-        routing_rules::settle(desired, observed, &mut draft);
+        wanted.reconcile(&mut draft);
+        routing_rules::reconcile(desired, observed, &mut draft);
         forwarding::reconcile_chains(desired, observed, &mut draft);
         draft.table(changes.cleanup);
 

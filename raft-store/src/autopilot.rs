@@ -125,7 +125,7 @@ impl Autopilot {
     }
 
     /// Whether this node recently failed to catch up as a learner, so that others are preferred.
-    pub fn rests(&self, id: NodeId) -> bool {
+    pub fn is_in_promotion_backoff(&self, id: NodeId) -> bool {
         self.backoff_until.contains_key(&id)
     }
 

@@ -39,7 +39,7 @@ pub enum CodecError {
 /// Encodes a command for the log. The first byte is the cluster version that introduced the command, so that
 /// an older binary can report which version it needs.
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
-    let mut bytes = vec![u8::try_from(command.needs().0).unwrap_or(u8::MAX)];
+    let mut bytes = vec![u8::try_from(command.required_version().0).unwrap_or(u8::MAX)];
     encode_into(command, &mut bytes);
     bytes
 }
@@ -58,7 +58,7 @@ pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Comman
     }
 
     let command = decode::<Command, { limits::COMMAND_DECODE_BYTES }>(rest)?;
-    if command.needs() == needed {
+    if command.required_version() == needed {
         Ok(command)
     } else {
         Err(CodecError::Malformed(format!("not a valid command in cluster version {needed}")))

@@ -276,7 +276,7 @@ pub enum Refusal {
 impl Command {
     /// The cluster version that introduced this command. A replica that does not support that version stops
     /// when it finds the command in the log.
-    pub fn needs(&self) -> Version {
+    pub fn required_version(&self) -> Version {
         match self {
             Command::SetVersion { .. } => Version(2),
             Command::Epoch { .. }
@@ -292,8 +292,8 @@ impl Command {
     /// that it sets, so it only has to be supported by this binary.
     pub(crate) fn is_allowed_at(&self, current: Version, supported: &Supported) -> bool {
         match self {
-            Command::SetVersion { version, .. } => supported.holds(*version),
-            command => command.needs() <= current,
+            Command::SetVersion { version, .. } => supported.contains(*version),
+            command => command.required_version() <= current,
         }
     }
 

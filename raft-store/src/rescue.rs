@@ -143,7 +143,7 @@ impl Rescued {
 
     /// Creates a store from this state, with one voter, no sessions, no history and a much higher revision. `changes`
     /// is its first transaction. The disk must not contain a store, and `config` must have the new cluster epoch's ID.
-    pub fn begin_anew<D: Disk>(
+    pub fn bootstrap_new_epoch<D: Disk>(
         mut self,
         disk: D,
         config: Config,
@@ -151,7 +151,7 @@ impl Rescued {
     ) -> Result<Replica<D>, RescueError> {
         let cluster = self.state.version;
         let supported = config.supported;
-        if !supported.holds(cluster) {
+        if !supported.contains(cluster) {
             return Err(OpenError::ClusterVersion { cluster, supported }.into());
         }
 

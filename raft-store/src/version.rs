@@ -38,7 +38,7 @@ impl Supported {
     pub const UNDECLARED: Supported = Supported { oldest: OLDEST, newest: OLDEST };
 
     /// Whether the range includes this version.
-    pub fn holds(&self, version: Version) -> bool {
+    pub fn contains(&self, version: Version) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 }
@@ -81,8 +81,8 @@ mod tests {
     #[test]
     fn supported_range_is_inclusive() {
         let binary = Supported { oldest: Version(2), newest: Version(4) };
-        assert!(!binary.holds(Version(1)), "too new a binary");
-        assert!(binary.holds(Version(2)) && binary.holds(Version(4)));
-        assert!(!binary.holds(Version(5)), "too old a binary");
+        assert!(!binary.contains(Version(1)), "too new a binary");
+        assert!(binary.contains(Version(2)) && binary.contains(Version(4)));
+        assert!(!binary.contains(Version(5)), "too old a binary");
     }
 }

@@ -67,7 +67,7 @@ pub enum HostError {
 
 /// How a host dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum KillMode {
     /// As in a power cut: peers get no FIN, RST or ICMP error.
     Silent,
     /// The link stays up, so the kernel still closes the connections of the killed processes.
@@ -176,12 +176,12 @@ impl Host {
     }
 
     /// Immediately kills the host and all its processes. Its data is kept.
-    pub fn kill(&self, mode: Kind) -> Result<(), HostError> {
+    pub fn kill(&self, mode: KillMode) -> Result<(), HostError> {
         let mut guard = self.lock();
         if guard.is_none() {
             return Err(HostError::Down(self.name.clone()));
         }
-        if mode == Kind::Silent {
+        if mode == KillMode::Silent {
             self.shared.switch.silence(&self.port)?;
         }
 

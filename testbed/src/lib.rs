@@ -27,7 +27,7 @@ pub mod wire;
 pub mod with_cluster;
 
 pub use ::scenario::{process, report};
-pub use host::{Host, HostError, Kind};
+pub use host::{Host, HostError, KillMode};
 pub use outside::Outside;
 pub use process::Output;
 pub use sys::SharedPage;

@@ -19,7 +19,7 @@ use std::{fs, io};
 
 use scenario::checks::Budget;
 use scenario::document;
-use scenario::file::{MOST_NODES, Scenario, Site, Step};
+use scenario::file::{MAX_NODES, Scenario, Site, Step};
 use scenario::play::{Outcome, RESULTS, report};
 use scenario::session::INVALID;
 use scenario::step::Action;
@@ -58,7 +58,7 @@ pub struct ChaosArgs {
     #[arg(long)]
     seed: Option<u64>,
     /// Number of nodes [default: that of the scenario, or 3].
-    #[arg(long, value_parser = clap::value_parser!(u8).range(3..=MOST_NODES as i64))]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(3..=MAX_NODES as i64))]
     nodes: Option<u8>,
     /// Take the application and probes from this scenario. Its timeline and budgets are not used.
     #[arg(short, long, value_name = "SCENARIO")]

@@ -17,9 +17,9 @@ use crate::store::{self, TransactionBuilder, read_json};
 /// The store key of the [`AccessStatus`] at the time of the upgrade, in JSON.
 const KEY: &str = "access/activated";
 /// How long `cluster status` shows it.
-const SHOWN_S: i64 = 7 * 86_400;
+const NOTICE_DURATION_S: i64 = 7 * 86_400;
 /// The number of names in each list.
-const NAMED: usize = 20;
+const MAX_NAMES: usize = 20;
 
 fn survey(view: &View) -> AccessStatus {
     let bindings =
@@ -56,9 +56,9 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
     let name =
         |object: &Object| format!("{}/{}", object.namespace(), object.name()).trim_start_matches('/').into();
     let mut names: Vec<String> = objects.map(name).collect();
-    if names.len() > NAMED {
-        let more = format!("and {} more", names.len() - NAMED);
-        names.splice(NAMED.., [more]);
+    if names.len() > MAX_NAMES {
+        let more = format!("and {} more", names.len() - MAX_NAMES);
+        names.splice(MAX_NAMES.., [more]);
     }
 
     names
@@ -72,7 +72,7 @@ pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
         None => return None,
     };
 
-    let is_recent = status.since.is_none_or(|since| now.as_second() - since.as_second() < SHOWN_S);
+    let is_recent = status.since.is_none_or(|since| now.as_second() - since.as_second() < NOTICE_DURATION_S);
     (is_recent && !status.notes().is_empty()).then_some(status)
 }
 

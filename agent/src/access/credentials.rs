@@ -24,11 +24,11 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// The hex digits of a certificate's fingerprint that form its ID.
 const ID_DIGITS: usize = 16;
 /// How long a certificate that is valid in the local state waits for the leader's confirmation.
-const CONFIRMATION: Duration = Duration::from_secs(1);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of records that storing one credential deletes.
-const PRUNED: usize = 32;
+const MAX_PRUNED: usize = 32;
 /// The number of expired records that are kept, because they may only seem expired to a clock that is ahead.
-const KEPT_EXPIRED: usize = 1_000;
+const RETAINED_EXPIRED: usize = 1_000;
 
 pub fn key(id: &str) -> String {
     format!("{PREFIX}{id}")
@@ -63,10 +63,10 @@ impl Record {
         let (mut expired, orphaned): (Vec<_>, Vec<_>) = records(view).partition(|other| other.has_user(view));
         expired.retain(|other| other.info.expires < self.info.created);
         expired.sort_by_key(|other| other.info.expires);
-        expired.truncate(expired.len().saturating_sub(KEPT_EXPIRED));
+        expired.truncate(expired.len().saturating_sub(RETAINED_EXPIRED));
 
         let mut plan = TransactionBuilder::new();
-        for other in orphaned.iter().chain(&expired).take(PRUNED) {
+        for other in orphaned.iter().chain(&expired).take(MAX_PRUNED) {
             plan = plan.delete(&key(&other.info.id));
         }
         plan.put(&key(&self.info.id), serde_json::json!(self).to_string())
@@ -109,7 +109,7 @@ pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
 }
 
 /// Records that a new CA has signed no legacy certificate. If this fails, they are merely listed as accepted.
-pub async fn begin(store: &Store) {
+pub async fn revoke_legacy_in_new_cluster(store: &Store) {
     let mut changes = store.subscribe().membership();
     let raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
     if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok()
@@ -164,7 +164,7 @@ impl Certificate {
     /// Its user after all acknowledged writes. Without a quorum, the local state decides.
     pub async fn confirmed_user(&self, store: &Store) -> Option<User> {
         let is_known = self.user(&store.view()).is_some();
-        let timeout = if is_known { CONFIRMATION } else { timing::REQUEST_DEADLINE.get() };
+        let timeout = if is_known { CONFIRMATION_TIMEOUT } else { timing::REQUEST_DEADLINE.get() };
         let _ = tokio::time::timeout(timeout, store.linearizable()).await;
         self.user(&store.view())
     }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_needs_its_record_and_the_user_that_it_was_issued_to() {
+    fn certificate_needs_its_record_and_original_user() {
         let record_entry = stored(&record("a", "1", 100));
         let user_entry = ann(json!({"uid": "1"}));
         let both = view(&[record_entry.clone(), user_entry.clone()]);
@@ -238,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_record_clears_away_orphans_and_only_the_earliest_of_many_expired_ones() {
+    fn new_record_prunes_orphans_and_oldest_expired() {
         let mut old = vec![record("live", "1", 50), record("expired", "1", 48), record("orphan", "0", 100)];
-        old.extend((0..KEPT_EXPIRED).map(|number| record(&format!("kept{number}"), "1", 49)));
+        old.extend((0..RETAINED_EXPIRED).map(|number| record(&format!("kept{number}"), "1", 49)));
 
         let mut entries: Vec<_> = old.iter().map(stored).collect();
         entries.extend([ann(json!({"uid": "1"})), (key(LEGACY_CREDENTIALS), b"{}".into())]);

@@ -16,7 +16,7 @@ use super::{Attributes, User};
 /// Bounds the time of one check: the permissions to grant, times the rules that the user holds.
 const MAX_COMPARISONS: usize = 5_000_000;
 /// The number of missing permissions that an error names.
-const NAMED: usize = 10;
+const MAX_LISTED_PERMISSIONS: usize = 10;
 
 /// What a write would grant, and what its user holds. Compared without locking the policy.
 pub struct Grant {
@@ -98,11 +98,11 @@ impl Grant {
         let permissions = self.granted.iter().flat_map(Rule::permissions);
         let missing = permissions.filter(|wanted| !held.iter().any(|rule| rule.allows(wanted)));
 
-        let mut missing: Vec<String> = missing.take(NAMED + 1).map(describe).collect();
+        let mut missing: Vec<String> = missing.take(MAX_LISTED_PERMISSIONS + 1).map(describe).collect();
         if missing.is_empty() {
             return Ok(());
         }
-        if let Some(last) = missing.get_mut(NAMED) {
+        if let Some(last) = missing.get_mut(MAX_LISTED_PERMISSIONS) {
             *last = "and more".into();
         }
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn escalate_and_bind_lift_the_restriction_and_a_finalizer_needs_neither() {
+    fn escalate_bind_and_finalizer_edits_are_exempt() {
         let strong = role("a", "r", &["*"], "*", "*");
         let bound = binding("a", ("ClusterRole", "root"), ("User", "b"));
         let extra = |verb, resource| role("", "extra", &[verb], Role::ID.group, resource);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_with_too_many_combinations_is_rejected_without_comparing_them() {
+    fn oversized_role_is_rejected_without_comparison() {
         let many: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
         let mut huge = role("a", "r", &[], "", "");
         huge.0["rules"] = json!([{"verbs": many, "apiGroups": many, "resources": many}]);

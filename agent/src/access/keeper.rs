@@ -79,7 +79,7 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
         }
 
         let key = key_of(kind, &default);
-        let object = stored(&key).map_or_else(|| default.clone(), |stored| completed(stored, &default));
+        let object = stored(&key).map_or_else(|| default.clone(), |stored| merge_defaults(stored, &default));
         desired.insert(key, object);
     }
 
@@ -95,7 +95,7 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
 }
 
 /// Adds what a default object lacks, and keeps what an administrator has added.
-fn completed(mut stored: Object, default: &Object) -> Object {
+fn merge_defaults(mut stored: Object, default: &Object) -> Object {
     if !is_default(&stored) || stored.annotation(AUTOUPDATE) == Some("false") {
         return stored;
     }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_restored_unless_opted_out_and_a_users_role_is_left_alone() {
+    fn defaults_are_restored_unless_opted_out_or_custom() {
         let custom = role("", "system:discovery", &["get"], "", "secrets");
         let emptied = ["cluster-admin", "system:aggregate-to-view"].map(|name| {
             let mut role = role("", name, &[], "", "none");

@@ -232,7 +232,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_binding_grants_its_role_to_its_subjects_in_its_namespace() {
+    fn binding_grants_its_role_within_its_namespace() {
         let policy = policy(&[
             role("", "reader", &["get"], "", "pods"),
             role("a", "reader", &["get"], "", "secrets"),

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_rule_matches_exactly_or_by_prefix_and_grants_no_resource() {
+    fn url_rule_matches_exactly_or_by_prefix() {
         let rule =
             Rule::deserialize(json!({"verbs": ["*"], "nonResourceURLs": ["/version", "/api/*"]})).unwrap();
         let allowed = ["/version", "/versions", "/api/v1", "/api"]

@@ -59,7 +59,7 @@ pub async fn fetch(
         None => catalog::newest_of_only_cluster(&snapshots)?,
     };
     let manifest = super::read_manifest(&restic, backup).await?;
-    on_disk(state.parent().unwrap_or(state), files::private_dir).await?;
+    on_disk(state.parent().unwrap_or(state), files::create_private_dir).await?;
 
     let keys = from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE, state).await?))?;
     Ok(FetchedBackup { restic, repository: request.repository, manifest, keys })
@@ -72,7 +72,7 @@ impl FetchedBackup {
         let mut warnings = Vec::new();
         for (snapshot, blobs) in &self.manifest.blobs {
             on_disk(&staging, |staging| {
-                files::remove_tree(staging).and_then(|()| files::private_dir(staging))
+                files::remove_tree(staging).and_then(|()| files::create_private_dir(staging))
             })
             .await?;
 

@@ -290,7 +290,7 @@ impl Backups {
         let links = self.path(LINKS);
         let link = move |links: &Path| {
             files::remove_tree(links)?;
-            files::private_dir(links)?;
+            files::create_private_dir(links)?;
             blobs.retain(|blob| store.link(blob, &links.join(blob.hex())).is_ok());
             Ok(blobs)
         };

@@ -113,7 +113,7 @@ impl Restic {
 
         let temporary = directory.join("tmp");
         for path in [&directory, &temporary] {
-            images::files::private_dir(path).map_err(file_error(path))?;
+            images::files::create_private_dir(path).map_err(file_error(path))?;
         }
 
         let write = |pem: &String| {

@@ -24,7 +24,7 @@ use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
 use crate::recovery::AUDIT;
 use crate::store::{self, read_json};
-use crate::volume_moves::{Fill, Filling, Mover};
+use crate::volume_moves::{Fill, FillRequest, Mover};
 use crate::volumes;
 
 /// A volume in a backup, with its PersistentVolume and claim as they were.
@@ -47,7 +47,10 @@ pub fn fill(backups: Arc<Backups>) -> Fill {
 }
 
 impl Backups {
-    async fn fill(&self, Filling { origin, claim, directory, .. }: Filling) -> Result<(), BackupError> {
+    async fn fill(
+        &self,
+        FillRequest { origin, claim, directory, .. }: FillRequest,
+    ) -> Result<(), BackupError> {
         let restic = self.open(&self.view().await?).await?;
         restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
 

@@ -9,7 +9,7 @@ use api::skein_v1::CommitRequest;
 use api::typed::{Container, Pod};
 use api::{Object, containers};
 use images::Digest;
-use images::build::{Draft, Made};
+use images::build::{Draft, StepResult};
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::clock;
 use crate::images::Images;
-use crate::mesh::wire::{FRAME_LIMIT, Response};
+use crate::mesh::wire::{MAX_FRAME_BYTES, Response};
 
 /// A client's request with the pod that it names, as it is sent to the pod's node.
 #[derive(Default, Serialize, Deserialize)]
@@ -38,14 +38,14 @@ pub async fn commit(runtime: &Runtime, images: &Images, request: &[u8]) -> Respo
 
 pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response {
     let listed = async {
-        let (uid, name) = names(uid, container)?;
+        let (uid, name) = parse_ids(uid, container)?;
         runtime.changes(&uid, &name, false, |_, changes| Ok(changes.lines().collect::<Vec<_>>())).await
     };
     let encoded_size =
         |lines: &[String]| lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>();
 
     match listed.await {
-        Ok(lines) if encoded_size(&lines) < FRAME_LIMIT => Response::Differences(lines),
+        Ok(lines) if encoded_size(&lines) < MAX_FRAME_BYTES => Response::Differences(lines),
         Ok(lines) => Response::Refused(format!(
             "too many changes to list ({}); 'skein commit' includes them all",
             lines.len()
@@ -54,7 +54,7 @@ pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response 
     }
 }
 
-fn names(uid: &str, container: &str) -> io::Result<(PodUid, ContainerName)> {
+fn parse_ids(uid: &str, container: &str) -> io::Result<(PodUid, ContainerName)> {
     PodUid::new(uid).and_then(|uid| Ok((uid, ContainerName::new(container)?))).map_err(io::Error::other)
 }
 
@@ -66,9 +66,9 @@ async fn create_image(
     let _building = images.building.read().await;
     let pod = Object(pod);
     let store = images.store.clone();
-    let (uid, name) = names(pod.uid(), &request.container)?;
+    let (uid, name) = parse_ids(pod.uid(), &request.container)?;
     let sealed = runtime.changes(&uid, &name, request.pause, move |image, changes| {
-        let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
+        let mut draft = Draft::from_image(&store, &image).map_err(io::Error::other)?;
         apply_settings(&mut draft, &pod, &request.container);
 
         for change in &request.changes {
@@ -80,7 +80,7 @@ async fn create_image(
         draft.author = request.author.or(draft.author);
         let history = json!({"created_by": format!("commit {}", pod.name()), "comment": request.message});
         draft
-            .push(history, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
+            .push(history, Some(StepResult { layer: store.put_changes(changes)?, created: clock::wall() }))
             .map_err(io::Error::other)?;
 
         draft.seal(&store)
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_user_falls_back_to_the_pods_security_context() {
+    fn user_falls_back_to_the_pods_security_context() {
         let pod = Object(json!({"spec": {"securityContext": {"runAsUser": 5, "runAsGroup": 6}}}));
         assert_eq!(user(&pod, Container::new(&json!({}))), "5:6");
         assert_eq!(user(&pod, Container::new(&json!({"securityContext": {"runAsUser": 7}}))), "7:6");

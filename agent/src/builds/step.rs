@@ -30,9 +30,10 @@ const NAME: &str = "build";
 /// Runs a step to completion and removes everything but its layer. May block its thread.
 pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
-    let uid = PodUid::new(format!("{}{}", network::BUILD_STEP, clock::uuid())).map_err(io::Error::other)?;
+    let uid =
+        PodUid::new(format!("{}{}", network::BUILD_STEP_PREFIX, clock::uuid())).map_err(io::Error::other)?;
     let _locks = lock_caches(&images.cluster.config.data, &run)?;
-    let layer = in_pod(host, &uid, run).await;
+    let layer = run_in_pod(host, &uid, run).await;
     fabric.detach(uid.as_str()).await;
 
     let removed = runtime.remove_pod(&uid).await;
@@ -40,10 +41,10 @@ pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
     removed.map_err(io::Error::other).and(layer)
 }
 
-async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
+async fn run_in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
     let runtime = &host.builder.runtime;
     let name = ContainerName::new(NAME).map_err(io::Error::other)?;
-    sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
+    create_sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
 
     let mut spec = ContainerSpec::new(name.clone(), run.image);
     spec.command = Some(run.command);
@@ -54,7 +55,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
     spec.resources.oom_score_adj = Some(1000);
 
     for (number, mount) in run.mounts.into_iter().enumerate() {
-        let source = source(host, uid, number, mount.source)?;
+        let source = mount_source(host, uid, number, mount.source)?;
         let target = mount.target.display().to_string();
         spec.mounts.push(Mount {
             source,
@@ -71,7 +72,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
         .map_err(io::Error::other)?;
     let ended = host.until_disconnect(async {
         while let Some(line) = output.recv().await {
-            host.report(BuildEvent::Output(String::from_utf8_lossy(&line.text).into())).await?;
+            host.send_progress(BuildEvent::Output(String::from_utf8_lossy(&line.text).into())).await?;
         }
         runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
     });
@@ -88,7 +89,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
     runtime.changes(uid, &name, false, move |_, changes| store.put_changes(changes)).await
 }
 
-async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
+async fn create_sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
     let cluster = &images.cluster;
     let is_isolated = network == Some("none");
@@ -118,7 +119,7 @@ async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result
     }
 }
 
-fn source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Result<MountSource> {
+fn mount_source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Result<MountSource> {
     let path = match source {
         Source::Path(path) => path,
         Source::Cache { id, mode, owner, .. } => {
@@ -130,7 +131,7 @@ fn source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Resul
             chown(&path, Some(owner.0), Some(owner.1))?;
             path
         }
-        Source::Memory { size } => {
+        Source::Memory { parse_size: size } => {
             let name = VolumeName::new(format!("v{number}")).map_err(io::Error::other)?;
             return Ok(MountSource::EmptyDir { name, memory: true, size_bytes: size });
         }
@@ -144,7 +145,7 @@ fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::R
         .join(build_cache::DIRECTORIES)
         .join(Digest::of(format!("{id} {mode} {owner:?}").as_bytes()).hex());
     if !path.is_dir() {
-        files::private_dir(&path)?;
+        files::create_private_dir(&path)?;
         chown(&path, Some(owner.0), Some(owner.1))?;
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }

@@ -56,7 +56,7 @@ fn deleted_namespaces(view: &View, pods: &[DeletedPod]) -> BTreeSet<String> {
 }
 
 /// Erases all kept logs to free disk space. Returns whether there were any.
-pub async fn release(runtime: &Runtime) -> bool {
+pub async fn erase_all(runtime: &Runtime) -> bool {
     let pods = runtime.prune_deleted_logs(|_| false).await;
     if pods > 0 {
         info!(pods, "erased the logs of deleted pods to free disk space");

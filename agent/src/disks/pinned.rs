@@ -24,9 +24,9 @@ use crate::store::{TransactionBuilder, read_unversioned};
 /// Interval between two passes while no image changes.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval, which also batches the changes of a bulk push.
-const PAUSE: Duration = Duration::from_millis(200);
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay of the pass after a failed one.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs on every node until the process ends.
 pub async fn run(local: Arc<Images>) {
@@ -49,9 +49,9 @@ pub async fn run(local: Arc<Images>) {
             record_local_images(&local, &view).await;
         }
 
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         tokio::select! {
-            () = tokio::time::sleep(if is_done { INTERVAL } else { RETRY }) => {}
+            () = tokio::time::sleep(if is_done { INTERVAL } else { RETRY_DELAY }) => {}
             Ok(_) = leadership.wait_for(|now| now.epoch != epoch) => {}
             Ok(()) = changes.changed(), if epoch.is_some() => {}
         }
@@ -150,7 +150,7 @@ async fn record_local_images(images: &Images, view: &View) {
     for (digest, reference) in names.collect::<BTreeMap<Digest, String>>() {
         let store = images.store.clone();
         let Ok(Some(image)) = clock::blocking(move || local_image(&store, digest)).await else { continue };
-        if let Err(error) = copies::keep_and_record(images, &reference, &image, false).await {
+        if let Err(error) = copies::replicate_and_record(images, &reference, &image, false).await {
             warn!(%reference, %error, "a container's image is on this node only; replication will be retried");
         }
     }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_loses_its_tag_before_any_pass_stays_for_its_container() {
+    fn untagged_image_stays_for_its_container() {
         let mut bed = Bed::new(&[]);
         tag(&mut bed, 1);
 
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_without_a_pin_is_pinned_to_the_image_that_it_last_ran() {
+    fn unpinned_container_is_pinned_to_its_last_image() {
         let mut bed = Bed::new(&[]);
         tag(&mut bed, 1);
         container(&mut bed);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untagged_image_is_never_part_of_the_clusters_registry() {
+    fn untagged_image_is_not_in_the_cluster_registry() {
         assert_eq!(digest_reference("ghcr.io/a/b:1", "sha256:0"), "ghcr.io/a/b@sha256:0");
         assert_eq!(
             digest_reference(&format!("{OWN_REGISTRY}/a:1"), "sha256:0"),

@@ -19,7 +19,7 @@ use crate::store::all;
 
 pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
     let mut pods = all(view, Pod::KIND, Some(cx.namespace));
-    pods.retain(|pod| containers::is(pod, CONTAINER));
+    pods.retain(|pod| containers::annotation_is_true(pod, CONTAINER));
 
     if let Scope::Node(node) = cx.scope {
         pods.retain(|pod| Pod::of(pod).spec().node_name() == node);
@@ -47,7 +47,7 @@ fn is_stopped(pod: &Object) -> bool {
     match status_of(&pod.0) {
         Status::Created => true,
         // After a start, the status shows the previous run until the node reports the new one.
-        Status::Ended(_) => is_current(pod) || containers::stopped(pod).is_some(),
+        Status::Ended(_) => is_current(pod) || containers::stop_grace_seconds(pod).is_some(),
         _ => false,
     }
 }
@@ -61,7 +61,7 @@ async fn remove_stopped(cx: Context<'_>, pod: &Object) -> Result<(), ApiError> {
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::exactly(pod) };
     cx.authorized_deletion(target, cx.writer(Pod::KIND).delete_if(target, &options, check_stopped)).await?;
 
-    if containers::is(pod, REMOVE) {
+    if containers::annotation_is_true(pod, REMOVE) {
         volumes::remove_anonymous(cx, pod).await?;
     }
     Ok(())

@@ -101,7 +101,7 @@ fn is_attached(pod: &Object) -> bool {
     is_running
         && Pod::of(pod).status().phase() == PodPhase::Running
         && !pod.is_deleting()
-        && containers::stopped(pod).is_none()
+        && containers::stop_grace_seconds(pod).is_none()
 }
 
 /// Waits until the pod's node reports what is expected. `None` if the pod does not run.

@@ -38,17 +38,20 @@ pub struct PrunedImages {
 }
 
 /// The record of an image, by name or ID.
-pub fn one(view: &View, name: &str) -> Result<Object, ApiError> {
-    let mut found = images::meant(view, name).map_err(image_error)?;
+pub fn find_one(view: &View, name: &str) -> Result<Object, ApiError> {
+    let mut found = images::resolve_argument(view, name).map_err(image_error)?;
     Ok(found.swap_remove(0))
 }
 
 /// The image's record, all its names, its manifest and its configuration.
 pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDetails, ApiError> {
-    let image = one(view, name)?;
+    let image = find_one(view, name)?;
     let digest = image.text("/spec/digest").to_string();
-    let names: Vec<Value> =
-        images::meant(view, &digest).map_err(image_error)?.into_iter().map(|record| record.0).collect();
+    let names: Vec<Value> = images::resolve_argument(view, &digest)
+        .map_err(image_error)?
+        .into_iter()
+        .map(|record| record.0)
+        .collect();
 
     let digest = images::parse_digest(&digest).map_err(image_error)?;
     let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
@@ -92,12 +95,12 @@ pub async fn summaries(images: &Images, view: &View) -> Vec<Value> {
 
 /// Adds a name to an image, and returns the new record.
 pub async fn tag(objects: &Objects, from: &str, name: &str) -> Result<Object, ApiError> {
-    let name = images::named(name).map_err(image_error)?.to_string();
+    let name = images::parse_name(name).map_err(image_error)?.to_string();
     transact(objects, |view| plan_tag(view, from, &name)).await
 }
 
 fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, Object), ApiError> {
-    let source = one(view, from)?;
+    let source = find_one(view, from)?;
     let (key, tagged) = images::copies::with_name(&source, name);
 
     // Nodes may delete the blobs as soon as the source is removed.
@@ -110,7 +113,7 @@ fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, 
 /// removed only with `force`, and the image then stays without a tag.
 pub async fn remove(objects: &Objects, name: &str, force: bool) -> Result<RemovedImage, ApiError> {
     transact(objects, |view| {
-        let records = images::meant(view, name).map_err(image_error)?;
+        let records = images::resolve_argument(view, name).map_err(image_error)?;
         plan_removal(view, name, &records, force).map_err(ApiError::BadRequest)
     })
     .await
@@ -165,7 +168,7 @@ fn plan_removal(
 }
 
 fn in_use(image: &str, pod: &Object, has_tag: bool) -> String {
-    let name = containers::names::shown(&pod.0);
+    let name = containers::names::display_name(&pod.0);
     let flag = if pod.namespace() == "default" { String::new() } else { format!("-n {} ", pod.namespace()) };
     let or_untag = if has_tag { ", or use --force to remove only the tag" } else { "" };
     format!(
@@ -310,12 +313,12 @@ pub fn image_error(error: ImageError) -> ApiError {
         ImageError::Archive(_)
         | ImageError::Name { .. }
         | ImageError::NoName
-        | ImageError::OtherPort { .. }
-        | ImageError::OfPodman { .. }
+        | ImageError::WrongPort { .. }
+        | ImageError::PodmanName { .. }
         | ImageError::Ambiguous { .. }
         | ImageError::NotPushed(_)
         | ImageError::NotPulled { .. } => ApiError::BadRequest(error.to_string()),
-        ImageError::NoSuch { name } => ApiError::NotFound { resource: images::images().resource(), name },
+        ImageError::NotFound { name } => ApiError::NotFound { resource: images::images().resource(), name },
         ImageError::Write(error) => write_error(error),
         error => ApiError::Internal(error.to_string()),
     }

@@ -48,7 +48,7 @@ fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
 pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
     let mut networks = all(view, Network::KIND, None);
     networks.retain(|network| {
-        filters.hold(|field, value| match field {
+        filters.matches(|field, value| match field {
             "name" => is_named(shown_name(scope, network), value),
             "label" => has_label(&labels::of(&network.0), value),
             "id" => api::containers::id(&network.0).starts_with(value),

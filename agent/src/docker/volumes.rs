@@ -91,8 +91,8 @@ fn is_dangling(claim: &Object, users: &ClaimUsers) -> bool {
 
 fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -> Vec<Arc<Object>> {
     let matches = |claim: &Object| {
-        filters.hold(|field, value| match field {
-            "name" => is_named(names::shown(&claim.0), value),
+        filters.matches(|field, value| match field {
+            "name" => is_named(names::display_name(&claim.0), value),
             "label" => has_label(&labels::of(&claim.0), value),
             "label!" => !has_label(&labels::of(&claim.0), value),
             "dangling" => is_dangling(claim, users) == matches!(value, "true" | "1"),
@@ -252,7 +252,7 @@ pub async fn prune(
         }
 
         let result = remove_claim(cx, &claim).await;
-        if !pruned.volumes.record(result.map(|()| names::shown(&claim.0).into())) {
+        if !pruned.volumes.record(result.map(|()| names::display_name(&claim.0).into())) {
             break;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use api::network::{ClusterNetwork, Network, overlay};
+use api::network::{ClusterNetwork, Network, node_address};
 use netfabric::DnsAddresses;
 
 use crate::cluster::Cluster;
@@ -46,7 +46,7 @@ impl Layout {
     }
 
     pub fn overlay(&self, member: &Member) -> Option<Ipv4Addr> {
-        self.pods.block(member.block).map(overlay)
+        self.pods.block(member.block).map(node_address)
     }
 
     pub fn test_addresses(&self, member: &Member) -> Option<TestAddresses> {

@@ -34,15 +34,15 @@ type CheckResult = Result<String, String>;
 pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     let network = Fabric::open(FabricConfig::default()).await.map(drop).map_err(|error| error.to_string());
     let data = config.data.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).to_owned();
-    let disk = disk_in_time(&data).await;
+    let disk = check_disk_with_timeout(&data).await;
     let checks = blocking(move || {
         let release = read("/proc/sys/kernel/osrelease");
         [
-            ("kernel", kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
-            ("modules", network.and_then(|()| overlay_module())),
-            ("cgroups", cgroups()),
+            ("kernel", check_kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
+            ("modules", network.and_then(|()| check_overlay_module())),
+            ("cgroups", check_cgroups()),
             ("disk", disk),
-            ("space", free_space(&data)),
+            ("space", check_free_space(&data)),
         ]
     });
 
@@ -73,9 +73,8 @@ pub async fn firewall(config: &Config, overlay_ports: &[u16]) -> Finding {
     let mut ports = vec![(config.api_port, "tcp"), (config.mesh_port, "udp")];
     ports.extend(overlay_ports.iter().map(|port| (*port, "udp")));
 
-    let find = move || {
-        netfabric::firewall_in_the_way(&ports).or_else(|| netfabric::legacy_firewall_in_the_way(&ports))
-    };
+    let find =
+        move || netfabric::blocking_firewall(&ports).or_else(|| netfabric::blocking_legacy_firewall(&ports));
     let obstacle = blocking(find).await.ok().flatten();
 
     Finding::of(
@@ -85,7 +84,7 @@ pub async fn firewall(config: &Config, overlay_ports: &[u16]) -> Finding {
 }
 
 /// Checks that the ports are free, on a machine that is not a member.
-pub(super) fn own_ports(config: &Config, vxlan_port: u16) -> Finding {
+pub(super) fn check_ports(config: &Config, vxlan_port: u16) -> Finding {
     let any = Ipv4Addr::UNSPECIFIED;
     let taken = |port: u16, protocol: &str| {
         format!(
@@ -114,7 +113,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
+fn check_kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
     let oldest @ [major, minor] = if has_cgroup_v2 { OLDEST_KERNEL_WITH_CGROUP_V2 } else { OLDEST_KERNEL };
     if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).ge(oldest) {
         Ok(release.into())
@@ -151,7 +150,7 @@ pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
     Some(Finding::of("nfs", result))
 }
 
-fn overlay_module() -> CheckResult {
+fn check_overlay_module() -> CheckResult {
     if has_file_system("overlay") {
         Ok("vxlan, nf_tables, overlay".into())
     } else {
@@ -160,21 +159,21 @@ fn overlay_module() -> CheckResult {
     }
 }
 
-fn cgroups() -> CheckResult {
+fn check_cgroups() -> CheckResult {
     let version = CgroupVersion::of_host().ok_or_else(|| runtime::CgroupError::NotMounted.to_string())?;
 
     match ["cpu", "memory", "pids"].into_iter().find(|name| !version.has_controller(name)) {
         None => Ok(format!("version {}, with cpu, memory and pids", version.number())),
         Some(name) => {
             let pi = PI_COMMAND_LINES.into_iter().find(|path| Path::new(path).exists());
-            Err(format!("/sys/fs/cgroup has no {name} controller: {}", enabling(name, pi)))
+            Err(format!("/sys/fs/cgroup has no {name} controller: {}", controller_advice(name, pi)))
         }
     }
 }
 
 /// How to enable a cgroup controller. A Raspberry Pi's firmware disables `memory` with a parameter that cannot be
 /// removed, only overridden.
-fn enabling(controller: &str, pi_command_line: Option<&str>) -> String {
+fn controller_advice(controller: &str, pi_command_line: Option<&str>) -> String {
     match pi_command_line {
         Some(path) => format!(
             "append it to the only line of {path} and reboot, with: sed -i '1s/$/ cgroup_enable={controller}/' {path}"
@@ -185,10 +184,10 @@ fn enabling(controller: &str, pi_command_line: Option<&str>) -> String {
     }
 }
 
-async fn disk_in_time(data: &Path) -> CheckResult {
+async fn check_disk_with_timeout(data: &Path) -> CheckResult {
     let directory = data.to_owned();
 
-    match tokio::time::timeout(DISK_TIMEOUT, blocking(move || disk(&directory))).await {
+    match tokio::time::timeout(DISK_TIMEOUT, blocking(move || check_disk(&directory))).await {
         Ok(checked) => checked.map_err(|error| format!("the check failed: {error}"))?,
         Err(_) => Err(format!(
             "{} hangs, or takes seconds to sync a write: check the disk and 'dmesg'",
@@ -197,7 +196,7 @@ async fn disk_in_time(data: &Path) -> CheckResult {
     }
 }
 
-fn disk(data: &Path) -> CheckResult {
+fn check_disk(data: &Path) -> CheckResult {
     let with_remedy = |what: String| {
         format!(
             "{} {what}: mount a local SSD with ext4 or XFS there, or choose another directory with 'skein agent --data'",
@@ -213,7 +212,7 @@ fn disk(data: &Path) -> CheckResult {
 
     let time = sync_time(data).map_err(|error| with_remedy(format!("is not writable ({error})")))?;
     // A missing module and a user namespace are reported separately.
-    if overlay_module().is_ok() && runtime::check_user_namespace().is_ok() {
+    if check_overlay_module().is_ok() && runtime::check_user_namespace().is_ok() {
         runtime::check_overlay(data).map_err(|error| {
             with_remedy(format!(
                 "cannot hold the overlay file systems of containers ({error}; ZFS needs version 2.2, and XFS needs ftype=1)"
@@ -242,10 +241,10 @@ fn sync_time(directory: &Path) -> io::Result<Duration> {
     Ok(times[3])
 }
 
-fn free_space(data: &Path) -> CheckResult {
+fn check_free_space(data: &Path) -> CheckResult {
     let free = statfs(data).map_or(0.0, |disk| disk.blocks_available() as f64 * disk.block_size() as f64);
     let free = format!("{:.1} GB free", free / 1e9);
-    match disks::short(data, false) {
+    match disks::shortage_message(data, false) {
         Some(why) => Err(format!("{free}; {why}")),
         None => Ok(free),
     }
@@ -258,7 +257,7 @@ mod tests {
     #[test]
     fn the_oldest_kernel_depends_on_the_cgroup_version() {
         let releases = ["4.19.0-26-amd64", "5.4.0", "5.10.0-8", "5.12+", "5.14.0-70.el9", "6.1-rc1"];
-        let supported = |v2| releases.map(|release| kernel(release, v2).is_ok());
+        let supported = |v2| releases.map(|release| check_kernel(release, v2).is_ok());
         assert_eq!(supported(false), [false, false, false, true, true, true]);
         assert_eq!(supported(true), [false, false, false, false, true, true]);
     }
@@ -268,7 +267,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("skein-cmdline-{}", std::process::id()));
         std::fs::write(&path, "console=tty1 rootwait\n").unwrap();
 
-        let advice = enabling("memory", path.to_str());
+        let advice = controller_advice("memory", path.to_str());
         let command = advice.split_once(" with: ").unwrap().1;
         assert!(std::process::Command::new("sh").args(["-c", command]).status().unwrap().success());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "console=tty1 rootwait cgroup_enable=memory\n");

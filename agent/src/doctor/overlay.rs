@@ -30,6 +30,6 @@ async fn wait(cluster: &Cluster, fabric: &FabricHandle, peer: &Member) {
 
     fabric.applied(revision).await;
     if peer_can_confirm {
-        draining::follows(cluster, fabric, peer.node_id(), revision).await;
+        draining::wait_for_revision(cluster, fabric, peer.node_id(), revision).await;
     }
 }

@@ -20,8 +20,8 @@ use crate::pods::probing::tls;
 /// The timeout of each attempt of a probe.
 const ATTEMPT_TIMEOUTS_MS: [u64; 4] = [100, 400, 1000, 1500];
 /// The size of the IPv4 and UDP headers, and of the smallest packet that QUIC responds to.
-const HEADERS: usize = 28;
-const MIN_PACKET: usize = 1200 + HEADERS;
+const HEADER_BYTES: usize = 28;
+const MIN_PACKET_BYTES: usize = 1200 + HEADER_BYTES;
 /// How long to wait for replies to pings.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The tolerated clock offset, in seconds.
@@ -56,7 +56,8 @@ impl Peer {
         let mut faults = Vec::new();
         let connect =
             |to: IpAddr| with_retries(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
-        let (mtu, api) = tokio::join!(with_retries(|| probe_mesh(*mesh, MIN_PACKET)), connect(mesh.ip()));
+        let (mtu, api) =
+            tokio::join!(with_retries(|| probe_mesh(*mesh, MIN_PACKET_BYTES)), connect(mesh.ip()));
 
         let closed = |port, protocol| {
             format!(
@@ -142,7 +143,7 @@ pub(super) fn offload_advice(vxlan_port: u16) -> String {
 }
 
 /// Whether the address replies to a ping that `echo` has sent.
-pub(super) async fn replies(echo: Option<Echo>, address: Ipv4Addr) -> bool {
+pub(super) async fn has_replied(echo: Option<Echo>, address: Ipv4Addr) -> bool {
     tokio::time::sleep(PING_TIMEOUT).await;
     echo.is_some_and(|echo| echo.answered().contains(&address))
 }
@@ -155,7 +156,7 @@ fn overlay_not_ready(name: &str) -> (&'static str, String) {
 }
 
 async fn overlay_fault(name: &str, Overlay { address, port }: Overlay) -> (&'static str, String) {
-    if replies(Echo::send([address; 3].into_iter()), address).await {
+    if has_replied(Echo::send([address; 3].into_iter()), address).await {
         let advice = offload_advice(port);
         return (
             "overlay",
@@ -216,7 +217,7 @@ async fn probe_mesh(mesh: SocketAddr, size: usize) -> Option<usize> {
     socket.connect(mesh).await.ok()?;
 
     let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
-    packet.resize(size.max(MIN_PACKET) - HEADERS, 0);
+    packet.resize(size.max(MIN_PACKET_BYTES) - HEADER_BYTES, 0);
     socket.send(&packet).await.ok()?;
     socket.recv(&mut packet).await.ok()?;
 
@@ -224,7 +225,7 @@ async fn probe_mesh(mesh: SocketAddr, size: usize) -> Option<usize> {
 }
 
 async fn find_path_mtu(mesh: SocketAddr, mut lost: usize) -> usize {
-    let mut fits = MIN_PACKET;
+    let mut fits = MIN_PACKET_BYTES;
     while fits + 1 < lost {
         let size = fits.midpoint(lost);
         match timeout(Duration::from_millis(400), probe_mesh(mesh, size)).await {
@@ -238,7 +239,7 @@ async fn find_path_mtu(mesh: SocketAddr, mut lost: usize) -> usize {
 
 /// Reads the peer's time from the `Date` header of an API response.
 async fn peer_time(api: TcpStream) -> Option<Timestamp> {
-    let mut api = tls::over(api, "skein").await.ok()?;
+    let mut api = tls::connect(api, "skein").await.ok()?;
     let mut response = [0; 512];
     api.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.ok()?;
 

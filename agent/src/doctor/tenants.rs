@@ -47,7 +47,7 @@ fn findings(view: &View) -> Vec<Finding> {
     {
         let name = namespace.name();
         let is_enforced = pod_security::Policy::of(namespace).enforce.level >= Level::Baseline;
-        let relabels = |rule: &Rule| writes(rule, &["update", "patch"], "", "namespaces", name);
+        let relabels = |rule: &Rule| allows_any_verb(rule, &["update", "patch"], "", "namespaces", name);
         let found = grants.iter().position(|grant| {
             ["", name].contains(&grant.binding.namespace.as_str())
                 && if is_enforced { grant.relabels.iter().any(relabels) } else { grant.runs_pods }
@@ -93,9 +93,11 @@ fn grants(view: &View) -> Vec<Grant> {
         let binding = Binding::of(object)?;
         let rules = policy.rules(&binding)?;
         let subject = subjects(&binding).find(|(_, user)| !policy.allows(user, &Attributes::everything()))?.0;
-        let relabels = rules.iter().filter(|rule| writes_any(rule, "", "namespaces")).cloned().collect();
+        let relabels = rules.iter().filter(|rule| allows_writing(rule, "", "namespaces")).cloned().collect();
         let runs_pods = WORKLOADS.iter().any(|(group, resources)| {
-            resources.split(' ').any(|resource| rules.iter().any(|rule| writes_any(rule, group, resource)))
+            resources
+                .split(' ')
+                .any(|resource| rules.iter().any(|rule| allows_writing(rule, group, resource)))
         });
 
         Some(Grant { binding, subject, runs_pods, relabels })
@@ -123,15 +125,15 @@ fn subjects(binding: &Binding) -> impl Iterator<Item = (String, User)> {
     users.chain(binding.groups.iter().map(|name| (format!("group {name}"), User::default().with_group(name))))
 }
 
-fn writes(rule: &Rule, verbs: &[&str], group: &str, resource: &str, name: &str) -> bool {
+fn allows_any_verb(rule: &Rule, verbs: &[&str], group: &str, resource: &str, name: &str) -> bool {
     verbs.iter().any(|verb| rule.allows(&Attributes::resource(verb, group, resource).named("", name)))
 }
 
 /// Whether the rule allows writing at least one such object.
-fn writes_any(rule: &Rule, group: &str, resource: &str) -> bool {
+fn allows_writing(rule: &Rule, group: &str, resource: &str) -> bool {
     let name = rule.resource_names.first().map_or("", String::as_str);
-    writes(rule, &["create"], group, resource, "")
-        || writes(rule, &["update", "patch"], group, resource, name)
+    allows_any_verb(rule, &["create"], group, resource, "")
+        || allows_any_verb(rule, &["update", "patch"], group, resource, name)
 }
 
 #[cfg(test)]
@@ -142,7 +144,7 @@ mod tests {
     use crate::access::policy::tests::{binding, object, role, view};
 
     #[test]
-    fn only_namespaces_that_a_non_administrator_could_escape_from_are_reported() {
+    fn only_escapable_namespaces_are_reported() {
         let namespace = |name, level| {
             object(Namespace::KIND, "", name, json!({"metadata": {"labels": {ENFORCE[0]: level}}}))
         };

@@ -25,7 +25,7 @@ use super::layout::Layout;
 use crate::clock::{blocking, spawn};
 use crate::cluster::Cluster;
 use crate::mesh::wire::{self, Response};
-use crate::network::{BUILD_STEP, FabricError, FabricHandle};
+use crate::network::{BUILD_STEP_PREFIX, FabricError, FabricHandle};
 
 /// How long to wait until the pods are attached.
 pub const START_TIMEOUT: Duration = Duration::from_secs(8);
@@ -62,7 +62,7 @@ struct Namespace(Arc<File>);
 
 impl Namespace {
     async fn create() -> io::Result<Namespace> {
-        let file = inside("/proc/thread-self/ns/net".into(), || {
+        let file = in_namespace("/proc/thread-self/ns/net".into(), || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         });
@@ -75,13 +75,13 @@ impl Namespace {
 
     /// Like build steps, test pods are exempt from NetworkPolicies.
     fn pod(&self, name: &str, address: Ipv4Addr, host_ports: Vec<HostPort>) -> LocalPod {
-        let uid = format!("{BUILD_STEP}doctor-{name}").as_str().into();
+        let uid = format!("{BUILD_STEP_PREFIX}doctor-{name}").as_str().into();
         LocalPod { uid, address, netns: self.path(), host_ports, interface: Default::default() }
     }
 }
 
 /// Runs `work` on a short-lived thread in this network namespace.
-async fn inside<T: Send + 'static>(
+async fn in_namespace<T: Send + 'static>(
     netns: PathBuf,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -127,7 +127,7 @@ impl TestPods {
                 run(&fabric, pods, listener, attached, stopped).await;
                 drop(namespaces);
             });
-            ready.await.map_err(|_| FabricError::Ended)??;
+            ready.await.map_err(|_| FabricError::Stopped)??;
 
             let pods = Arc::new(TestPods { client, _stop: stop });
             *running = Arc::downgrade(&pods);
@@ -142,7 +142,7 @@ impl TestPods {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        inside(self.client.path(), work).await
+        in_namespace(self.client.path(), work).await
     }
 }
 
@@ -157,7 +157,7 @@ fn service_port(service: SocketAddrV4, server: SocketAddrV4) -> HostPort {
 }
 
 async fn listen(namespace: &Namespace, port: u16) -> io::Result<TcpListener> {
-    let socket = inside(namespace.path(), tcp_socket).await?;
+    let socket = in_namespace(namespace.path(), tcp_socket).await?;
     socket.bind((Ipv4Addr::UNSPECIFIED, port).into())?;
     socket.listen(MAX_CONNECTIONS as u32)
 }

@@ -16,7 +16,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::layout::Layout;
-use super::peer::{replies, with_retries};
+use super::peer::{has_replied, with_retries};
 use super::test_pods::{START_TIMEOUT, StartError, TestPods, tcp_socket};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -25,7 +25,7 @@ use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
 use crate::network::FabricHandle;
 use crate::network::paths::echo::Echo;
-use diagnosis::{DnsFailure, Failure, Measured, Remote};
+use diagnosis::{DnsFailure, Failure, Measurements, Remote};
 pub use diagnosis::{KnownFaults, diagnose};
 
 /// The cluster version that added `Request::RunTestPods`.
@@ -39,10 +39,11 @@ pub async fn measure(
     fabric: &FabricHandle,
     layout: &Layout,
     others: &[Member],
-) -> Result<Measured, StartError> {
+) -> Result<Measurements, StartError> {
     let addresses = layout.test_addresses(&cluster.identity.member).ok_or(StartError::NoBlock)?;
     let pods = TestPods::start(cluster, fabric, layout).await?;
-    let remote = async |member: &Member| (member.name.clone(), to_node(cluster, &pods, layout, member).await);
+    let remote =
+        async |member: &Member| (member.name.clone(), test_remote_node(cluster, &pods, layout, member).await);
     let (local, service, dns, remote) = tokio::join!(
         exchange(&pods, addresses.server),
         exchange(&pods, layout.test_service()),
@@ -50,10 +51,10 @@ pub async fn measure(
         join_all(others.iter().map(remote)),
     );
 
-    Ok(Measured { local, service, dns, remote })
+    Ok(Measurements { local, service, dns, remote })
 }
 
-async fn to_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &Member) -> Remote {
+async fn test_remote_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &Member) -> Remote {
     if member.supported().newest < TEST_PODS {
         return Remote::TooOld;
     }
@@ -113,7 +114,7 @@ async fn connect(pods: &TestPods, server: SocketAddrV4) -> Result<TcpStream, Fai
 
     let address = *server.ip();
     let echo = pods.in_client(move || Ok(Echo::send([address; 3].into_iter()))).await;
-    Err(if replies(echo.ok().flatten(), address).await { Failure::OnlyPings } else { Failure::Dropped })
+    Err(if has_replied(echo.ok().flatten(), address).await { Failure::OnlyPings } else { Failure::Dropped })
 }
 
 /// Looks up the name of the DNS server itself, which exists in every cluster.

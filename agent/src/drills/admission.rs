@@ -84,7 +84,7 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
 
 /// The cluster as a drill's node finds it.
 #[derive(Debug, Default)]
-pub struct Situation {
+pub struct ClusterState {
     pub voters: BTreeSet<String>,
     /// The nodes that do not respond, cannot store writes, or are in a drill.
     pub unavailable: BTreeSet<String>,
@@ -101,8 +101,8 @@ pub struct Admitted {
     pub effects: Vec<String>,
 }
 
-pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, DrillError> {
-    let Situation { voters, unavailable, .. } = situation;
+pub fn admit(request: &DrillRequest, situation: &ClusterState) -> Result<Admitted, DrillError> {
+    let ClusterState { voters, unavailable, .. } = situation;
     let remaining = voters.difference(unavailable).filter(|voter| **voter != request.node).count();
     let needed = voters.len() / 2 + 1;
 
@@ -117,14 +117,14 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
         return Err(DrillError::Quorum(count));
     }
 
-    let mut effects = vec![on_node(request, situation.pods)];
+    let mut effects = vec![node_effect(request, situation.pods)];
     if loses_quorum {
         effects.push(format!("THE CLUSTER LOSES ITS QUORUM: {count}."));
         effects.push(format!(
             "Until it has a quorum again, it accepts no changes and replaces no pods, and fenced pods on all nodes are frozen after {LEASE_SECONDS} seconds."
         ));
     } else {
-        effects.extend(on_pods(request.kind, situation.fenced_pods));
+        effects.extend(pod_effects(request.kind, situation.fenced_pods));
         if situation.is_leader {
             effects.push("It is the leader, so the others elect a new one.".into());
         }
@@ -134,7 +134,7 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
     Ok(Admitted { loses_quorum, effects })
 }
 
-fn on_node(DrillRequest { kind, node, .. }: &DrillRequest, pods: usize) -> String {
+fn node_effect(DrillRequest { kind, node, .. }: &DrillRequest, pods: usize) -> String {
     match kind {
         DrillKind::Kill => format!(
             "{node} is cut off, and its agent and pods ({pods}) are killed. Afterwards it starts as after a reboot. SSH keeps working."
@@ -148,7 +148,7 @@ fn on_node(DrillRequest { kind, node, .. }: &DrillRequest, pods: usize) -> Strin
     }
 }
 
-fn on_pods(kind: DrillKind, fenced: usize) -> Vec<String> {
+fn pod_effects(kind: DrillKind, fenced: usize) -> Vec<String> {
     let replacement = match kind {
         DrillKind::StopAgent => "The cluster replaces its running pods only after 5 minutes.",
         _ => "The cluster declares it dead, and replaces the pods that can run elsewhere.",
@@ -176,13 +176,13 @@ mod tests {
         DrillRequest { kind, node: node.into(), seconds: 30, force, dry_run: false }
     }
 
-    fn situation(voters: &str, unavailable: &str) -> Situation {
+    fn situation(voters: &str, unavailable: &str) -> ClusterState {
         let names = |text: &str| text.chars().map(String::from).collect();
-        Situation { voters: names(voters), unavailable: names(unavailable), ..Situation::default() }
+        ClusterState { voters: names(voters), unavailable: names(unavailable), ..ClusterState::default() }
     }
 
     #[test]
-    fn a_drill_that_leaves_no_majority_of_available_voters_needs_force() {
+    fn drill_that_loses_the_quorum_needs_force() {
         for (voters, unavailable, node, loses_quorum) in [
             ("a", "", "a", true),
             ("a", "", "x", false),
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn stopping_an_agent_announces_that_fenced_pods_are_frozen() {
-        let situation = Situation { fenced_pods: 2, ..situation("abc", "") };
+        let situation = ClusterState { fenced_pods: 2, ..situation("abc", "") };
         let effects = admit(&request(DrillKind::StopAgent, "a", false), &situation).unwrap().effects;
         assert!(effects.join(" ").contains("fenced pods (2) are frozen"), "{effects:?}");
     }

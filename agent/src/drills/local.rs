@@ -42,7 +42,7 @@ fn boot_id() -> String {
 
 /// Starts the drill's time.
 pub(super) fn begin(run: &Path, record: Record, mesh_port: u16) -> io::Result<()> {
-    let length_ms = u64::try_from(record.length().as_millis()).map_err(io::Error::other)?;
+    let length_ms = u64::try_from(record.duration().as_millis()).map_err(io::Error::other)?;
     let drill = LocalDrill { record, mesh_port, ends_ms: clock::millis() + length_ms, boot_id: boot_id() };
     files::write_json(&path(run), &drill)
 }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drill_is_over_after_its_deadline_or_a_reboot_or_if_its_file_is_damaged() {
+    fn drill_ends_on_deadline_reboot_or_damaged_file() {
         let directory = tempfile::tempdir().unwrap();
         let run = directory.path();
 

@@ -21,7 +21,7 @@ use crate::{clock, timing};
 
 /// Followed by the node's name.
 pub const PREFIX: &str = "c/drills/";
-const SETTING: &str = "s/drills";
+const SETTING_KEY: &str = "s/drills";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -44,7 +44,7 @@ impl Record {
     pub fn current(&self) -> Drill {
         let elapsed =
             Duration::try_from(clock::wall().duration_since(self.drill.started)).unwrap_or_default();
-        self.with_remaining(self.length().saturating_sub(elapsed))
+        self.with_remaining(self.duration().saturating_sub(elapsed))
     }
 
     pub fn is_running(&self) -> bool {
@@ -57,7 +57,7 @@ impl Record {
     }
 
     /// The time from its admission to its end.
-    pub fn length(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         DRILL_DELAY.saturating_add(Duration::from_secs(self.drill.seconds))
     }
 }
@@ -75,13 +75,13 @@ pub fn of_node(view: &View, node: &str) -> Option<Record> {
 }
 
 pub fn is_enabled(view: &View) -> bool {
-    let setting = store::get_json(view, SETTING);
+    let setting = store::get_json(view, SETTING_KEY);
     setting.is_some_and(|setting: Setting| setting.enabled)
 }
 
 fn change_setting(view: &View, setting: &Setting) -> TransactionBuilder {
-    let plan = TransactionBuilder::new().expect_unchanged(SETTING, view.get(SETTING.as_bytes()));
-    plan.put(SETTING, json!(setting).to_string())
+    let plan = TransactionBuilder::new().expect_unchanged(SETTING_KEY, view.get(SETTING_KEY.as_bytes()));
+    plan.put(SETTING_KEY, json!(setting).to_string())
 }
 
 pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(), DrillError> {
@@ -112,7 +112,7 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
     let detail = format!("{kind} for {seconds}s, by {user}{force}");
     let plan = change_setting(view, &Setting { enabled: true, last_drill: id.clone() });
     let plan =
-        plan.put_for(&key(node), json!(record).to_string(), record.length() + timing::DRILL_RECORD_GRACE);
+        plan.put_for(&key(node), json!(record).to_string(), record.duration() + timing::DRILL_RECORD_GRACE);
     cluster.store.transact(history::append(plan, view, "DrillStarted", node, &detail).build(), None).await?;
     report(cluster, node, Report::warning, "DrillStarted", &detail).await;
 

@@ -16,9 +16,9 @@ use raft_store::{NodeId, View};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::admission::{self, DrillError, Situation};
+use super::admission::{self, ClusterState, DrillError};
 use super::records::{self, Record};
-use super::{Drills, Order, local};
+use super::{Drills, StartRequest, local};
 use crate::cluster::Cluster;
 use crate::members::fitness::unable_to_write;
 use crate::mesh::wire::Response;
@@ -26,27 +26,32 @@ use crate::pods::processes;
 use crate::store::{Attempts, TransactError};
 use crate::{clock, restart, timing};
 
-fn failed(error: impl ToString) -> DrillError {
+fn node_error(error: impl ToString) -> DrillError {
     DrillError::Node(error.to_string())
 }
 
 impl Drills {
     /// Handles another node's `StartDrill`.
     pub async fn handle_start(self: &Arc<Self>, bytes: &[u8]) -> Response {
-        let result = match serde_json::from_slice::<Order>(bytes) {
-            Ok(order) if order.request.node == self.cluster.name() => self.start_here(order).await,
-            _ => Err(failed("invalid request")),
+        let result = match serde_json::from_slice::<StartRequest>(bytes) {
+            Ok(order) if order.request.node == self.cluster.name() => self.start_local(order).await,
+            _ => Err(node_error("invalid request")),
         };
         Response::Drill(serde_json::to_vec(&result).unwrap_or_default())
     }
 
     /// Handles another node's `StopDrill`.
     pub async fn handle_stop(&self, id: &str) -> Response {
-        self.end_here(id).await.map_or_else(|error| Response::Refused(error.to_string()), |()| Response::Done)
+        self.end_local(id)
+            .await
+            .map_or_else(|error| Response::Refused(error.to_string()), |()| Response::Done)
     }
 
     /// Runs in its own task, so that a client that disconnects cannot leave a drill half started.
-    pub(super) async fn start_here(self: &Arc<Self>, order: Order) -> Result<DrillResponse, DrillError> {
+    pub(super) async fn start_local(
+        self: &Arc<Self>,
+        order: StartRequest,
+    ) -> Result<DrillResponse, DrillError> {
         let drills = self.clone();
         let task = clock::spawn(async move {
             let _changing = drills.changing.lock().await;
@@ -59,18 +64,21 @@ impl Drills {
                     if let Err(error) = local::end(&drills.cluster.config.run) {
                         debug!(%error, "cannot undo a drill that failed to start");
                     }
-                    return Err(failed(error));
+                    return Err(node_error(error));
                 }
             }
 
             Ok(DrillResponse { drill, effects })
         });
 
-        task.await.map_err(failed)?
+        task.await.map_err(node_error)?
     }
 
     /// Checks a drill and, unless it is a dry run, stores its record. Returns that and the drill's effects.
-    async fn admit(&self, Order { id, user, request }: &Order) -> Result<(Record, Vec<String>), DrillError> {
+    async fn admit(
+        &self,
+        StartRequest { id, user, request }: &StartRequest,
+    ) -> Result<(Record, Vec<String>), DrillError> {
         let DrillRequest { kind, node, seconds, .. } = request.clone();
         let mut stop_token = StopToken::default();
         clock::fill_random(&mut stop_token);
@@ -82,7 +90,7 @@ impl Drills {
             let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
 
-            let admitted = admission::admit(request, &self.situation(&view).await)?;
+            let admitted = admission::admit(request, &self.cluster_state(&view).await)?;
             let drill = Drill {
                 id: id.clone(),
                 kind,
@@ -105,7 +113,7 @@ impl Drills {
     }
 
     /// Probes the voters, because the store learns of a failure only a moment later.
-    async fn situation(&self, view: &View) -> Situation {
+    async fn cluster_state(&self, view: &View) -> ClusterState {
         let Cluster { mesh, store, .. } = &*self.cluster;
         let me = self.cluster.me();
 
@@ -113,7 +121,7 @@ impl Drills {
         let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
         let silent = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
         let down = silent.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
-        Situation {
+        ClusterState {
             voters: voters.iter().map(|id| mesh.name_of(*id)).collect(),
             unavailable: down.chain(records::all(view).into_iter().map(|record| record.drill.node)).collect(),
             is_leader: store.leader() == Some(me),
@@ -177,12 +185,12 @@ impl Drills {
     }
 
     /// Ends this node's drill if it has this ID.
-    pub(super) async fn end_here(&self, id: &str) -> Result<(), DrillError> {
+    pub(super) async fn end_local(&self, id: &str) -> Result<(), DrillError> {
         let _changing = self.changing.lock().await;
         let run = &self.cluster.config.run;
         if local::running(run).is_some_and(|local_drill| local_drill.record.drill.id == id) {
             info!("ending the drill early");
-            local::end(run).map_err(failed)?;
+            local::end(run).map_err(node_error)?;
         }
 
         Ok(())
@@ -219,7 +227,7 @@ pub async fn run(drills: Arc<Drills>) {
             (None, Some(running)) => {
                 let confirmed = cluster.store.linearizable().await;
                 if confirmed.is_some_and(|view| recorded(&view).is_none())
-                    && let Err(error) = drills.end_here(&running.id).await
+                    && let Err(error) = drills.end_local(&running.id).await
                 {
                     debug!(%error, "cannot end a drill whose record is gone");
                 }

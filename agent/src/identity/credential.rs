@@ -34,14 +34,14 @@ impl Credential {
     pub fn new(identity: &Identity) -> Result<Credential, PkiError> {
         let ca = identity.ca_certificate.clone();
         let key = identity.key.clone();
-        let certified_key = certified(&identity.certificate, &ca, &key)?;
+        let certified_key = certified_key(&identity.certificate, &ca, &key)?;
         let current = RwLock::new(Current { pem: identity.certificate.clone(), certified_key });
         Ok(Credential(Arc::new(Inner { ca_certificate: ca, key, current })))
     }
 
     /// Switches to another certificate.
     pub fn replace(&self, certificate: &str) -> Result<(), PkiError> {
-        let certified_key = certified(certificate, &self.0.ca_certificate, &self.0.key)?;
+        let certified_key = certified_key(certificate, &self.0.ca_certificate, &self.0.key)?;
         *self.0.current.write() = Current { pem: certificate.to_string(), certified_key };
         Ok(())
     }
@@ -51,13 +51,13 @@ impl Credential {
         self.0.current.read().pem.clone()
     }
 
-    fn pair(&self) -> Arc<CertifiedKey> {
+    fn current_key(&self) -> Arc<CertifiedKey> {
         self.0.current.read().certified_key.clone()
     }
 }
 
-fn certified(certificate: &str, authority: &str, key: &str) -> Result<Arc<CertifiedKey>, PkiError> {
-    let parse_error = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
+fn certified_key(certificate: &str, authority: &str, key: &str) -> Result<Arc<CertifiedKey>, PkiError> {
+    let parse_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
     let chain = vec![pki::certificate_der(certificate)?, pki::certificate_der(authority)?];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| parse_error(&error))?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| parse_error(&error))?;
@@ -76,13 +76,13 @@ impl std::fmt::Debug for Credential {
 
 impl ResolvesServerCert for Credential {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.pair())
+        Some(self.current_key())
     }
 }
 
 impl ResolvesClientCert for Credential {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.pair())
+        Some(self.current_key())
     }
 
     fn has_certs(&self) -> bool {

@@ -27,9 +27,9 @@ pub const BACKDATED_S: i64 = DAY_S;
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     #[error("cannot generate a key or certificate: {0}")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     #[error("cannot parse a certificate: {0}")]
-    Read(String),
+    Parse(String),
 }
 
 const DAY_S: i64 = 86_400;
@@ -129,7 +129,7 @@ impl Authority {
     }
 
     /// Whether the key matches the certificate.
-    pub fn matches(&self) -> Result<bool, PkiError> {
+    pub fn has_matching_key(&self) -> Result<bool, PkiError> {
         let key = KeyPair::from_pem(&self.key)?;
         let hash: [u8; 32] = Sha256::digest(key.subject_public_key_info()).into();
         Ok(hash == key_hash(&certificate_der(&self.certificate)?)?)
@@ -176,20 +176,20 @@ pub fn signing_request(key: &str) -> Result<String, PkiError> {
 }
 
 /// A self-signed certificate. It is sufficient between members, which check only the key.
-pub fn own_certificate(key: &str) -> Result<String, PkiError> {
+pub fn self_signed_certificate(key: &str) -> Result<String, PkiError> {
     let key = KeyPair::from_pem(key)?;
     Ok(CertificateParams::default().self_signed(&key)?.pem())
 }
 
 /// The first certificate of a PEM text.
 pub fn certificate_der(pem: &str) -> Result<CertificateDer<'static>, PkiError> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| PkiError::Read(error.to_string()))
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| PkiError::Parse(error.to_string()))
 }
 
 /// The SHA-256 of a certificate's public key (SubjectPublicKeyInfo), which identifies a member.
 pub fn key_hash(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|error| PkiError::Read(error.to_string()))?;
+        .map_err(|error| PkiError::Parse(error.to_string()))?;
     Ok(Sha256::digest(parsed.public_key().raw).into())
 }
 
@@ -207,13 +207,13 @@ pub fn is_cluster_authority(certificate: &CertificateDer<'_>) -> bool {
 /// The start and end of a certificate's validity, in Unix seconds.
 pub fn validity(certificate: &CertificateDer<'_>) -> Result<(i64, i64), PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|error| PkiError::Read(error.to_string()))?;
+        .map_err(|error| PkiError::Parse(error.to_string()))?;
     let validity = parsed.validity();
     Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
 }
 
 /// Whether a certificate is for a server at this address.
-pub fn names_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
+pub fn covers_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
     let bytes = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
@@ -222,14 +222,14 @@ pub fn names_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool 
 }
 
 /// Whether a certificate covers the cluster's registry. Those of older releases do not.
-pub fn names_registry(certificate: &CertificateDer<'_>) -> bool {
+pub fn covers_registry(certificate: &CertificateDer<'_>) -> bool {
     names(certificate, REGISTRY_NAME)
 }
 
 /// Whether a certificate lists this DNS name or IP address.
 pub fn names(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
     match wanted.parse() {
-        Ok(address) => names_address(certificate, address),
+        Ok(address) => covers_address(certificate, address),
         Err(_) => {
             has_alt_name(certificate, |name| matches!(name, GeneralName::DNSName(found) if *found == wanted))
         }
@@ -246,7 +246,7 @@ fn has_alt_name(certificate: &CertificateDer<'_>, is_wanted: impl Fn(&GeneralNam
 /// Subject of a verified client certificate: CN and every O.
 pub fn subject(certificate: &CertificateDer<'_>) -> Result<(String, Vec<String>), PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|error| PkiError::Read(error.to_string()))?;
+        .map_err(|error| PkiError::Parse(error.to_string()))?;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
         value.as_str().map(String::from).unwrap_or_default()
     };
@@ -314,7 +314,7 @@ mod tests {
     const WEEK: Duration = Duration::from_secs(604_800);
 
     #[test]
-    fn a_member_is_signed_by_the_authority_and_keeps_its_key() {
+    fn member_certificate_keeps_the_requested_key() {
         let now = jiff::Timestamp::from_second(1_800_000_000).unwrap();
         let ca = Authority::create("test").unwrap();
 
@@ -327,10 +327,10 @@ mod tests {
         assert_eq!(hash(&first), hash(&again));
         assert_ne!(hash(&first), hash(&ca.certificate));
         assert!(key.contains("PRIVATE KEY"));
-        assert!(ca.matches().unwrap());
+        assert!(ca.has_matching_key().unwrap());
 
         let foreign = Authority { certificate: ca.certificate.clone(), key };
-        assert!(!foreign.matches().unwrap());
+        assert!(!foreign.has_matching_key().unwrap());
 
         let valid = validity(&certificate_der(&first).unwrap()).unwrap();
         assert_eq!(valid, (now.as_second() - BACKDATED_S, now.as_second() + 604_800));

@@ -70,7 +70,7 @@ impl Member {
 }
 
 /// The cluster versions that this binary supports.
-pub fn own_versions() -> Option<(u32, u32)> {
+pub fn supported_versions() -> Option<(u32, u32)> {
     Some((Supported::OURS.oldest.0, Supported::OURS.newest.0))
 }
 

@@ -61,8 +61,8 @@ impl Stores {
     }
 
     /// Creates the directory.
-    pub fn make(&self) -> Result<(), IdentityError> {
-        identity::make_private_directory(&self.0)
+    pub fn create(&self) -> Result<(), IdentityError> {
+        identity::create_private_directory(&self.0)
     }
 
     /// Renames the log to `log.NAME` and returns its new path. `None` if there is no log.
@@ -98,7 +98,7 @@ impl Stores {
     }
 
     /// Activates the new cluster epoch's store, after the old one was moved aside.
-    pub fn take_next(&self) -> Result<(), IdentityError> {
+    pub fn activate_next(&self) -> Result<(), IdentityError> {
         self.rename(&self.next(), &self.log())
     }
 
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stores_moved_aside_get_unique_names_and_keep_their_metadata() {
+    fn move_aside_picks_unique_names_and_keeps_metadata() {
         let data = std::env::temp_dir().join(format!("skein-stores-{}", std::process::id()));
         let _ = fs::remove_dir_all(&data);
         let stores = Stores::in_data_dir(&data);

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use images::Digest;
-use images::build::Made;
+use images::build::StepResult;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use tracing::debug;
@@ -25,11 +25,11 @@ const LIFETIME: Duration = Duration::from_secs(14 * DAY_SECONDS as u64);
 
 #[derive(Serialize, Deserialize)]
 struct Record {
-    made: Made,
+    made: StepResult,
     used_seconds: i64,
 }
 
-pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
+pub async fn get(images: &Images, key: &Digest) -> Option<StepResult> {
     let view = images.cluster.store.view();
     let Record { made, used_seconds } = read_json(view.get(format!("{PREFIX}{key}").as_bytes())?)?;
     if let Some(layer) = made.layer
@@ -39,13 +39,13 @@ pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
     }
 
     if clock::agreed().as_second() - used_seconds > DAY_SECONDS {
-        remember(&images.cluster.store, key, made).await;
+        put(&images.cluster.store, key, made).await;
     }
 
     Some(made)
 }
 
-pub async fn remember(store: &Store, key: &Digest, made: Made) {
+pub async fn put(store: &Store, key: &Digest, made: StepResult) {
     let record =
         serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
     let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
@@ -60,7 +60,7 @@ pub fn blobs(view: &View) -> Vec<Digest> {
 }
 
 /// Removes all records and returns their number.
-pub async fn forget(store: &Store, view: &View) -> Result<usize, TransactError> {
+pub async fn clear(store: &Store, view: &View) -> Result<usize, TransactError> {
     let keys: Vec<String> = view
         .prefix(PREFIX.as_bytes(), None)
         .map(|entry| String::from_utf8_lossy(entry.key()).into())

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use api::Object;
 use api::typed::Image;
 use images::ImageStore;
-use images::distribution::{Entry, Shelf, Uploads};
+use images::distribution::{Entry, RepositoryIndex, Uploads};
 use parking_lot::Mutex;
 use raft_store::{Revision, View};
 
@@ -18,30 +18,30 @@ pub struct Catalog {
     pub uploads: Arc<Uploads>,
     /// Whether the last linearizable read failed.
     pub has_no_quorum: AtomicBool,
-    known: Mutex<Known>,
+    state: Mutex<CatalogState>,
 }
 
-struct Known {
+struct CatalogState {
     records: ObjectCache<Entry>,
-    index: Shelf<Key>,
+    index: RepositoryIndex<Key>,
     revision: Revision,
 }
 
 impl Catalog {
     pub fn new(store: Arc<ImageStore>) -> Catalog {
-        let records = ObjectCache::of(Image::KIND, Entry::of);
-        let known = Known { records, index: Shelf::default(), revision: Revision(0) };
+        let records = ObjectCache::of(Image::KIND, Entry::from_image);
+        let known = CatalogState { records, index: RepositoryIndex::default(), revision: Revision(0) };
         Catalog {
             uploads: Arc::new(Uploads::new(store)),
             has_no_quorum: AtomicBool::new(false),
-            known: Mutex::new(known),
+            state: Mutex::new(known),
         }
     }
 
     /// Queries the catalog at this view, or at a later one that it has already seen.
-    pub fn ask<T>(&self, view: &View, query: impl FnOnce(&Shelf<Key>) -> T) -> T {
-        let mut state = self.known.lock();
-        let Known { records, index, revision } = &mut *state;
+    pub fn query<T>(&self, view: &View, query: impl FnOnce(&RepositoryIndex<Key>) -> T) -> T {
+        let mut state = self.state.lock();
+        let CatalogState { records, index, revision } = &mut *state;
         if view.revision() > *revision {
             *revision = view.revision();
             records.follow(view, |key, before, after| index.change(key, before, after));

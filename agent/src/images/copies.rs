@@ -28,7 +28,7 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 
 use super::{
-    ImageError, Images, blobs_of, images, named, object_names, parse_digest, platforms, primary_blobs,
+    ImageError, Images, blobs_of, images, object_names, parse_digest, parse_name, platforms, primary_blobs,
 };
 use crate::clock;
 use crate::cluster::Cluster;
@@ -45,21 +45,21 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes that are read or written at a time. Each chunk costs a switch to another thread.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The minimum write rate of a disk, in bytes per second.
-const SLOWEST_DISK: u64 = 4 << 20;
+const MIN_DISK_BYTES_PER_SECOND: u64 = 4 << 20;
 
 impl Images {
     /// Unpacks an image's layers on this node and returns its manifest digest. A corrupt blob is fetched again.
-    pub async fn ensure(&self, image: &Object) -> Result<Digest, ImageError> {
+    pub async fn ensure_unpacked(&self, image: &Object) -> Result<Digest, ImageError> {
         platforms::check(image)?;
-        let (manifest, blobs) = self.needed_here(image).await?;
+        let (manifest, blobs) = self.blobs_for_this_node(image).await?;
         let mut refetches_left = blobs.len();
         loop {
             self.fetch_missing(image, &blobs).await?;
             let store = self.store.clone();
             let unpacked = clock::blocking(move || store.unpacked(&manifest).map(drop)).await;
-            match unpacked.map_err(|error| ImageError::Damaged(error.to_string()))? {
-                Err(error) if error.damaged().is_some() && refetches_left > 0 => {
-                    let blob = error.damaged().map(|digest| digest.to_string());
+            match unpacked.map_err(|error| ImageError::Corrupted(error.to_string()))? {
+                Err(error) if error.corrupted_blob().is_some() && refetches_left > 0 => {
+                    let blob = error.corrupted_blob().map(|digest| digest.to_string());
                     warn!(image = image.name(), blob, "a blob is corrupted on this node: fetching it again");
                     refetches_left -= 1;
                 }
@@ -70,11 +70,11 @@ impl Images {
 
     /// Fetches the blobs of an image for this node's architecture, and returns their manifest's digest.
     pub async fn fetch_all(&self, image: &Object) -> Result<Digest, ImageError> {
-        let (manifest, blobs) = self.needed_here(image).await?;
+        let (manifest, blobs) = self.blobs_for_this_node(image).await?;
         self.fetch_missing(image, &blobs).await.map(|()| manifest)
     }
 
-    async fn needed_here(&self, image: &Object) -> Result<(Digest, Vec<(Digest, u64)>), ImageError> {
+    async fn blobs_for_this_node(&self, image: &Object) -> Result<(Digest, Vec<(Digest, u64)>), ImageError> {
         let digest = parse_digest(platforms::manifest(image))?;
         if platforms::manifest(image) == Image::of(image).spec().digest() {
             return Ok((digest, primary_blobs(image)?));
@@ -82,7 +82,7 @@ impl Images {
 
         let [bytes] = self.documents(image, [digest]).await?;
         let manifest =
-            Manifest::parse(&digest, &bytes).map_err(|error| ImageError::Damaged(error.to_string()))?;
+            Manifest::parse(&digest, &bytes).map_err(|error| ImageError::Corrupted(error.to_string()))?;
         let blobs = manifest.blobs().map(|blob| (blob.digest, blob.size));
 
         Ok((digest, std::iter::once((digest, bytes.len() as u64)).chain(blobs).collect()))
@@ -118,8 +118,8 @@ impl Images {
             Ok(documents)
         });
 
-        let read = read.await.map_err(|error| ImageError::Damaged(error.to_string()))?;
-        read.map_err(|error: ManifestError| ImageError::Damaged(error.to_string()))
+        let read = read.await.map_err(|error| ImageError::Corrupted(error.to_string()))?;
+        read.map_err(|error: ManifestError| ImageError::Corrupted(error.to_string()))
     }
 
     /// Fetches the image's blobs that this node lacks.
@@ -138,7 +138,7 @@ impl Images {
                 return Ok(());
             }
 
-            let damaged = self.store.is_damaged(digest);
+            let damaged = self.store.is_quarantined(digest);
             let holders = if holders.is_empty() { "none".into() } else { holders.join(", ") };
             let digest = digest.to_string();
             let reference = Image::of(image).spec().reference().to_string();
@@ -242,7 +242,7 @@ impl Images {
         }
 
         drop(sender);
-        written(writer, size).await.map_err(failed)
+        finish_write(writer, size).await.map_err(failed)
     }
 
     /// Stores a blob from the chunks that are sent to it, once it is complete.
@@ -288,10 +288,10 @@ impl Images {
         name: Option<String>,
     ) -> Result<Vec<Object>, ImageError> {
         let store = self.store.clone();
-        let wanted = platforms::wanted(&self.cluster.store.view());
+        let wanted = platforms::cluster_architectures(&self.cluster.store.view());
         let refusal = |name: Option<&str>| match name {
             None => Some(ImageError::NoName.to_string()),
-            Some(name) => named(name).err().map(|error| error.to_string()),
+            Some(name) => parse_name(name).err().map(|error| error.to_string()),
         };
 
         let loading = clock::blocking(move || store.load_if(archive, name.as_deref(), &wanted, refusal));
@@ -299,8 +299,8 @@ impl Images {
         let loaded = loaded.map_err(|error| ImageError::Archive(error.to_string()))?;
         let mut recorded = Vec::new();
         for image in loaded {
-            let reference = named(image.name.as_deref().unwrap_or(""))?.to_string();
-            recorded.push(keep_and_record(self, &reference, &image, false).await?);
+            let reference = parse_name(image.name.as_deref().unwrap_or(""))?.to_string();
+            recorded.push(replicate_and_record(self, &reference, &image, false).await?);
         }
 
         Ok(recorded)
@@ -310,24 +310,26 @@ impl Images {
 type Writer = JoinHandle<Result<(), PutError>>;
 
 /// Waits for a writer whose input has ended.
-pub(super) async fn written(writer: Writer, size: u64) -> Result<(), String> {
-    let written = tokio::time::timeout(IDLE_TIMEOUT + Duration::from_secs(size / SLOWEST_DISK), writer).await;
+pub(super) async fn finish_write(writer: Writer, size: u64) -> Result<(), String> {
+    let written =
+        tokio::time::timeout(IDLE_TIMEOUT + Duration::from_secs(size / MIN_DISK_BYTES_PER_SECOND), writer)
+            .await;
     let written = written.map_err(|_| "timed out writing to this node's disk".to_string())?;
     written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 /// Replicates a local image to a second node, and records it.
-pub async fn keep_and_record(
+pub async fn replicate_and_record(
     images: &Images,
     reference: &str,
     image: &Loaded,
     is_built: bool,
 ) -> Result<Object, ImageError> {
-    keep_and_record_with(images, reference, image, is_built, &[], None).await
+    replicate_and_record_with(images, reference, image, is_built, &[], None).await
 }
 
 /// The same for an image whose index was searched for these architectures, perhaps with a namespace's credentials.
-pub(super) async fn keep_and_record_with(
+pub(super) async fn replicate_and_record_with(
     images: &Images,
     reference: &str,
     image: &Loaded,

@@ -10,7 +10,7 @@ use api::reference::OWN_REGISTRY;
 use api::typed::{Image, ImageBlob, ImageSpec};
 use api::{Object, duration, keys};
 use images::Digest;
-use images::distribution::{Document, Fault, ManifestName, no_room};
+use images::distribution::{DistributionError, Document, ManifestName, disk_error_message};
 use raft_store::{Revision, View};
 use serde_json::{Value, json};
 
@@ -32,12 +32,12 @@ const CONTENDED: &str = "too many concurrent pushes to the same name: try again"
 
 /// The blobs that a manifest needs, starting with itself.
 #[derive(Default)]
-struct Needed {
+struct NeededBlobs {
     blobs: Vec<Value>,
     seen: BTreeMap<Digest, u64>,
 }
 
-impl Needed {
+impl NeededBlobs {
     fn add(&mut self, digest: Digest, size: u64, is_manifest: bool, is_elsewhere: bool) -> bool {
         if self.seen.insert(digest, size).is_some() {
             return false;
@@ -54,35 +54,35 @@ impl Needed {
 
 impl Images {
     /// Stores a manifest whose blobs have been pushed.
-    pub async fn take_manifest(
+    pub async fn put_manifest(
         &self,
         repository: &str,
         name: &ManifestName,
         media_type: &str,
         bytes: &[u8],
-    ) -> Result<(Digest, Option<Digest>), Fault> {
+    ) -> Result<(Digest, Option<Digest>), DistributionError> {
         let digest = Digest::of(bytes);
         if let ManifestName::Digest(declared) = name
             && *declared != digest
         {
-            return Err(Fault::OtherDigest { said: *declared, got: digest });
+            return Err(DistributionError::DigestMismatch { expected: *declared, got: digest });
         }
 
         let document = Document::parse(bytes, media_type)?;
-        let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
+        let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
         let mut entries = self.pushed_platforms(&view, repository, &document).await?;
         let image = entries.first().and_then(|(_, image)| *image);
-        let needed = self.needed(&view, repository, (digest, bytes), image).await?;
+        let needed = self.needed_blobs(&view, repository, (digest, bytes), image).await?;
 
         let store = self.store.clone();
         let copy = bytes.to_vec();
         let put = clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
-        put.map_err(|error| busy(&error))?.map_err(|error| busy(&error))?;
+        put.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
 
         for (blob, size) in &needed.seen {
             if !self.store.renew(blob) && !self.fetch_from_any_node(blob, *size).await {
-                self.catalog.uploads.take_away(repository, blob);
-                return Err(Fault::ManifestBlob(*blob, repository.into()));
+                self.catalog.uploads.unlink_blob(repository, blob);
+                return Err(DistributionError::MissingManifestBlob(*blob, repository.into()));
             }
         }
 
@@ -112,12 +112,12 @@ impl Images {
         let mut holders = Vec::new();
         loop {
             holders = place(self, &blobs, holders).await.map_err(|why| {
-                Fault::Unavailable(format!(
+                DistributionError::Unavailable(format!(
                     "the push failed because {why}: check 'skein cluster status' and push again"
                 ))
             })?;
 
-            let revision = self.write(repository, name, &spec, &json!({"holders": holders})).await?;
+            let revision = self.write_record(repository, name, &spec, &json!({"holders": holders})).await?;
             if is_placed(&self.cluster, &holders, revision).await {
                 return Ok((digest, document.subject()));
             }
@@ -130,10 +130,10 @@ impl Images {
         view: &View,
         repository: &str,
         index: &Document,
-    ) -> Result<Vec<(String, Option<Digest>)>, Fault> {
+    ) -> Result<Vec<(String, Option<Digest>)>, DistributionError> {
         let mut architectures = ["amd64", "arm64"].map(String::from);
         let mut entries = Vec::new();
-        let wanted = platforms::wanted(view);
+        let wanted = platforms::cluster_architectures(view);
         architectures.sort_by_key(|architecture| !wanted.contains(architecture));
 
         for architecture in architectures {
@@ -149,30 +149,36 @@ impl Images {
     }
 
     /// All blobs of a manifest and of its child manifests, if the repository has them. `primary` is the primary child.
-    async fn needed(
+    async fn needed_blobs(
         &self,
         view: &View,
         repository: &str,
         (root, bytes): (Digest, &[u8]),
         primary: Option<Digest>,
-    ) -> Result<Needed, Fault> {
-        let mut needed = Needed::default();
+    ) -> Result<NeededBlobs, DistributionError> {
+        let mut needed = NeededBlobs::default();
         let mut queue = VecDeque::from([(root, bytes.to_vec(), false)]);
         while let Some((digest, bytes, is_elsewhere)) = queue.pop_front() {
             if !needed.add(digest, bytes.len() as u64, true, is_elsewhere) {
                 continue;
             }
             if queue.len() > MAX_MANIFESTS {
-                return Err(Fault::Manifest(format!("the index has more than {MAX_MANIFESTS} manifests")));
+                return Err(DistributionError::InvalidManifest(format!(
+                    "the index has more than {MAX_MANIFESTS} manifests"
+                )));
             }
 
             let document = Document::parse(&bytes, "")?;
             for blob in document.blobs() {
                 let known = self.size_in(view, repository, &blob.digest);
-                let size = known.ok_or_else(|| Fault::ManifestBlob(blob.digest, repository.into()))?;
+                let size = known
+                    .ok_or_else(|| DistributionError::MissingManifestBlob(blob.digest, repository.into()))?;
                 if size != blob.size {
                     let declared = blob.size;
-                    return Err(Fault::Manifest(format!("{} has {size} bytes, not {declared}", blob.digest)));
+                    return Err(DistributionError::InvalidManifest(format!(
+                        "{} has {size} bytes, not {declared}",
+                        blob.digest
+                    )));
                 }
 
                 needed.add(blob.digest, size, false, is_elsewhere);
@@ -195,9 +201,10 @@ impl Images {
 
     /// The size of a blob that the repository has, or that was just uploaded to it.
     pub fn size_in(&self, view: &View, repository: &str, digest: &Digest) -> Option<u64> {
-        let uploaded = self.catalog.uploads.brought(repository, digest, clock::millis());
-        uploaded
-            .or_else(|| self.catalog.ask(view, |index| index.blob(repository, digest).map(|(_, size)| size)))
+        let uploaded = self.catalog.uploads.linked_blob_size(repository, digest, clock::millis());
+        uploaded.or_else(|| {
+            self.catalog.query(view, |index| index.blob(repository, digest).map(|(_, size)| size))
+        })
     }
 
     /// The same for any repository that the user may read.
@@ -207,8 +214,8 @@ impl Images {
         digest: &Digest,
         may_read: impl Fn(&str) -> bool,
     ) -> Option<u64> {
-        let uploaded = self.catalog.uploads.brought_anywhere(digest, &may_read);
-        uploaded.or_else(|| self.catalog.ask(view, |index| index.anywhere(digest, &may_read)))
+        let uploaded = self.catalog.uploads.readable_blob_size(digest, &may_read);
+        uploaded.or_else(|| self.catalog.query(view, |index| index.readable_blob_size(digest, &may_read)))
     }
 
     /// Whether a reachable node has a blob. One that was lost with its holders must be pushed again.
@@ -238,12 +245,14 @@ impl Images {
         view: &View,
         repository: &str,
         name: &ManifestName,
-    ) -> Result<Option<(Digest, Vec<u8>)>, Fault> {
-        let found = self.catalog.ask(view, |index| {
+    ) -> Result<Option<(Digest, Vec<u8>)>, DistributionError> {
+        let found = self.catalog.query(view, |index| {
             let (key, digest) = index.find(repository, name)?;
             let is_image_lost = |key: &Key| record(view, key).is_some_and(|image| is_lost(&image));
             let is_tag = matches!(name, ManifestName::Tag(_));
-            if is_image_lost(key) && (is_tag || index.holding(repository, &digest).all(is_image_lost)) {
+            if is_image_lost(key)
+                && (is_tag || index.records_containing(repository, &digest).all(is_image_lost))
+            {
                 return None;
             }
 
@@ -252,29 +261,31 @@ impl Images {
 
         let Some((digest, size)) = found else { return Ok(None) };
         if !self.store.has(&digest) && !self.fetch_from_any_node(&digest, size).await {
-            return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
+            return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
         }
 
         let store = self.store.clone();
-        let read = clock::blocking(move || store.document(&digest)).await.map_err(|error| busy(&error))?;
-        read.map(|bytes| Some((digest, bytes))).map_err(|error| busy(&error))
+        let read =
+            clock::blocking(move || store.document(&digest)).await.map_err(|error| unavailable(&error))?;
+        read.map(|bytes| Some((digest, bytes))).map_err(|error| unavailable(&error))
     }
 
     /// Records a name, and keeps its previous image by digest if nothing else references it. Deletes the
     /// untagged records of images that the new one includes.
-    async fn write(
+    async fn write_record(
         &self,
         repository: &str,
         name: &ManifestName,
         spec: &Value,
         status: &Value,
-    ) -> Result<Revision, Fault> {
+    ) -> Result<Revision, DistributionError> {
         // The manifest's own digest comes first.
         let manifests = ImageSpec::new(spec).blobs().filter(|blob| blob.is_manifest());
         let included: Vec<Digest> = manifests.filter_map(|blob| blob.digest().parse().ok()).collect();
         let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
         while attempts.next().await.is_some() {
-            let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
+            let view =
+                self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
             let reference = reference(repository, name);
             let image = image_object(&reference, spec, status);
             let key = keys::object(images(), "", image.name());
@@ -283,12 +294,13 @@ impl Images {
             plan = plan.expect_unchanged(&key, before);
 
             if let Some((digest_key, object)) =
-                self.kept_by_digest(&view, repository, key.as_bytes(), &included)
+                self.digest_record(&view, repository, key.as_bytes(), &included)
             {
                 plan = plan.put(&digest_key, object.to_vec());
             }
 
-            for obsolete in self.catalog.ask(&view, |index| index.nameless(repository, &included)) {
+            for obsolete in self.catalog.query(&view, |index| index.redundant_records(repository, &included))
+            {
                 if obsolete != key.as_bytes() {
                     plan = plan.delete(&String::from_utf8_lossy(&obsolete));
                 }
@@ -296,15 +308,15 @@ impl Images {
 
             match self.cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
-                result => return result.map_err(|error| busy(&error)),
+                result => return result.map_err(|error| unavailable(&error)),
             }
         }
 
-        Err(Fault::Unavailable(CONTENDED.into()))
+        Err(DistributionError::Unavailable(CONTENDED.into()))
     }
 
     /// The record that keeps the image at `key` available by digest. `None` if another record, or the replacing one, includes it.
-    fn kept_by_digest(
+    fn digest_record(
         &self,
         view: &View,
         repository: &str,
@@ -312,9 +324,9 @@ impl Images {
         included: &[Digest],
     ) -> Option<(String, Object)> {
         let old = record(view, &key.to_vec())?;
-        let (digest, has_others) = self.catalog.ask(view, |index| {
+        let (digest, has_others) = self.catalog.query(view, |index| {
             let digest = index.digest_at(repository, &key.to_vec())?;
-            Some((digest, index.holding(repository, &digest).count() > 1))
+            Some((digest, index.records_containing(repository, &digest).count() > 1))
         })?;
 
         let has_subject = !Image::of(&old).spec().subject().is_empty();
@@ -328,30 +340,36 @@ impl Images {
     }
 
     /// Deletes a tag, or a manifest with all its names.
-    pub async fn delete_manifest(&self, repository: &str, name: &ManifestName) -> Result<(), Fault> {
+    pub async fn delete_manifest(
+        &self,
+        repository: &str,
+        name: &ManifestName,
+    ) -> Result<(), DistributionError> {
         let mut attempts = Attempts::up_to(MAX_ATTEMPTS);
         while attempts.next().await.is_some() {
-            let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
-            let plan = self.without(&view, repository, name)?;
+            let view =
+                self.objects.view(Freshness::Linearizable).await.map_err(|error| unavailable(&error))?;
+            let plan = self.plan_deletion(&view, repository, name)?;
             match self.cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
-                result => return result.map(drop).map_err(|error| busy(&error)),
+                result => return result.map(drop).map_err(|error| unavailable(&error)),
             }
         }
 
-        Err(Fault::Unavailable(CONTENDED.into()))
+        Err(DistributionError::Unavailable(CONTENDED.into()))
     }
 
-    fn without(
+    fn plan_deletion(
         &self,
         view: &View,
         repository: &str,
         name: &ManifestName,
-    ) -> Result<TransactionBuilder, Fault> {
-        let missing = || Fault::NoManifest { repository: repository.into(), reference: text(name) };
+    ) -> Result<TransactionBuilder, DistributionError> {
+        let missing =
+            || DistributionError::NoManifest { repository: repository.into(), reference: name_text(name) };
         let (key, digest) = self
             .catalog
-            .ask(view, |index| index.find(repository, name).map(|(key, digest)| (key.clone(), digest)))
+            .query(view, |index| index.find(repository, name).map(|(key, digest)| (key.clone(), digest)))
             .ok_or_else(missing)?;
 
         // A concurrent push to the same name is not deleted.
@@ -364,14 +382,15 @@ impl Images {
         match name {
             ManifestName::Tag(_) => {
                 plan = delete(plan, &key);
-                if let Some((digest_key, object)) = self.kept_by_digest(view, repository, &key, &[]) {
+                if let Some((digest_key, object)) = self.digest_record(view, repository, &key, &[]) {
                     plan = plan.put(&digest_key, object.to_vec());
                 }
             }
             ManifestName::Digest(_) => {
-                let records: Vec<Key> = self.catalog.ask(view, |index| index.meaning(repository, &digest));
+                let records: Vec<Key> =
+                    self.catalog.query(view, |index| index.records_for_digest(repository, &digest));
                 if records.is_empty() {
-                    return Err(Fault::Unsupported(format!(
+                    return Err(DistributionError::Unsupported(format!(
                         "an index references {digest}: delete the index first"
                     )));
                 }
@@ -396,7 +415,7 @@ fn image_object(reference: &str, spec: &Value, status: &Value) -> Object {
     image
 }
 
-fn text(name: &ManifestName) -> String {
+fn name_text(name: &ManifestName) -> String {
     match name {
         ManifestName::Tag(tag) => tag.clone(),
         ManifestName::Digest(digest) => digest.to_string(),
@@ -405,14 +424,14 @@ fn text(name: &ManifestName) -> String {
 
 fn reference(repository: &str, name: &ManifestName) -> String {
     let separator = if matches!(name, ManifestName::Tag(_)) { ':' } else { '@' };
-    format!("{OWN_REGISTRY}/{repository}{separator}{}", text(name))
+    format!("{OWN_REGISTRY}/{repository}{separator}{}", name_text(name))
 }
 
-fn busy(error: &dyn std::fmt::Display) -> Fault {
-    Fault::Unavailable(error.to_string())
+fn unavailable(error: &dyn std::fmt::Display) -> DistributionError {
+    DistributionError::Unavailable(error.to_string())
 }
 
 /// The error for a failed write to disk.
-pub fn disk(error: &std::io::Error) -> Fault {
-    Fault::Unavailable(no_room(error))
+pub fn disk_fault(error: &std::io::Error) -> DistributionError {
+    DistributionError::Unavailable(disk_error_message(error))
 }

@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use super::ImageError;
 use crate::store::read_object;
 
-const LEGACY: &str = "amd64";
+const LEGACY_ARCHITECTURE: &str = "amd64";
 
 /// The architectures of the cluster's nodes, in alphabetical order.
-pub fn wanted(view: &View) -> Vec<String> {
+pub fn cluster_architectures(view: &View) -> Vec<String> {
     if view.version() < features::PLATFORMS {
-        return vec![LEGACY.into()];
+        return vec![LEGACY_ARCHITECTURE.into()];
     }
 
     let prefix = keys::prefix(Node::KIND, None);
@@ -46,15 +46,15 @@ pub fn record(spec: &mut Value, view: &View, entries: Vec<(String, Option<images
 pub fn entries(image: &Object) -> Vec<(&str, &str)> {
     let spec = Image::of(image).spec();
     let entries: Vec<_> = spec.platforms().map(|entry| (entry.architecture(), entry.digest())).collect();
-    if entries.is_empty() { vec![(LEGACY, spec.digest())] } else { entries }
+    if entries.is_empty() { vec![(LEGACY_ARCHITECTURE, spec.digest())] } else { entries }
 }
 
 /// The manifest that this node uses: that of its architecture, or else the image's first.
 pub fn manifest(image: &Object) -> &str {
-    own(image).unwrap_or(Image::of(image).spec().digest())
+    native_manifest(image).unwrap_or(Image::of(image).spec().digest())
 }
 
-fn own(image: &Object) -> Option<&str> {
+fn native_manifest(image: &Object) -> Option<&str> {
     let found = entries(image).into_iter().find(|(architecture, _)| *architecture == ARCHITECTURE);
     found.map(|(_, digest)| digest).filter(|digest| !digest.is_empty())
 }
@@ -79,7 +79,7 @@ pub fn check(image: &Object) -> Result<(), ImageError> {
 
 /// Describes an image that is not for this node's architecture.
 pub fn mismatch(image: &Object) -> Option<ImageError> {
-    if own(image).is_some() {
+    if native_manifest(image).is_some() {
         return None;
     }
 
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_uses_its_own_manifest_and_reports_a_missing_one() {
+    fn node_uses_the_manifest_of_its_architecture() {
         let image = |index: &str, own: &[Value]| {
             let platforms = [&[json!({"architecture": "s390x", "digest": "first"})], own].concat();
             Object(json!({"spec": {"digest": "first", "index": index, "platforms": platforms}}))

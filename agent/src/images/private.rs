@@ -9,11 +9,11 @@ use std::time::Duration;
 use api::Object;
 use api::pod_security::Level;
 use api::typed::Image;
-use images::registry::{Key, PLACES, Registry};
+use images::registry::{CONFIG_DIRECTORY, Credential, Registry};
 use raft_store::View;
 use tracing::debug;
 
-use super::{Images, named};
+use super::{Images, parse_name};
 use crate::objects::guards::pod_security::policy;
 use crate::objects::image_records::{PULLED_BY, is_open_to};
 use crate::objects::{Target, WriteOptions};
@@ -27,14 +27,19 @@ pub fn needs_proof(view: &View, image: &Object, namespace: &str) -> bool {
 
 impl Images {
     /// Asks the image's registry for it with these credentials, and records the namespace if that succeeds.
-    pub async fn prove_access(&self, image: &Object, namespace: &str, keys: &[Key]) -> Result<(), String> {
+    pub async fn prove_access(
+        &self,
+        image: &Object,
+        namespace: &str,
+        keys: &[Credential],
+    ) -> Result<(), String> {
         let spec = Image::of(image).spec();
-        let name = named(spec.reference()).map_err(|error| error.to_string())?;
+        let name = parse_name(spec.reference()).map_err(|error| error.to_string())?;
 
         let digest = if spec.index().is_empty() { spec.digest() } else { spec.index() };
-        let exact = named(&format!("{}/{}@{digest}", name.registry(), name.path()));
+        let exact = parse_name(&format!("{}/{}@{digest}", name.registry(), name.path()));
         let exact = exact.map_err(|error| error.to_string())?;
-        let request = async { Registry::new(&exact, Path::new(PLACES), keys)?.digest().await };
+        let request = async { Registry::new(&exact, Path::new(CONFIG_DIRECTORY), keys)?.digest().await };
         let response = tokio::time::timeout(TIMEOUT, request).await;
         response
             .map_err(|_| "the registry did not respond".to_string())?

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
     Waiting,
-    Moving,
+    Transferring,
     Done,
     /// The destination already had it.
     Exists,
@@ -24,7 +24,7 @@ struct Layer {
     digest: Digest,
     size: u64,
     stage: Stage,
-    moved: Arc<AtomicU64>,
+    transferred: Arc<AtomicU64>,
 }
 
 /// The layers of one image.
@@ -39,7 +39,7 @@ impl Progress {
             digest: *digest,
             size: *size,
             stage: stage(digest),
-            moved: Arc::default(),
+            transferred: Arc::default(),
         });
 
         let mut seen = BTreeSet::new();
@@ -52,7 +52,7 @@ impl Progress {
         layers
             .iter()
             .find(|layer| layer.digest == *digest)
-            .map(|layer| layer.moved.clone())
+            .map(|layer| layer.transferred.clone())
             .unwrap_or_default()
     }
 
@@ -68,13 +68,13 @@ impl Progress {
         let report = layers.iter().map(|layer| {
             let (stage, from) = match &layer.stage {
                 Stage::Waiting => ("waiting", None),
-                Stage::Moving => ("moving", None),
+                Stage::Transferring => ("moving", None),
                 Stage::Done => ("done", None),
                 Stage::Exists => ("there", None),
                 Stage::Mounted(from) => ("there", Some(from)),
             };
 
-            let moved = layer.moved.load(Ordering::Relaxed).min(layer.size);
+            let moved = layer.transferred.load(Ordering::Relaxed).min(layer.size);
             json!({"digest": layer.digest.to_string(), "size": layer.size, "stage": stage, "from": from, "moved": moved})
         });
 
@@ -95,7 +95,7 @@ mod tests {
         let [old, new] = [b"old", b"new"].map(|bytes| Digest::of(bytes));
         let progress = Progress::default();
         progress.begin(&[(old, 5), (new, 9), (old, 5)], |digest| *digest == old);
-        progress.set_stage(&new, Stage::Moving);
+        progress.set_stage(&new, Stage::Transferring);
         progress.counter(&new).store(12, Ordering::Relaxed);
 
         let report = progress.report();

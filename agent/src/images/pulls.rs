@@ -12,7 +12,7 @@ use api::reference::OWN_REGISTRY;
 use api::typed::Image;
 use control::features;
 use futures_util::{TryStreamExt, stream};
-use images::registry::{Found, Key, PLACES, Registry, RegistryError};
+use images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError, ResolvedImage};
 use images::{Digest, Loaded};
 use nix::sys::statvfs::statvfs;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,21 +24,21 @@ use tokio::sync::watch;
 use tracing::{debug, info};
 
 use super::copies::survey::nodes_now;
-use super::copies::{CONCURRENT_BLOBS, is_held, keep_and_record_with, written};
+use super::copies::{CONCURRENT_BLOBS, finish_write, is_held, replicate_and_record_with};
 use super::progress::{Progress, Stage};
-use super::{ImageError, Images, find, has_digest, named, of_podman, platforms};
+use super::{ImageError, Images, find, has_digest, parse_name, platforms, podman_name_hint};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
 
 /// How long tags are not rechecked at a registry that did not respond.
-const SILENT_MS: u64 = 60_000;
+const UNRESPONSIVE_BACKOFF_MS: u64 = 60_000;
 
 /// The image to pull, and the credentials for it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullRequest {
     pub reference: String,
-    pub keys: Vec<Key>,
+    pub keys: Vec<Credential>,
     /// Pull even if the cluster has the image, because its tag may have moved. Older nodes expect the serialized name.
     #[serde(rename = "anew")]
     pub refresh: bool,
@@ -59,17 +59,17 @@ impl PullRequest {
 
 /// Why a pull failed.
 #[derive(Debug, Clone)]
-struct Refusal {
-    why: String,
+struct PullFailure {
+    message: String,
     /// Any other node would get the same response.
-    settled: bool,
+    is_permanent: bool,
 }
 
-type Outcome = Option<Result<Object, Refusal>>;
+type Outcome = Option<Result<Object, PullFailure>>;
 
 /// A pull in flight, which other requests may join.
 #[derive(Clone)]
-struct Running {
+struct RunningPull {
     ended: watch::Receiver<Outcome>,
     progress: Arc<Progress>,
 }
@@ -77,9 +77,9 @@ struct Running {
 /// The pulls in flight on this node.
 #[derive(Default)]
 pub(super) struct Pulls {
-    running: Mutex<BTreeMap<Vec<u8>, Running>>,
+    running: Mutex<BTreeMap<Vec<u8>, RunningPull>>,
     /// Registries that did not respond, and until when they are skipped.
-    silent: Mutex<BTreeMap<String, u64>>,
+    unresponsive: Mutex<BTreeMap<String, u64>>,
     /// Requests that a registry has rate-limited: until when, and its message.
     paused: Mutex<BTreeMap<Vec<u8>, (u64, String)>>,
 }
@@ -91,8 +91,8 @@ impl Pulls {
         paused
     }
 
-    fn is_silent(&self, registry: &str) -> bool {
-        let silent = self.silent.lock();
+    fn is_unresponsive(&self, registry: &str) -> bool {
+        let silent = self.unresponsive.lock();
         silent.get(registry).is_some_and(|until| clock::millis() < *until)
     }
 }
@@ -102,13 +102,13 @@ impl Images {
     pub async fn pull(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, ImageError> {
         let cluster = &self.cluster;
         let not_pulled = |why: String| {
-            let of_podman = of_podman(&cluster.store.view(), &pull_request.reference);
+            let of_podman = podman_name_hint(&cluster.store.view(), &pull_request.reference);
             let why = of_podman.map_or(why.clone(), |error| format!("{error}; {why}"));
             ImageError::NotPulled { reference: pull_request.reference.clone(), why }
         };
 
         // Normalized, so that equivalent references share a pull.
-        let reference = named(&pull_request.reference)?;
+        let reference = parse_name(&pull_request.reference)?;
         let pull_request = &PullRequest { reference: reference.to_string(), ..pull_request.clone() };
 
         if reference.registry() == OWN_REGISTRY {
@@ -131,7 +131,7 @@ impl Images {
                 Ok(Response::Pulled(image)) => {
                     return serde_json::from_slice(&image)
                         .map(Object)
-                        .map_err(|error| ImageError::Damaged(error.to_string()));
+                        .map_err(|error| ImageError::Corrupted(error.to_string()));
                 }
                 Ok(Response::NotPulled { why, settled: true }) => return Err(not_pulled(why)),
                 // The cause may be that node's network or its hosts.toml.
@@ -147,13 +147,13 @@ impl Images {
             }
         }
 
-        self.pull_here(pull_request).await.map_err(|refusal| not_pulled(refusal.why))
+        self.pull_here(pull_request).await.map_err(|refusal| not_pulled(refusal.message))
     }
 
     /// The progress of a pull that this node waits for, on whichever node runs it; null if none does.
     pub async fn pull_progress(&self, pull_request: &PullRequest) -> Value {
         let cluster = &self.cluster;
-        let Ok(reference) = named(&pull_request.reference).map(|reference| reference.to_string()) else {
+        let Ok(reference) = parse_name(&pull_request.reference).map(|reference| reference.to_string()) else {
             return Value::Null;
         };
 
@@ -186,12 +186,12 @@ impl Images {
 
         match self.pull_here(&pull_request).await {
             Ok(image) => Response::Pulled(image.to_vec()),
-            Err(Refusal { why, settled }) => Response::NotPulled { why, settled },
+            Err(PullFailure { message: why, is_permanent: settled }) => Response::NotPulled { why, settled },
         }
     }
 
     /// Starts a pull, or joins an identical one. It continues even if all callers are cancelled.
-    async fn pull_here(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, Refusal> {
+    async fn pull_here(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, PullFailure> {
         let key = pull_request.key();
         let mut ended = {
             let mut running = self.pulls.running.lock();
@@ -199,7 +199,7 @@ impl Images {
             joined.filter(|ended| ended.has_changed().is_ok()).unwrap_or_else(|| {
                 let (sender, ended) = watch::channel(None);
                 let progress = Arc::<Progress>::default();
-                running.insert(key.clone(), Running { ended: ended.clone(), progress: progress.clone() });
+                running.insert(key.clone(), RunningPull { ended: ended.clone(), progress: progress.clone() });
 
                 let images = self.clone();
                 let pull_request = pull_request.clone();
@@ -215,24 +215,27 @@ impl Images {
         };
 
         let outcome = ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-        outcome.unwrap_or_else(|| Err(Refusal { why: "the pull was interrupted".into(), settled: false }))
+        outcome.unwrap_or_else(|| {
+            Err(PullFailure { message: "the pull was interrupted".into(), is_permanent: false })
+        })
     }
 
-    async fn pull_now(&self, pull_request: &PullRequest, progress: &Progress) -> Result<Object, Refusal> {
+    async fn pull_now(&self, pull_request: &PullRequest, progress: &Progress) -> Result<Object, PullFailure> {
         let cluster = &self.cluster;
         let existing = find(&cluster.store.view(), &pull_request.reference);
-        let mut wanted = platforms::wanted(&cluster.store.view());
+        let mut wanted = platforms::cluster_architectures(&cluster.store.view());
         let is_complete = existing.as_ref().is_some_and(|existing| {
             !wanted.iter().any(|architecture| platforms::is_pending(existing, architecture))
         });
 
-        let reference = named(&pull_request.reference).map_err(settled)?;
+        let reference = parse_name(&pull_request.reference).map_err(permanent_failure)?;
         let source = match existing.as_ref().filter(|_| !pull_request.refresh) {
             Some(existing) if is_complete => return Ok(existing.clone()),
             // A node of a new architecture gets the version that the others run, even if the tag has moved.
             Some(existing) => {
                 let index = Image::of(existing).spec().index();
-                named(&format!("{}/{}@{index}", reference.registry(), reference.path())).map_err(settled)?
+                parse_name(&format!("{}/{}@{index}", reference.registry(), reference.path()))
+                    .map_err(permanent_failure)?
             }
             None => reference.clone(),
         };
@@ -242,19 +245,19 @@ impl Images {
         wanted.sort_by_key(|architecture| Some(architecture.as_str()) != first);
 
         let host = reference.registry().to_string();
-        if existing.is_some() && !pull_request.typed && self.pulls.is_silent(&host) {
-            return Err(Refusal {
-                why: format!("registry {host} did not respond to a recent request"),
-                settled: false,
+        if existing.is_some() && !pull_request.typed && self.pulls.is_unresponsive(&host) {
+            return Err(PullFailure {
+                message: format!("registry {host} did not respond to a recent request"),
+                is_permanent: false,
             });
         }
 
         if let Some((_, why)) = self.pulls.paused().get(&pull_request.key()).filter(|_| !pull_request.typed) {
-            return Err(Refusal { why: why.clone(), settled: true });
+            return Err(PullFailure { message: why.clone(), is_permanent: true });
         }
 
         let pulled = async {
-            let registry = Registry::new(&source, Path::new(PLACES), &pull_request.keys)?;
+            let registry = Registry::new(&source, Path::new(CONFIG_DIRECTORY), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
             if let Some(existing) = existing.filter(|existing| is_complete && is_held(cluster, existing))
                 && has_digest(&existing, &registry.digest().await?.to_string())
@@ -273,14 +276,14 @@ impl Images {
 
             let mut others = Vec::new();
             for found in found {
-                others.push(self.take(&registry, found, progress).await?);
+                others.push(self.download_image(&registry, found, progress).await?);
             }
 
             let first = others.remove(0);
             let loaded = Loaded { others, ..first };
             let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
             let image =
-                keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
+                replicate_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
                     .await?;
             info!(image = %reference, took_ms = clock::millis() - started_ms, "pulled");
 
@@ -288,28 +291,28 @@ impl Images {
         };
 
         pulled.await.map_err(|error: PullError| {
-            let settled = matches!(&error, PullError::Registry(error) if error.is_settled());
+            let settled = matches!(&error, PullError::Registry(error) if error.is_same_on_every_node());
             if let PullError::Registry(error) = &error
-                && let Some(pause) = error.pause()
+                && let Some(pause) = error.retry_after()
             {
                 let until = clock::millis() + pause.as_secs() * 1000;
                 self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
             }
 
             if !settled {
-                let mut silent = self.pulls.silent.lock();
-                silent.insert(host, clock::millis() + SILENT_MS);
+                let mut silent = self.pulls.unresponsive.lock();
+                silent.insert(host, clock::millis() + UNRESPONSIVE_BACKOFF_MS);
             }
 
-            Refusal { why: error.to_string(), settled }
+            PullFailure { message: error.to_string(), is_permanent: settled }
         })
     }
 
     /// Downloads the blobs that this node lacks. The manifest comes last, so that it never references a missing blob.
-    async fn take(
+    async fn download_image(
         &self,
         registry: &Registry,
-        found: Found,
+        found: ResolvedImage,
         progress: &Progress,
     ) -> Result<Loaded, PullError> {
         let missing: BTreeSet<(Digest, u64)> =
@@ -335,15 +338,15 @@ impl Images {
         progress: &Progress,
     ) -> Result<(), PullError> {
         let (sender, writer) = self.writer(digest, size);
-        progress.set_stage(&digest, Stage::Moving);
+        progress.set_stage(&digest, Stage::Transferring);
 
-        let downloaded = registry.blob(&digest, size, &sender, &progress.counter(&digest)).await;
+        let downloaded = registry.download_blob(&digest, size, &sender, &progress.counter(&digest)).await;
         drop(sender);
 
         let store_failed = |reason| {
             PullError::Store(format!("cannot store the image from registry {}: {reason}", registry.name()))
         };
-        let written = written(writer, size).await.map_err(store_failed);
+        let written = finish_write(writer, size).await.map_err(store_failed);
 
         // A failed download is the cause of a failed write, so it is reported first.
         downloaded?;
@@ -361,7 +364,7 @@ enum PullError {
     #[error("{0}")]
     Store(String),
     #[error(transparent)]
-    ObjectCache(#[from] ImageError),
+    Image(#[from] ImageError),
 }
 
 /// Fails early if even the compressed blobs do not fit on the disk.
@@ -384,14 +387,14 @@ fn store_error(error: images::PutError) -> PullError {
     PullError::Store(error.to_string())
 }
 
-fn settled(error: ImageError) -> Refusal {
-    Refusal { why: error.to_string(), settled: true }
+fn permanent_failure(error: ImageError) -> PullFailure {
+    PullFailure { message: error.to_string(), is_permanent: true }
 }
 
 /// The node that pulls an image. All callers choose the same one among those that take new copies.
 fn puller(cluster: &Cluster, reference: &str) -> NodeId {
     let nodes = nodes_now(cluster);
-    let eligible = nodes.0.iter().filter(|(name, _)| nodes.takes_copies(name));
+    let eligible = nodes.0.iter().filter(|(name, _)| nodes.accepts_copies(name));
     let first = eligible.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
     first.map_or(cluster.me(), |(_, node)| node.id)
 }

@@ -12,7 +12,7 @@ use api::{Object, keys};
 use futures_util::{TryStreamExt, stream};
 use images::Digest;
 use images::distribution::Document;
-use images::registry::{Blob, Key, PLACES, Registry, RegistryError, Sent};
+use images::registry::{Blob, CONFIG_DIRECTORY, Credential, PushOutcome, Registry, RegistryError};
 use raft_store::View;
 
 use super::progress::{Progress, Stage};
@@ -43,7 +43,7 @@ impl Images {
         &self,
         image: &Object,
         reference: &Reference,
-        keys: &[Key],
+        keys: &[Credential],
         progress: &Progress,
     ) -> Result<Pushed, ImageError> {
         if reference.registry() == OWN_REGISTRY {
@@ -58,11 +58,12 @@ impl Images {
         progress.begin(blobs.get(1..).unwrap_or_default(), |_| false);
 
         let failed = |error: RegistryError| ImageError::NotPushed(error.to_string());
-        let mut neighbours = neighbours(&self.cluster.store.view(), reference);
+        let mut neighbours = mount_sources(&self.cluster.store.view(), reference);
         neighbours.retain(|digest, _| blobs.iter().any(|(needed, _)| needed == digest));
 
         let others = neighbours.values().cloned().collect();
-        let registry = Registry::to_push(reference, Path::new(PLACES), keys, others).map_err(failed)?;
+        let registry =
+            Registry::for_push(reference, Path::new(CONFIG_DIRECTORY), keys, others).map_err(failed)?;
         self.fetch_missing(image, &blobs).await?;
 
         stream::iter(blobs.iter().map(Ok))
@@ -74,7 +75,7 @@ impl Images {
             .map_err(failed)?;
 
         let (last, children) =
-            manifests.split_last().ok_or_else(|| ImageError::Damaged("the image is empty".into()))?;
+            manifests.split_last().ok_or_else(|| ImageError::Corrupted("the image is empty".into()))?;
         for (digest, kind, document) in children {
             registry.push_manifest(document, kind, Some(digest)).await.map_err(failed)?;
         }
@@ -90,17 +91,17 @@ impl Images {
         let native = parse_digest(super::platforms::manifest(image))?;
 
         if let Some(index) = index_of(image, &blobs)
-            && let Some(payload) = self.gathered(image, index, &blobs).await?
+            && let Some(payload) = self.gather(image, index, &blobs).await?
         {
             return Ok(payload);
         }
 
-        let single = self.gathered(image, native, &blobs).await?;
-        single.ok_or_else(|| ImageError::Damaged("the image's manifest is missing".into()))
+        let single = self.gather(image, native, &blobs).await?;
+        single.ok_or_else(|| ImageError::Corrupted("the image's manifest is missing".into()))
     }
 
     /// A manifest and everything that it references, if all of that is among the image's blobs.
-    async fn gathered(
+    async fn gather(
         &self,
         image: &Object,
         root: Digest,
@@ -116,7 +117,8 @@ impl Images {
             }
 
             let [bytes] = self.documents(image, [digest]).await?;
-            let document = Document::parse(&bytes, "").map_err(|why| ImageError::Damaged(why.to_string()))?;
+            let document =
+                Document::parse(&bytes, "").map_err(|why| ImageError::Corrupted(why.to_string()))?;
             let new = document.blobs().filter(|blob| seen.insert(blob.digest));
             blobs.extend(new.map(|blob| (blob.digest, blob.size)));
 
@@ -137,14 +139,14 @@ impl Images {
         progress: &Progress,
     ) -> Result<(), RegistryError> {
         let sent = progress.counter(&digest);
-        progress.set_stage(&digest, Stage::Moving);
+        progress.set_stage(&digest, Stage::Transferring);
 
         let open = || self.store.read(&digest).map_err(std::io::Error::other);
-        let blob = Blob { digest, size, perhaps_of, open: &open, sent: &sent };
+        let blob = Blob { digest, size, mount_from: perhaps_of, open: &open, sent: &sent };
         let stage = match registry.push_blob(&blob).await? {
-            Sent::Uploaded => Stage::Done,
-            Sent::WasThere => Stage::Exists,
-            Sent::Mounted(from) => Stage::Mounted(from),
+            PushOutcome::Uploaded => Stage::Done,
+            PushOutcome::AlreadyExists => Stage::Exists,
+            PushOutcome::Mounted(from) => Stage::Mounted(from),
         };
 
         progress.set_stage(&digest, stage);
@@ -159,7 +161,7 @@ fn index_of(image: &Object, blobs: &[(Digest, u64)]) -> Option<Digest> {
 }
 
 /// The other images of the same registry from which a blob may be mounted.
-fn neighbours(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
+fn mount_sources(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
     let mut found = BTreeMap::new();
     for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
         let Some(image) = read_object(entry) else { continue };

@@ -21,14 +21,14 @@ use crate::cluster::Cluster;
 use crate::objects::Objects;
 use crate::objects::ingress::is_taken_over;
 use crate::store::{Store, read_unversioned};
-use certificate::{DesiredCertificate, IssuerSettings, Leader, PROOFS};
+use certificate::{CHALLENGE_PREFIX, DesiredCertificate, IssuerSettings, Leader};
 
 const ISSUERS: [&Kind; 2] = [Issuer::KIND, ClusterIssuer::KIND];
 
 pub fn proofs(store: Store) -> Challenges {
     Box::new(move |token| {
         let store = store.clone();
-        let key = format!("{PROOFS}{token}");
+        let key = format!("{CHALLENGE_PREFIX}{token}");
         Box::pin(async move { Some(store.linearizable().await?.get(key.as_bytes())?.value().to_vec()) })
     })
 }
@@ -40,7 +40,7 @@ fn desired_certificates(
 ) -> BTreeMap<(String, String), DesiredCertificate> {
     let mut certificates = BTreeMap::new();
     let served = |object: &&Object| !Ingress::of(object).status().load_balancer().ingress().is_empty();
-    for ingress in ingresses.ours().into_iter().filter(served) {
+    for ingress in ingresses.all_served().into_iter().filter(served) {
         let Some((kind, name)) = api::ingress::issuer(ingress) else { continue };
         let kind = api::certificates::issuer_kind(kind);
         let issuer = issuer_settings(ingress, kind, name, view);
@@ -99,7 +99,7 @@ impl<T> Drop for Task<T> {
 }
 
 /// Stops and starts tasks until they have the desired inputs.
-fn update<K: Ord, T: Clone + PartialEq>(
+fn reconcile_tasks<K: Ord, T: Clone + PartialEq>(
     tasks: &mut BTreeMap<K, Task<T>>,
     desired: BTreeMap<K, T>,
     start: impl Fn(T) -> JoinHandle<()>,
@@ -127,15 +127,17 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
             ingresses.follow(&view);
 
             let mut ordered = desired_certificates(&ingresses, &view);
-            let signed = signed::desired(&ingresses.ours(), &view);
+            let signed = signed::desired(&ingresses.all_served(), &view);
             drop(view);
 
             for secret in signed.values().filter_map(signed::Desired::claim) {
                 ordered.remove(&secret);
             }
 
-            update(&mut ordering, ordered, |desired| spawn(certificate::maintain(leader.clone(), desired)));
-            update(&mut signing, signed, |desired| spawn(signed::maintain(leader.clone(), desired)));
+            reconcile_tasks(&mut ordering, ordered, |desired| {
+                spawn(certificate::maintain(leader.clone(), desired))
+            });
+            reconcile_tasks(&mut signing, signed, |desired| spawn(signed::maintain(leader.clone(), desired)));
 
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },

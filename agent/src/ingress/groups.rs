@@ -14,7 +14,7 @@ use raft_store::{Revision, View};
 
 use super::backends::Backends;
 use super::{Fault, Ingresses};
-use crate::objects::sealed::Opener;
+use crate::objects::sealed::Cipher;
 use crate::store::object_cache::Key;
 
 type GroupId = u64;
@@ -106,13 +106,13 @@ impl Groups {
     }
 
     /// Advances the routes to this view. Returns whether any were rebuilt.
-    pub fn follow(&mut self, view: &View, opener: &Opener) -> bool {
+    pub fn follow(&mut self, view: &View, opener: &Cipher) -> bool {
         let mut changed = self.ingresses.follow(view);
         let mut stale = self.with_changed_secrets(view);
         stale.extend(changed.iter().flat_map(|key| self.readers_of(key)));
 
         changed.retain(|key| {
-            match self.ingresses.why_unserved(key) {
+            match self.ingresses.unserved_reason(key) {
                 Some((reason, message)) => self.unserved.insert(key.clone(), (key.clone(), reason, message)),
                 None => self.unserved.remove(key),
             };
@@ -128,7 +128,7 @@ impl Groups {
     }
 
     /// Rebuilds the groups whose Secrets could not be decrypted.
-    pub fn unlock(&mut self, view: &View, opener: &Opener) {
+    pub fn unlock(&mut self, view: &View, opener: &Cipher) {
         self.rebuild(self.locked.clone(), BTreeSet::new(), view, opener);
     }
 
@@ -144,7 +144,7 @@ impl Groups {
     }
 
     /// Dissolves groups, and forms new ones of their Ingresses and of `loose`, which share no host with any other group.
-    fn rebuild(&mut self, stale: BTreeSet<GroupId>, mut loose: BTreeSet<Key>, view: &View, opener: &Opener) {
+    fn rebuild(&mut self, stale: BTreeSet<GroupId>, mut loose: BTreeSet<Key>, view: &View, opener: &Cipher) {
         for id in stale {
             let Some(group) = self.groups.remove(&id) else { continue };
             for key in group.inputs.into_iter().chain(group.services) {
@@ -158,7 +158,7 @@ impl Groups {
         }
 
         let served = loose.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
-        for members in connected(served.collect()) {
+        for members in connected_components(served.collect()) {
             let (group, is_locked) = Group::of(members, view, opener);
             let id = self.next_id;
             self.readers.extend(group.inputs.iter().map(|key| (key.clone(), id)));
@@ -219,7 +219,7 @@ impl Groups {
 }
 
 /// Partitions Ingresses so that those which share a host are together, the oldest first.
-fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
+fn connected_components(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
     let mut users: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
     for (index, (object, _)) in all.iter().enumerate() {
         for host in host_keys(object) {
@@ -249,7 +249,7 @@ fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
 
 impl Group {
     /// Also returns whether a Secret could not be decrypted.
-    fn of(members: Vec<(&Object, Key)>, view: &View, opener: &Opener) -> (Group, bool) {
+    fn of(members: Vec<(&Object, Key)>, view: &View, opener: &Cipher) -> (Group, bool) {
         let mut group = Group::default();
         let mut routes = Routes::default();
         let mut is_locked = false;

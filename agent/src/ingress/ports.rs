@@ -29,9 +29,9 @@ use crate::store::read_unversioned;
 const PORTS: [u16; 2] = [80, 443];
 const MAX_CLIENTS: u64 = 65_536;
 /// Below the data directory. When it is full it becomes `access.log.1`.
-const LOG: &str = "access.log";
-const LOG_BYTES: u64 = 64 << 20;
-const LOG_PAUSE: Duration = Duration::from_millis(100);
+const ACCESS_LOG: &str = "access.log";
+const MAX_LOG_BYTES: u64 = 64 << 20;
+const LOG_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct Ports {
@@ -45,7 +45,7 @@ pub struct Ports {
 
 impl Ports {
     /// Returns whether the ports have to be opened or closed.
-    pub fn want(&mut self, cluster: &Cluster, lifecycle: &Lifecycle, has_ingresses: bool) -> bool {
+    pub fn set_wanted(&mut self, cluster: &Cluster, lifecycle: &Lifecycle, has_ingresses: bool) -> bool {
         let was_wanted = self.is_wanted;
         self.is_wanted = has_ingresses && cluster.config.is_ingress && !lifecycle.is_removed();
 
@@ -81,7 +81,7 @@ impl Ports {
                 continue;
             }
 
-            let bound = match publisher(view, me, port) {
+            let bound = match host_port_user(view, me, port) {
                 Some(pod) => Err(format!("pod {pod} uses it as a host port")),
                 None => bind(port, self.restricted_to.as_deref()).map_err(|error| {
                     format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
@@ -128,7 +128,7 @@ fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener>
 }
 
 /// A published port has no socket, but still receives the connections.
-fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
+fn host_port_user(view: &View, me: &str, port: u16) -> Option<String> {
     let prefix = keys::prefix(Pod::KIND, None);
     let text = format!("\"hostPort\":{port}");
     let candidates = view
@@ -151,22 +151,22 @@ fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
     let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, share);
     let threads = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
     let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), share));
-    spawn(keep_log(proxy.clone(), cluster.config.data.join(LOG)));
+    spawn(write_access_log(proxy.clone(), cluster.config.data.join(ACCESS_LOG)));
     Ok((proxy, Box::leak(Box::new(threads))))
 }
 
-async fn keep_log(proxy: Arc<Proxy>, path: PathBuf) {
+async fn write_access_log(proxy: Arc<Proxy>, path: PathBuf) {
     loop {
-        let lines = proxy.logged().await;
+        let lines = proxy.take_log_lines().await;
         let path = path.clone();
         // A full disk is reported elsewhere.
         let _ = blocking(move || append(&path, &lines)).await;
-        tokio::time::sleep(LOG_PAUSE).await;
+        tokio::time::sleep(LOG_FLUSH_INTERVAL).await;
     }
 }
 
 fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
-    if path.metadata().is_ok_and(|file| file.len() > LOG_BYTES) {
+    if path.metadata().is_ok_and(|file| file.len() > MAX_LOG_BYTES) {
         std::fs::rename(path, path.with_extension("log.1"))?;
     }
     std::fs::File::options().append(true).create(true).mode(0o600).open(path)?.write_all(lines)

@@ -245,7 +245,7 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
     let public_key = pki::hex(&keyring.seal_key.public());
     let Some(mut member) = read_json::<Member>(entry) else { return Ok(()) };
 
-    let versions = roster::own_versions();
+    let versions = roster::supported_versions();
     if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&public_key, versions) {
         return Ok(());
     }

@@ -47,7 +47,7 @@ pub fn authority(keyring: &KeyAccess) -> Result<Authority, SignError> {
         certificate: keyring.cluster.identity.ca_certificate.clone(),
         key: secrets.ca_key.clone(),
     };
-    if authority.matches()? { Ok(authority) } else { Err(SignError::KeyMismatch) }
+    if authority.has_matching_key()? { Ok(authority) } else { Err(SignError::KeyMismatch) }
 }
 
 /// Waits briefly for the first keyring to be stored.

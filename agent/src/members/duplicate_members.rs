@@ -50,7 +50,7 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
         }
     });
 
-    Response::Doubled(locations)
+    Response::DuplicateIdentity(locations)
 }
 
 /// The key that records a duplicate of this member, until the member is removed.
@@ -75,10 +75,11 @@ pub async fn run(cluster: Arc<Cluster>) {
         }
 
         for to in recipients(&cluster) {
-            let request = Request::Life { number, place: location([&to]) };
+            let request = Request::Incarnation { number, place: location([&to]) };
             // The detection counts on regular announcements, so this timeout is not stretched.
-            let response = cluster.mesh.request_for(to.node_id(), request, timing::MESH_REQUEST.base()).await;
-            if let Ok(Response::Doubled(locations)) = response {
+            let response =
+                cluster.mesh.request_with_timeout(to.node_id(), request, timing::MESH_REQUEST.base()).await;
+            if let Ok(Response::DuplicateIdentity(locations)) = response {
                 stop(&cluster, &locations);
             }
         }

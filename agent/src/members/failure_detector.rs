@@ -23,7 +23,7 @@ use crate::identity::roster::{Member, PREFIX, in_view};
 use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
-use crate::mesh::wire::{Found, Request, Response};
+use crate::mesh::wire::{ProbeResult, Request, Response};
 use crate::store::{self, Store, TransactError, read_object};
 use crate::timing;
 use control::health::{self, Health};
@@ -147,7 +147,7 @@ fn spawn_probe(
 ) {
     spawn(async move {
         let found = probe(&cluster, &pings, voter, node).await;
-        if found == Some(Found::Agent) {
+        if found == Some(ProbeResult::Agent) {
             let name = |id| cluster.roster.get(id).map(|member| member.name).unwrap_or_default();
             info!(node = %name(node), voter = %name(voter), "a voter reached the suspected node: it is not dead");
         }
@@ -157,19 +157,19 @@ fn spawn_probe(
 
 /// Has a voter, or this node, probe a node. Before cluster version 4, a node whose agent is stopped counts as
 /// alive.
-async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) -> Option<Found> {
-    let alive_or_dead = |alive| if alive { Found::Agent } else { Found::Nothing };
+async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) -> Option<ProbeResult> {
+    let alive_or_dead = |alive| if alive { ProbeResult::Agent } else { ProbeResult::Nothing };
     let probes_kernels = cluster.store.view().version() >= features::KERNEL_PROBES;
 
     if voter == cluster.me() {
         let found = pings.find(&cluster.mesh, &cluster.roster.get(node)?).await;
-        return Some(if probes_kernels { found } else { alive_or_dead(found != Found::Nothing) });
+        return Some(if probes_kernels { found } else { alive_or_dead(found != ProbeResult::Nothing) });
     }
 
     let request =
         if probes_kernels { Request::Find { node: node.0 } } else { Request::Probe { node: node.0 } };
     match cluster.mesh.request(voter, request).await {
-        Ok(Response::Found(found)) => Some(found),
+        Ok(Response::ProbeResult(found)) => Some(found),
         Ok(Response::Reached(reached)) => Some(alive_or_dead(reached)),
         _ => None,
     }

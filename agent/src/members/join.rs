@@ -19,7 +19,7 @@ use crate::identity::roster::{Member, TOKENS, TokenRecord, in_view};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::node_settings::{self, NodeSettings};
-use crate::mesh::wire::{JoinAnswer, JoinRequest};
+use crate::mesh::wire::{JoinRequest, JoinResponse};
 use crate::store::{self, Attempts, Store, TransactError, TransactionBuilder, read_object};
 use crate::timing;
 use control::health::{Health, nodes_with_health};
@@ -93,7 +93,7 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
 }
 
 /// Admits a node. Runs only on the leader.
-pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinAnswer, JoinError> {
+pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
     let cluster = &keyring.cluster;
     let token = Token { ca_hash: [0; 32], secret: request.secret.clone() };
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
@@ -117,7 +117,7 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinAnsw
 
     tracing::info!(name = %member.name, address = %member.address, "a node joined");
 
-    Ok(JoinAnswer::Welcome {
+    Ok(JoinResponse::Welcome {
         cluster: cluster.identity.cluster.clone(),
         epoch: cluster.identity.epoch,
         certificate,
@@ -201,7 +201,7 @@ fn free_block(network: &ClusterNetwork, members: &[Member]) -> Result<u16, JoinE
     let pods = network.default_network();
     let free =
         (0..=u16::MAX).find(|block| !used.contains(block)).filter(|block| pods.block(*block).is_some());
-    free.ok_or(JoinError::Full { range: pods.cidr, nodes: pods.machines() })
+    free.ok_or(JoinError::Full { range: pods.cidr, nodes: pods.node_capacity() })
 }
 
 /// A removal was rejected or failed.

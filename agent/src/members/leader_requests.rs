@@ -9,7 +9,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::keeper::{self, KeeperError};
 use crate::keyring::signing;
 use crate::keyring::{KEY, public_key_from_hex};
-use crate::mesh::wire::{JoinAnswer, JoinRequest, Request, Response};
+use crate::mesh::wire::{JoinRequest, JoinResponse, Request, Response};
 use crate::timing;
 
 /// Sends a request to the leader, following leadership changes until it times out.
@@ -77,7 +77,7 @@ async fn handle_join(keyring: &KeyAccess, request: &JoinRequest) -> Response {
         Err(error) if error.is_leadership_error() => Response::NotLeader,
         Err(error) => {
             tracing::warn!(name = %request.name, %error, "join refused");
-            Response::Admitted(JoinAnswer::Refused(error.to_string()))
+            Response::Admitted(JoinResponse::Refused(error.to_string()))
         }
     }
 }
@@ -105,15 +105,15 @@ pub async fn sign(keyring: &KeyAccess, request: Request) -> Result<Credential, S
 }
 
 /// Handles a join request on any node by passing it to the leader.
-pub async fn admit(keyring: &KeyAccess, request: &JoinRequest, supported: Supported) -> JoinAnswer {
+pub async fn admit(keyring: &KeyAccess, request: &JoinRequest, supported: Supported) -> JoinResponse {
     // The version never decreases. If it increases right now, the new node's replica stops with an error.
     if let Some(why) = versions::incompatibility(keyring.cluster.store.view().version(), supported) {
-        return JoinAnswer::Refused(why);
+        return JoinResponse::Refused(why);
     }
 
     match send(keyring, Request::Enrol(request.clone())).await {
         Response::Admitted(answer) => answer,
-        Response::Refused(why) => JoinAnswer::Refused(why),
-        _ => JoinAnswer::Refused("invalid response from the leader".into()),
+        Response::Refused(why) => JoinResponse::Refused(why),
+        _ => JoinResponse::Refused("invalid response from the leader".into()),
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_store::NodeId;
 
 use crate::members::upgrading;
-use crate::mesh::wire::Found;
+use crate::mesh::wire::ProbeResult;
 use crate::timing;
 
 /// Times are milliseconds of the driver's clock.
@@ -34,7 +34,7 @@ pub enum Input {
     Report {
         inquiry: u64,
         voter: NodeId,
-        found: Option<Found>,
+        found: Option<ProbeResult>,
     },
     Tick,
 }
@@ -150,7 +150,7 @@ impl Liveness {
         now: u64,
         number: u64,
         voter: NodeId,
-        found: Option<Found>,
+        found: Option<ProbeResult>,
         effects: &mut Vec<Effect>,
     ) {
         let Some((node, inquiry)) = self.inquiries.iter_mut().find(|(_, inquiry)| inquiry.number == number)
@@ -162,19 +162,19 @@ impl Liveness {
         if !inquiry.waiting.remove(&voter) {
             return;
         }
-        if matches!(found, Some(Found::Agent | Found::Kernel)) {
+        if matches!(found, Some(ProbeResult::Agent | ProbeResult::Kernel)) {
             self.silent_since.remove(&node);
         }
 
         match found {
-            Some(Found::Agent) => {
+            Some(ProbeResult::Agent) => {
                 self.inquiries.remove(&node);
                 self.cleared.insert(node, now);
                 return;
             }
             Some(found) => {
                 inquiry.unreached.insert(voter);
-                inquiry.has_kernel_responded |= found == Found::Kernel;
+                inquiry.has_kernel_responded |= found == ProbeResult::Kernel;
             }
             None => {}
         }
@@ -350,7 +350,7 @@ mod tests {
     }
 
     /// All voters report the same about node 5. Returns what is decided, without further probes.
-    fn probe(core: &mut Liveness, now: u64, found: Found) -> Vec<Effect> {
+    fn probe(core: &mut Liveness, now: u64, found: ProbeResult) -> Vec<Effect> {
         core.handle(now, Input::Tick);
         let inquiry = core.inquiries[&NodeId(5)].number;
         let effects = (1..=3).flat_map(|voter| report(core, now, inquiry, voter, Some(found)));
@@ -363,10 +363,10 @@ mod tests {
     #[test]
     fn upgrading_node_is_dead_after_thirty_seconds() {
         let mut core = suspected_during_upgrade(0, 300_000);
-        assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
+        assert_eq!(probe(&mut core, 1_000, ProbeResult::Nothing), DEFERRED);
         core.handle(2_000, upgrading_until(300_000));
-        assert_eq!(probe(&mut core, 30_999, Found::Nothing), []);
-        assert_eq!(probe(&mut core, 31_000, Found::Nothing), DEAD);
+        assert_eq!(probe(&mut core, 30_999, ProbeResult::Nothing), []);
+        assert_eq!(probe(&mut core, 31_000, ProbeResult::Nothing), DEAD);
     }
 
     #[test]
@@ -377,9 +377,9 @@ mod tests {
 
     #[test]
     fn any_response_restarts_the_upgrade_timeout() {
-        for sign in [Some(Found::Agent), Some(Found::Kernel), None] {
+        for sign in [Some(ProbeResult::Agent), Some(ProbeResult::Kernel), None] {
             let mut core = suspected_during_upgrade(0, 300_000);
-            probe(&mut core, 1_000, Found::Nothing);
+            probe(&mut core, 1_000, ProbeResult::Nothing);
 
             match sign {
                 Some(found) => probe(&mut core, 20_000, found),
@@ -387,27 +387,27 @@ mod tests {
             };
 
             core.handle(25_000, Input::Suspects([NodeId(5)].into()));
-            assert_eq!(probe(&mut core, 40_000, Found::Nothing), DEFERRED, "{sign:?}");
-            assert_eq!(probe(&mut core, 70_000, Found::Nothing), DEAD, "{sign:?}");
+            assert_eq!(probe(&mut core, 40_000, ProbeResult::Nothing), DEFERRED, "{sign:?}");
+            assert_eq!(probe(&mut core, 70_000, ProbeResult::Nothing), DEAD, "{sign:?}");
         }
     }
 
     #[test]
     fn the_longer_timeout_ends_when_the_mark_expires_or_is_removed() {
         let mut core = suspected_during_upgrade(0, 5_000);
-        assert_eq!(probe(&mut core, 4_999, Found::Nothing), DEFERRED);
-        assert_eq!(probe(&mut core, 5_000, Found::Nothing), DEAD);
+        assert_eq!(probe(&mut core, 4_999, ProbeResult::Nothing), DEFERRED);
+        assert_eq!(probe(&mut core, 5_000, ProbeResult::Nothing), DEAD);
 
         let mut core = suspected_during_upgrade(0, 300_000);
-        assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
+        assert_eq!(probe(&mut core, 1_000, ProbeResult::Nothing), DEFERRED);
 
         core.handle(1_500, stored(5, 3, &[], None, None));
-        assert_eq!(probe(&mut core, 2_000, Found::Nothing), DEAD);
+        assert_eq!(probe(&mut core, 2_000, ProbeResult::Nothing), DEAD);
     }
 
     fn kill(core: &mut Liveness, now: u64, node: u64) -> Vec<Effect> {
         let inquiry = suspect(core, now, node);
-        (1..=3).flat_map(|voter| report(core, now, inquiry, voter, Some(Found::Nothing))).collect()
+        (1..=3).flat_map(|voter| report(core, now, inquiry, voter, Some(ProbeResult::Nothing))).collect()
     }
 
     fn suspect(core: &mut Liveness, now: u64, node: u64) -> u64 {
@@ -418,7 +418,13 @@ mod tests {
             .unwrap()
     }
 
-    fn report(core: &mut Liveness, now: u64, inquiry: u64, voter: u64, found: Option<Found>) -> Vec<Effect> {
+    fn report(
+        core: &mut Liveness,
+        now: u64,
+        inquiry: u64,
+        voter: u64,
+        found: Option<ProbeResult>,
+    ) -> Vec<Effect> {
         core.handle(now, Input::Report { inquiry, voter: NodeId(voter), found })
     }
 
@@ -426,8 +432,8 @@ mod tests {
     fn a_node_that_a_majority_of_voters_cannot_reach_is_dead() {
         let mut core = cluster(3, 3);
         let inquiry = suspect(&mut core, 10, 3);
-        assert_eq!(report(&mut core, 900, inquiry, 1, Some(Found::Nothing)), []);
-        assert_eq!(report(&mut core, 901, inquiry, 2, Some(Found::Nothing)), [Effect::Dead(NodeId(3))]);
+        assert_eq!(report(&mut core, 900, inquiry, 1, Some(ProbeResult::Nothing)), []);
+        assert_eq!(report(&mut core, 901, inquiry, 2, Some(ProbeResult::Nothing)), [Effect::Dead(NodeId(3))]);
     }
 
     #[test]
@@ -436,11 +442,11 @@ mod tests {
         let inquiry = suspect(&mut core, 10, 5);
 
         for voter in 1..=3 {
-            report(&mut core, 900, inquiry, voter, Some(Found::Nothing));
+            report(&mut core, 900, inquiry, voter, Some(ProbeResult::Nothing));
         }
 
         assert_eq!(
-            report(&mut core, 900, inquiry, 4, Some(Found::Agent)),
+            report(&mut core, 900, inquiry, 4, Some(ProbeResult::Agent)),
             [],
             "not dead, and not probed again immediately"
         );
@@ -457,7 +463,8 @@ mod tests {
         let mut core = cluster(5, 5);
         let inquiry = suspect(&mut core, 10, 5);
 
-        for (voter, reached) in [(1, Some(Found::Nothing)), (2, Some(Found::Nothing)), (3, None)] {
+        for (voter, reached) in [(1, Some(ProbeResult::Nothing)), (2, Some(ProbeResult::Nothing)), (3, None)]
+        {
             report(&mut core, 900, inquiry, voter, reached);
         }
 
@@ -473,8 +480,8 @@ mod tests {
     fn a_node_without_its_agent_is_away_until_its_kernel_stops_responding() {
         let mut core = cluster(3, 3);
         let inquiry = suspect(&mut core, 10, 3);
-        assert_eq!(report(&mut core, 900, inquiry, 1, Some(Found::Nothing)), []);
-        assert_eq!(report(&mut core, 901, inquiry, 2, Some(Found::Kernel)), [Effect::Away(NodeId(3))]);
+        assert_eq!(report(&mut core, 900, inquiry, 1, Some(ProbeResult::Nothing)), []);
+        assert_eq!(report(&mut core, 901, inquiry, 2, Some(ProbeResult::Kernel)), [Effect::Away(NodeId(3))]);
 
         let again = |core: &mut Liveness, now| {
             let effects = core.handle(now, Input::Tick);
@@ -486,12 +493,16 @@ mod tests {
         };
 
         let inquiry = again(&mut core, 2_000);
-        report(&mut core, 2_900, inquiry, 1, Some(Found::Kernel));
-        assert_eq!(report(&mut core, 2_901, inquiry, 2, Some(Found::Kernel)), [], "it is already marked");
+        report(&mut core, 2_900, inquiry, 1, Some(ProbeResult::Kernel));
+        assert_eq!(
+            report(&mut core, 2_901, inquiry, 2, Some(ProbeResult::Kernel)),
+            [],
+            "it is already marked"
+        );
 
         let inquiry = again(&mut core, 4_000);
-        report(&mut core, 4_900, inquiry, 1, Some(Found::Nothing));
-        let silent = report(&mut core, 4_901, inquiry, 2, Some(Found::Nothing));
+        report(&mut core, 4_900, inquiry, 1, Some(ProbeResult::Nothing));
+        let silent = report(&mut core, 4_901, inquiry, 2, Some(ProbeResult::Nothing));
         assert_eq!(silent, [Effect::Dead(NodeId(3))], "unplugged or powered off");
     }
 
@@ -499,8 +510,8 @@ mod tests {
     fn a_late_report_for_a_closed_inquiry_is_ignored() {
         let mut core = cluster(3, 3);
         let first = suspect(&mut core, 10, 3);
-        report(&mut core, 100, first, 1, Some(Found::Agent));
-        assert_eq!(report(&mut core, 101, first, 2, Some(Found::Nothing)), []);
+        report(&mut core, 100, first, 1, Some(ProbeResult::Agent));
+        assert_eq!(report(&mut core, 101, first, 2, Some(ProbeResult::Nothing)), []);
     }
 
     #[test]

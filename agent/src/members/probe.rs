@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::clock;
 use crate::identity::roster::Member;
 use crate::mesh::Mesh;
-use crate::mesh::wire::{Datagram, Found};
+use crate::mesh::wire::{Datagram, ProbeResult};
 use crate::timing;
 
 /// The pings that are waiting for a pong.
@@ -44,12 +44,12 @@ impl Pings {
     }
 
     /// Probes a member's agent and kernel for the full probe duration.
-    pub async fn find(&self, mesh: &Mesh, member: &Member) -> Found {
+    pub async fn find(&self, mesh: &Mesh, member: &Member) -> ProbeResult {
         let port = SocketAddr::new(member.address.ip(), member.api_port);
         match tokio::join!(self.reach(mesh, member.node_id()), kernel_responds(port)) {
-            (true, _) => Found::Agent,
-            (false, true) if !self.is_another_machine(mesh, member).await => Found::Kernel,
-            (false, _) => Found::Nothing,
+            (true, _) => ProbeResult::Agent,
+            (false, true) if !self.is_another_machine(mesh, member).await => ProbeResult::Kernel,
+            (false, _) => ProbeResult::Nothing,
         }
     }
 
@@ -71,7 +71,7 @@ impl Pings {
 
         // The set is a few seconds old, and the node may just have returned.
         let block = self.network.default_network().block(member.block);
-        let Some(overlay) = block.map(api::network::overlay) else { return false };
+        let Some(overlay) = block.map(api::network::node_address) else { return false };
 
         !kernel_responds((overlay, member.api_port).into()).await
     }

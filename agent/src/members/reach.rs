@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::cluster::Cluster;
 use crate::members::probe::Pings;
-use crate::mesh::wire::{Found, Request, Response};
+use crate::mesh::wire::{ProbeResult, Request, Response};
 use crate::timing;
 
 /// Consecutive rounds that a node must miss.
@@ -65,7 +65,7 @@ async fn better_leader(cluster: &Cluster, missed: &BTreeSet<NodeId>) -> Option<N
     for voter in view.members().voters.iter().copied().filter(is_candidate) {
         let reaches = healthy.iter().filter(|node| **node != voter).map(async |node| {
             let found = cluster.mesh.request(voter, Request::Find { node: node.0 }).await;
-            matches!(found, Ok(Response::Found(Found::Agent)))
+            matches!(found, Ok(Response::ProbeResult(ProbeResult::Agent)))
         });
         if join_all(reaches).await.into_iter().all(|reached| reached) {
             return Some(voter);

@@ -101,8 +101,8 @@ fn covers_this_node(cluster: &Cluster, credential: &Credential) -> bool {
     let all_are_registries = cluster.store.view().version() >= features::REGISTRY;
 
     der.is_ok_and(|der| {
-        pki::names_address(&der, cluster.identity.member.address.ip())
-            && (!all_are_registries || pki::names_registry(&der))
+        pki::covers_address(&der, cluster.identity.member.address.ip())
+            && (!all_are_registries || pki::covers_registry(&der))
     })
 }
 

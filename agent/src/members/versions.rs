@@ -60,7 +60,7 @@ async fn try_raise(store: &Store, epoch: Epoch, view: &View) -> bool {
 /// Why a binary with these supported versions cannot join this cluster. `None` if it can.
 pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
     let Supported { oldest, newest } = binary;
-    let how = if binary.holds(cluster) {
+    let how = if binary.contains(cluster) {
         return None;
     } else if newest < cluster {
         "too old: upgrade skein on this machine, then join again"

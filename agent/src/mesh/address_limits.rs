@@ -6,24 +6,24 @@ use std::sync::{Arc, Weak};
 
 /// The most connections of one validated address. The first half of the slots is granted without validation, so
 /// this must stay below the other half.
-pub const PER_ADDRESS: usize = 96;
+pub const MAX_PER_ADDRESS: usize = 96;
 
 /// The open connections of each address. Count only validated ones: anyone can forge another node's address.
 #[derive(Default)]
-pub struct Addresses(BTreeMap<IpAddr, Weak<()>>);
+pub struct AddressLimiter(BTreeMap<IpAddr, Weak<()>>);
 
 /// Counts one connection against its address until it is dropped.
-pub struct Share {
+pub struct AddressPermit {
     _count: Arc<()>,
 }
 
-impl Addresses {
+impl AddressLimiter {
     /// None if the address is at its limit.
-    pub fn admit(&mut self, address: IpAddr) -> Option<Share> {
+    pub fn admit(&mut self, address: IpAddr) -> Option<AddressPermit> {
         self.0.retain(|_, count| count.strong_count() > 0);
         let count = self.0.get(&address).and_then(Weak::upgrade).unwrap_or_default();
         self.0.insert(address, Arc::downgrade(&count));
-        (Arc::strong_count(&count) <= PER_ADDRESS).then_some(Share { _count: count })
+        (Arc::strong_count(&count) <= MAX_PER_ADDRESS).then_some(AddressPermit { _count: count })
     }
 }
 
@@ -32,11 +32,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_at_its_limit_blocks_only_itself_until_a_connection_ends() {
-        let mut addresses = Addresses::default();
+    fn address_limit_blocks_only_that_address() {
+        let mut addresses = AddressLimiter::default();
         let [heavy, other] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
-        let mut held: Vec<Share> = (0..1000).filter_map(|_| addresses.admit(heavy)).collect();
-        assert_eq!(held.len(), PER_ADDRESS);
+        let mut held: Vec<AddressPermit> = (0..1000).filter_map(|_| addresses.admit(heavy)).collect();
+        assert_eq!(held.len(), MAX_PER_ADDRESS);
         assert!(addresses.admit(other).is_some());
 
         held.pop();

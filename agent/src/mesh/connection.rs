@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, error};
 
-use super::address_limits::{Addresses, Share};
+use super::address_limits::{AddressLimiter, AddressPermit};
 use super::idleness::{Idleness, Verdict};
 use super::links::{Link, Pair};
 use super::port::Half;
@@ -24,7 +24,7 @@ use crate::identity::pki;
 use crate::timing;
 
 /// The approximate number of bytes of Raft messages in one write.
-const BURST: usize = 256 << 10;
+const BURST_BYTES: usize = 256 << 10;
 /// The limits on concurrent unauthenticated connections: from anywhere, and from a member's address and port.
 /// A member's pods share its address but not its port.
 const MAX_UNAUTHENTICATED: usize = 256;
@@ -36,7 +36,7 @@ const MAX_FROM_MEMBER_ADDRESSES: usize = 1_024;
 pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
     let slots = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
     let member_slots = Arc::new(Semaphore::new(MAX_FROM_MEMBER_ADDRESSES));
-    let mut addresses = Addresses::default();
+    let mut addresses = AddressLimiter::default();
     while let Some(handshake) = endpoint.accept().await {
         // The Raft endpoint serves only members, so it computes no handshake for an unvalidated address.
         let is_crowded = half == Half::Raft
@@ -77,7 +77,7 @@ async fn accept(
     mesh: Mesh,
     handshake: Handshake,
     permit: OwnedSemaphorePermit,
-    address_permit: Option<Share>,
+    address_permit: Option<AddressPermit>,
 ) {
     let connection = match tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => connection,
@@ -96,11 +96,11 @@ async fn accept(
     drop(permit);
     drop(address_permit);
 
-    match peer(&mesh, &connection) {
+    match authenticated_peer(&mesh, &connection) {
         Some(id) => {
-            tls::trust(&connection);
+            tls::lift_limits(&connection);
             mesh.0.refusals.record_accepted(id);
-            mesh.found_at(id, connection.remote_address());
+            mesh.record_address(id, connection.remote_address());
             let link = mesh.0.links.add((id, class), id, connection, clock::millis());
             serve(mesh, link, (id, class)).await;
         }
@@ -130,15 +130,15 @@ pub async fn dial_address(
     address: SocketAddr,
     class: Class,
 ) -> Result<(NodeId, Connection), String> {
-    let config = mesh.0.client.get(&class).cloned().ok_or("no client configuration")?;
+    let config = mesh.0.client_configs.get(&class).cloned().ok_or("no client configuration")?;
     let dialling = mesh.connect(class, config, address).map_err(|error| error.to_string())?;
     let connection = match tokio::time::timeout(timing::DIAL_TIMEOUT.get(), dialling).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return Err(ended(mesh, expected, &error)),
+        Ok(Err(error)) => return Err(handle_close(mesh, expected, &error)),
         Err(_) => return Err("timed out".into()),
     };
 
-    let found = peer(mesh, &connection).inspect(|found| mesh.found_at(*found, address));
+    let found = authenticated_peer(mesh, &connection).inspect(|found| mesh.record_address(*found, address));
     let Some(to) = found.filter(|found| *found != mesh.me() && expected.is_none_or(|to| to == *found)) else {
         connection.close(VarInt::from_u32(1), b"another member answered");
         let who = if found == Some(mesh.me()) { "this node itself" } else { "a different node" };
@@ -153,9 +153,9 @@ pub async fn dial_address(
 /// Reads datagrams, Raft streams and requests until the connection ends or is no longer needed.
 async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     let (peer_id, class) = pair;
-    let Link { connection, surplus } = link;
+    let Link { connection, redundant: surplus } = link;
     if let Some(mut packets) = mesh.packets() {
-        packets.restart(peer_id);
+        packets.reset_replay_window(peer_id);
     }
 
     let send = |datagram| {
@@ -175,15 +175,15 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
                         send(reply);
                     }
                 }
-                Err(error) => break ended(&mesh, Some(peer_id), &error),
+                Err(error) => break handle_close(&mesh, Some(peer_id), &error),
             },
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => { mesh.spawn_on(class.half(), read_raft(mesh.clone(), peer_id, stream)); }
-                Err(error) => break ended(&mesh, Some(peer_id), &error),
+                Err(error) => break handle_close(&mesh, Some(peer_id), &error),
             },
             streams = connection.accept_bi() => match streams {
                 Ok(streams) => { mesh.spawn(read_request(mesh.clone(), peer_id, streams, serving.clone())); }
-                Err(error) => break ended(&mesh, Some(peer_id), &error),
+                Err(error) => break handle_close(&mesh, Some(peer_id), &error),
             },
             _ = checks.tick() => {
                 let is_busy = Arc::strong_count(&serving) > 1;
@@ -207,7 +207,7 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     };
 
     debug!(from = %peer_id, why = %error, "mesh connection closed");
-    mesh.0.links.ended(pair, &connection);
+    mesh.0.links.remove(pair, &connection);
 }
 
 fn data_frames(connection: &Connection) -> u64 {
@@ -217,8 +217,8 @@ fn data_frames(connection: &Connection) -> u64 {
 
 /// Describes why a connection ended. A rejection arrives after this end has completed its handshake, so the
 /// connection first appears open.
-fn ended(mesh: &Mesh, peer: Option<NodeId>, why: &ConnectionError) -> String {
-    if peer.is_some_and(|peer| mesh.0.refusals.ended(peer, why, clock::millis())) {
+fn handle_close(mesh: &Mesh, peer: Option<NodeId>, why: &ConnectionError) -> String {
+    if peer.is_some_and(|peer| mesh.0.refusals.record_close(peer, why, clock::millis())) {
         error!(
             "other nodes reject this node's key. If 'skein cluster status' shows no leader here, this node \
              was removed from the cluster: run 'skein node reset' and join again. If it shows a leader, the \
@@ -236,7 +236,7 @@ fn ended(mesh: &Mesh, peer: Option<NodeId>, why: &ConnectionError) -> String {
 }
 
 async fn read_raft(mesh: Mesh, from: NodeId, mut stream: RecvStream) {
-    while let Ok(bytes) = wire::read_bytes(&mut stream, wire::RAFT_LIMIT).await {
+    while let Ok(bytes) = wire::read_bytes(&mut stream, wire::MAX_RAFT_MESSAGE_BYTES).await {
         match mesh.0.raft_sink.get() {
             Some(sink) => sink(from, bytes),
             None if mesh.0.incoming.send(Incoming::Raft { from, bytes }).await.is_err() => return,
@@ -265,7 +265,9 @@ pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Re
     while let Some(bytes) = queue.recv().await {
         let delivered = match class {
             Class::Bulk => send_bulk(&mesh, to, &bytes).await,
-            Class::Control | Class::Raft => send_next(&mesh, to, frames(bytes, &mut queue), &mut open).await,
+            Class::Control | Class::Raft => {
+                send_next(&mesh, to, frame_burst(bytes, &mut queue), &mut open).await
+            }
         };
         if let Err(error) = &delivered {
             debug!(%to, %error, "raft message not delivered");
@@ -281,11 +283,11 @@ pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Re
 }
 
 /// Frames a message and those queued behind it, up to a burst.
-fn frames(first: Vec<u8>, queue: &mut mpsc::Receiver<Vec<u8>>) -> Vec<u8> {
+fn frame_burst(first: Vec<u8>, queue: &mut mpsc::Receiver<Vec<u8>>) -> Vec<u8> {
     let mut frames = Vec::with_capacity(4 + first.len());
     wire::put_bytes(&first, &mut frames);
 
-    while frames.len() < BURST
+    while frames.len() < BURST_BYTES
         && let Ok(next) = queue.try_recv()
     {
         wire::put_bytes(&next, &mut frames);
@@ -312,7 +314,7 @@ async fn send_next(
         biased;
         written = stream.write_chunk(frames.into()) => written.map_err(|error| error.to_string())?,
         // The peer has restarted and no longer reads the old connection. Do not wait for that to time out.
-        () = replaced(mesh, to, id) => return Err("the connection was replaced by a newer one".into()),
+        () = wait_until_replaced(mesh, to, id) => return Err("the connection was replaced by a newer one".into()),
     }
     *open = Some((id, stream));
 
@@ -320,10 +322,10 @@ async fn send_next(
 }
 
 /// Returns once another connection than `id` is used for a peer's raft messages.
-async fn replaced(mesh: &Mesh, to: NodeId, id: usize) {
+async fn wait_until_replaced(mesh: &Mesh, to: NodeId, id: usize) {
     loop {
         tokio::time::sleep(timing::RETRY_PAUSE).await;
-        if mesh.0.links.used((to, Class::Raft)).is_some_and(|used| used.stable_id() != id) {
+        if mesh.0.links.active((to, Class::Raft)).is_some_and(|used| used.stable_id() != id) {
             return;
         }
     }
@@ -353,7 +355,7 @@ pub(super) fn protocol(connection: &Connection) -> Option<Vec<u8>> {
 }
 
 /// The member that authenticated on this connection.
-fn peer(mesh: &Mesh, connection: &Connection) -> Option<NodeId> {
+fn authenticated_peer(mesh: &Mesh, connection: &Connection) -> Option<NodeId> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     let hash = pki::key_hash(chain.first()?).ok()?;
     mesh.0.roster.by_key(&hash).map(|member| member.node_id())

@@ -68,7 +68,7 @@ impl Mesh {
 
     /// Without a connection, dials and drops the datagram.
     fn send_on_connection(&self, to: NodeId, class: Class, datagram: &Datagram) {
-        match self.0.links.used((to, class)) {
+        match self.0.links.active((to, class)) {
             Some(connection) => {
                 let _ = connection.send_datagram(wire::encode(datagram).into());
             }
@@ -79,7 +79,7 @@ impl Mesh {
     /// Returns whether the member is known to read packets, if one was sent.
     fn send_packet(&self, to: NodeId, datagram: &Datagram) -> Option<bool> {
         let member = self.0.roster.get(to)?;
-        let socket = self.0.mesh.socket.get()?.upgrade()?;
+        let socket = self.0.mesh_lane.socket.get()?.upgrade()?;
         let mut nonce = [0; ring::aead::NONCE_LEN];
         clock::fill_random(&mut nonce);
 

@@ -13,7 +13,7 @@ use super::wire::Datagram;
 use super::{Class, Mesh, connection};
 
 /// As many as fit into a datagram.
-const PER_DATAGRAM: usize = 32;
+const MAX_HINTS_PER_DATAGRAM: usize = 32;
 
 #[derive(Default)]
 pub struct Hints(Mutex<BTreeMap<NodeId, SocketAddr>>);
@@ -26,7 +26,7 @@ impl Hints {
 
 impl Mesh {
     /// Records that a member is, or is said to be, at this IP address.
-    pub(super) fn found_at(&self, id: NodeId, address: SocketAddr) {
+    pub(super) fn record_address(&self, id: NodeId, address: SocketAddr) {
         if id == self.me() {
             return;
         }
@@ -56,7 +56,7 @@ impl Mesh {
         let ids: Vec<NodeId> = self.0.hints.lock().keys().copied().collect();
         let connected = ids.into_iter().filter(|id| self.is_connected(*id));
         let hints: Vec<_> = connected.filter_map(|id| Some((id.0, self.hint(id)?))).collect();
-        for hints in hints.chunks(PER_DATAGRAM) {
+        for hints in hints.chunks(MAX_HINTS_PER_DATAGRAM) {
             self.broadcast(&Datagram::Hints(hints.to_vec()));
         }
     }
@@ -65,7 +65,7 @@ impl Mesh {
     pub(super) fn merge_hints(&self, hints: &[(u64, SocketAddr)]) {
         let unconnected = hints.iter().filter(|(id, _)| !self.is_connected(NodeId(*id)));
         for (id, address) in unconnected {
-            self.found_at(NodeId(*id), *address);
+            self.record_address(NodeId(*id), *address);
         }
     }
 

@@ -49,14 +49,14 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_is_retired_before_it_is_released() {
+    fn idle_connection_is_retired_then_released() {
         assert_eq!(verdicts([1; 5], false, false, true), [Keep, Keep, Retire, Retire, Release]);
         assert_eq!(verdicts([1, 1, 1, 2, 2], false, false, true), [Keep, Keep, Retire, Keep, Keep]);
         assert_eq!(verdicts([1; 5], true, true, true), [Keep; 5], "a silent request is still being served");
     }
 
     #[test]
-    fn among_older_agents_only_a_redundant_connection_is_released() {
+    fn older_agents_release_only_redundant_connections() {
         assert_eq!(verdicts([1; 5], false, false, false), [Keep; 5]);
         assert_eq!(verdicts([1; 5], false, true, false)[..3], [Keep, Keep, Release]);
     }

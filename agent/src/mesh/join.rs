@@ -12,7 +12,7 @@ use raft_store::{Supported, Version};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::wire::{self, JoinAnswer, JoinRequest, Supports};
+use super::wire::{self, JoinRequest, JoinResponse, SupportedVersions};
 use super::{Incoming, Mesh, tls};
 use crate::identity::pki::{self, Token};
 use crate::timing;
@@ -91,15 +91,15 @@ pub(super) async fn connect_with(
     };
 
     let (mut send, mut receive) = connection.open_bi().await.map_err(broken(address))?;
-    let supports = Supports { oldest: supported.oldest.0, newest: supported.newest.0 };
+    let supports = SupportedVersions { oldest: supported.oldest.0, newest: supported.newest.0 };
     wire::write_frame(&mut send, &supports).await.map_err(broken(address))?;
 
     // An older member can only be in a cluster with the default ranges and port.
-    let greeting = if is_old(&connection) {
+    let greeting = if uses_old_protocol(&connection) {
         Greeting::default()
     } else {
-        match read_answer(&mut receive, address).await? {
-            JoinAnswer::Network(text) => serde_json::from_str(&text).map_err(broken(address))?,
+        match read_response(&mut receive, address).await? {
+            JoinResponse::Network(text) => serde_json::from_str(&text).map_err(broken(address))?,
             _ => return Err(broken(address)("the network settings are missing")),
         }
     };
@@ -109,19 +109,19 @@ pub(super) async fn connect_with(
 
 impl Joining {
     /// Sends the join request.
-    pub async fn ask(mut self, request: &JoinRequest) -> Result<JoinAnswer, JoinError> {
+    pub async fn send_request(mut self, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
         wire::write_frame(&mut self.send, request).await.map_err(broken(self.address))?;
-        let response = read_answer(&mut self.receive, self.address).await;
+        let response = read_response(&mut self.receive, self.address).await;
         self.connection.close(0u32.into(), b"done");
         self.endpoint.wait_idle().await;
         response
     }
 }
 
-async fn read_answer(receive: &mut RecvStream, address: SocketAddr) -> Result<JoinAnswer, JoinError> {
+async fn read_response(receive: &mut RecvStream, address: SocketAddr) -> Result<JoinResponse, JoinError> {
     let read = tokio::time::timeout(timing::JOIN_REQUEST, wire::read_frame(receive)).await;
     match read.map_err(|_| broken(address)("request timed out"))?.map_err(broken(address))? {
-        JoinAnswer::Refused(why) => Err(JoinError::Refused(why)),
+        JoinResponse::Refused(why) => Err(JoinError::Refused(why)),
         response => Ok(response),
     }
 }
@@ -130,7 +130,7 @@ fn broken<E: ToString>(address: SocketAddr) -> impl Fn(E) -> JoinError {
     move |error| JoinError::Broken { address, why: error.to_string() }
 }
 
-fn is_old(connection: &Connection) -> bool {
+fn uses_old_protocol(connection: &Connection) -> bool {
     super::connection::protocol(connection).as_deref() == Some(tls::OLD_JOIN)
 }
 
@@ -141,7 +141,7 @@ impl Mesh {
     }
 }
 
-impl Supports {
+impl SupportedVersions {
     fn supported(&self) -> Supported {
         Supported { oldest: Version(self.oldest), newest: Version(self.newest) }
     }
@@ -162,10 +162,10 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
 
     let receive_request = async {
         let (mut send, mut receive) = connection.accept_bi().await.ok()?;
-        let supported = wire::read_frame::<Supports>(&mut receive).await.ok()?.supported();
+        let supported = wire::read_frame::<SupportedVersions>(&mut receive).await.ok()?.supported();
 
-        if !is_old(&connection) {
-            let response = JoinAnswer::Network(serde_json::to_string(&greeting).ok()?);
+        if !uses_old_protocol(&connection) {
+            let response = JoinResponse::Network(serde_json::to_string(&greeting).ok()?);
             wire::write_frame(&mut send, &response).await.ok()?;
         }
 
@@ -186,9 +186,9 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         return connection.close(2u32.into(), b"no join request");
     };
 
-    if is_old(&connection) && !network.has_default_addressing() {
+    if uses_old_protocol(&connection) && !network.has_default_addressing() {
         let why = "the cluster has its own pod range, Service range or VXLAN port, and the binary on this machine is too old for that: upgrade skein on this machine, then join again";
-        let _ = wire::write_frame(&mut send, &JoinAnswer::Refused(why.into())).await;
+        let _ = wire::write_frame(&mut send, &JoinResponse::Refused(why.into())).await;
     } else {
         // The dispatcher sends the response.
         let _ = mesh.0.incoming.send(Incoming::Join { request, supported, send }).await;

@@ -25,21 +25,21 @@ pub type LastFailure = Option<(u64, String)>;
 pub struct Link {
     pub connection: Connection,
     /// Becomes true when another connection has replaced this one.
-    pub surplus: watch::Receiver<bool>,
+    pub redundant: watch::Receiver<bool>,
 }
 
 struct Active {
     connection: Connection,
     dialler: NodeId,
     since: u64,
-    surplus: watch::Sender<bool>,
+    redundant: watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct Table {
-    used: HashMap<Pair, Active>,
+    active: HashMap<Pair, Active>,
     /// All connections that are being read, including redundant ones, by quinn's stable ID.
-    read: HashMap<usize, (NodeId, Connection)>,
+    open: HashMap<usize, (NodeId, Connection)>,
     dial_locks: HashMap<Pair, Arc<AsyncMutex<LastFailure>>>,
     opened: u64,
 }
@@ -54,10 +54,10 @@ impl Links {
     }
 
     /// The connection to use, if one is open.
-    pub fn used(&self, pair: Pair) -> Option<Connection> {
+    pub fn active(&self, pair: Pair) -> Option<Connection> {
         let table = self.table();
         table
-            .used
+            .active
             .get(&pair)
             .filter(|used| used.connection.close_reason().is_none())
             .map(|used| used.connection.clone())
@@ -65,7 +65,7 @@ impl Links {
 
     /// The pairs that have a connection.
     pub fn pairs(&self) -> Vec<Pair> {
-        self.table().used.keys().copied().collect()
+        self.table().active.keys().copied().collect()
     }
 
     /// The lock that allows one dial at a time for each pair.
@@ -82,16 +82,16 @@ impl Links {
     pub fn add(&self, pair: Pair, dialler: NodeId, connection: Connection, now: u64) -> Link {
         let mut table = self.table();
         table.opened += 1;
-        table.read.insert(connection.stable_id(), (pair.0, connection.clone()));
+        table.open.insert(connection.stable_id(), (pair.0, connection.clone()));
 
         let (sender, surplus) = watch::channel(false);
-        let open = table.used.get(&pair).filter(|used| used.connection.close_reason().is_none());
+        let open = table.active.get(&pair).filter(|used| used.connection.close_reason().is_none());
         if open.is_some_and(|used| keeps_old(used.dialler, now.saturating_sub(used.since), dialler)) {
             sender.send_replace(true);
         } else {
-            let new = Active { connection: connection.clone(), dialler, since: now, surplus: sender };
-            if let Some(old) = table.used.insert(pair, new) {
-                old.surplus.send_replace(true);
+            let new = Active { connection: connection.clone(), dialler, since: now, redundant: sender };
+            if let Some(old) = table.active.insert(pair, new) {
+                old.redundant.send_replace(true);
             }
 
             // The peer may have restarted. The rarely used bulk connection would find out only by failing a request.
@@ -100,24 +100,24 @@ impl Links {
                 now.saturating_sub(used.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
             };
 
-            if pair.1 == Class::Control && table.used.get(&bulk).is_some_and(is_old) {
+            if pair.1 == Class::Control && table.active.get(&bulk).is_some_and(is_old) {
                 // It is still read, because the peer may continue to use it.
-                table.used.remove(&bulk);
+                table.active.remove(&bulk);
             }
         }
 
-        Link { connection, surplus }
+        Link { connection, redundant: surplus }
     }
 
     /// The number of connections that are being read, and of those that were ever added.
     pub fn counts(&self) -> (usize, u64) {
         let table = self.table();
-        (table.read.len(), table.opened)
+        (table.open.len(), table.opened)
     }
 
     /// Forgets a connection that is no longer read.
-    pub fn ended(&self, pair: Pair, connection: &Connection) {
-        self.table().read.remove(&connection.stable_id());
+    pub fn remove(&self, pair: Pair, connection: &Connection) {
+        self.table().open.remove(&connection.stable_id());
         self.retire(pair, connection);
     }
 
@@ -125,20 +125,20 @@ impl Links {
     pub fn retire(&self, pair: Pair, connection: &Connection) {
         let mut table = self.table();
         let id = connection.stable_id();
-        if table.used.get(&pair).is_some_and(|used| used.connection.stable_id() == id) {
-            table.used.remove(&pair);
+        if table.active.get(&pair).is_some_and(|used| used.connection.stable_id() == id) {
+            table.active.remove(&pair);
         }
     }
 
     /// Closes every connection, including redundant ones, to nodes that are not `listed`.
     pub fn close_non_members(&self, listed: impl Fn(NodeId) -> bool) {
         let mut table = self.table();
-        for (_, connection) in table.read.values().filter(|(id, _)| !listed(*id)) {
+        for (_, connection) in table.open.values().filter(|(id, _)| !listed(*id)) {
             connection.close(1u32.into(), refusals::REMOVED);
         }
 
-        table.read.retain(|_, (id, _)| listed(*id));
-        table.used.retain(|(id, _), _| listed(*id));
+        table.open.retain(|_, (id, _)| listed(*id));
+        table.active.retain(|(id, _), _| listed(*id));
         table.dial_locks.retain(|(id, _), _| listed(*id));
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_keep_the_same_connection_after_simultaneous_dials() {
+    fn simultaneous_dials_keep_the_same_connection() {
         let low = NodeId(1);
         let high = NodeId(2);
         // One end sees the lower ID's connection first, the other end the higher ID's.

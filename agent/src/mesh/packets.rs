@@ -21,12 +21,12 @@ pub type Agreement = Box<dyn Fn(&Member) -> Option<Zeroizing<[u8; 32]>> + Send +
 
 /// The numbers of the latest packets received: the highest, and a bit for it and each of the 63 before it.
 #[derive(Default)]
-struct Window {
+struct ReplayWindow {
     highest: u64,
     seen: u64,
 }
 
-impl Window {
+impl ReplayWindow {
     /// Records a number. False if it was seen before, or is too old to tell.
     fn admit(&mut self, number: u64) -> bool {
         let shift = |by: u64| u32::try_from(by).unwrap_or(u32::MAX);
@@ -48,7 +48,7 @@ struct Peer {
     seal_key: String,
     sending: LessSafeKey,
     receiving: LessSafeKey,
-    received: Window,
+    received: ReplayWindow,
     sent: u64,
     is_heard: bool,
 }
@@ -85,7 +85,7 @@ impl Packets {
                 seal_key: member.seal_key.clone(),
                 sending: key(self.me, id)?,
                 receiving: key(id, self.me)?,
-                received: Window::default(),
+                received: ReplayWindow::default(),
                 sent: self.first_number,
                 is_heard: false,
             };
@@ -128,9 +128,9 @@ impl Packets {
     }
 
     /// Accepts lower numbers again, from a member that may have restarted with an earlier clock.
-    pub fn restart(&mut self, id: NodeId) {
+    pub fn reset_replay_window(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.received = Window::default();
+            peer.received = ReplayWindow::default();
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_recipient_opens_a_packet_and_only_unchanged_and_once() {
+    fn packet_opens_once_unchanged_for_its_recipient() {
         let (a, mut at_a) = node(1, 0);
         let (b, mut at_b) = node(2, 0);
         let (c, mut at_c) = node(3, 0);
@@ -184,20 +184,20 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_restarts_with_an_earlier_clock_is_heard_once_it_has_connected() {
+    fn reconnect_resets_the_replay_window() {
         let (a, mut before) = node(1, 9_000);
         let (_, mut after) = node(1, 5);
         let (b, mut at_b) = node(2, 0);
         assert!(at_b.open(&a, &before.seal(&b, [1; NONCE_LEN], b"").unwrap()).is_some());
         assert!(at_b.open(&a, &after.seal(&b, [2; NONCE_LEN], b"").unwrap()).is_none());
 
-        at_b.restart(a.node_id());
+        at_b.reset_replay_window(a.node_id());
         assert!(at_b.open(&a, &after.seal(&b, [3; NONCE_LEN], b"").unwrap()).is_some());
     }
 
     #[test]
     fn reordered_packets_are_admitted_within_the_window() {
-        let mut window = Window::default();
+        let mut window = ReplayWindow::default();
         let admitted =
             [100, 98, 98, 100, 37, 36, 101, 98, 99, u64::MAX, 101].map(|number| window.admit(number));
         assert_eq!(admitted, [true, true, false, false, true, false, true, false, true, true, false]);

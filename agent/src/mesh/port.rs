@@ -23,8 +23,8 @@ const RECEIVE_BUFFER: usize = 4 << 20;
 /// Bytes of a connection ID.
 const ID_BYTES: usize = 8;
 /// The offset of the destination connection ID in a long and in a short header (RFC 9000, section 17).
-const LONG: u32 = 6;
-const SHORT: u32 = 1;
+const LONG_HEADER_ID_OFFSET: u32 = 6;
+const SHORT_HEADER_ID_OFFSET: u32 = 1;
 
 /// The two endpoints of the port, in the order of their sockets in the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,9 +57,9 @@ impl Half {
 }
 
 /// Chooses a half's connection IDs.
-pub struct Ids(pub Half);
+pub struct IdGenerator(pub Half);
 
-impl ConnectionIdGenerator for Ids {
+impl ConnectionIdGenerator for IdGenerator {
     fn generate_cid(&mut self) -> ConnectionId {
         self.0.id()
     }
@@ -113,9 +113,9 @@ fn program() -> [sock_filter; 8] {
     [
         instruction(BPF_LD | BPF_B | BPF_ABS, 0, 0, 0),
         instruction(BPF_JMP | BPF_JSET | BPF_K, 0, 2, 0x80),
-        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, LONG),
+        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, LONG_HEADER_ID_OFFSET),
         instruction(BPF_JMP, 0, 0, 1),
-        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT),
+        instruction(BPF_LD | BPF_H | BPF_ABS, 0, 0, SHORT_HEADER_ID_OFFSET),
         instruction(BPF_JMP | BPF_JEQ | BPF_K, 0, 1, u32::from(u16::from_be_bytes(RAFT))),
         instruction(BPF_RET | BPF_K, 0, 0, 1),
         instruction(BPF_RET | BPF_K, 0, 0, 0),

@@ -35,7 +35,7 @@ pub struct Refusals(Mutex<State>);
 impl Refusals {
     /// Records the end of a connection. Returns true, once, when it is time to report that this node is no
     /// longer a member.
-    pub fn ended(&self, peer: NodeId, why: &ConnectionError, now: u64) -> bool {
+    pub fn record_close(&self, peer: NodeId, why: &ConnectionError, now: u64) -> bool {
         if !is_refusal(why) {
             return false;
         }
@@ -64,7 +64,7 @@ impl Refusals {
 
     /// Whether the refusals cannot come from nodes that were merely down when this one joined. That is so if a peer refuses that
     /// knew this node, if a quorum refuses, or if this node has itself seen its removal.
-    pub fn prove_removal(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
+    pub fn is_removal_proven(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
         let state = self.0.lock();
         let is_persistent = |(first, latest): &(u64, u64)| {
             latest.saturating_sub(*first) >= timing::REFUSED.get().as_millis() as u64
@@ -96,47 +96,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn persistent_refusals_are_reported_once_and_reset_by_an_accepting_peer() {
+    fn refusals_are_reported_once_until_accepted() {
         let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: REMOVED.into() };
         let refusal = ConnectionError::ApplicationClosed(close);
         let refusals = Refusals::default();
-        assert!(!refusals.ended(NodeId(2), &refusal, 1_000), "the member list may still be propagating");
-        assert!(!refusals.ended(NodeId(2), &ConnectionError::TimedOut, 9_000));
-        assert!(refusals.ended(NodeId(2), &refusal, 9_000));
-        assert!(!refusals.ended(NodeId(2), &refusal, 20_000), "once");
+        assert!(
+            !refusals.record_close(NodeId(2), &refusal, 1_000),
+            "the member list may still be propagating"
+        );
+        assert!(!refusals.record_close(NodeId(2), &ConnectionError::TimedOut, 9_000));
+        assert!(refusals.record_close(NodeId(2), &refusal, 9_000));
+        assert!(!refusals.record_close(NodeId(2), &refusal, 20_000), "once");
         assert!(refusals.is_reported());
 
         refusals.record_accepted(NodeId(2));
         assert!(!refusals.is_reported());
-        assert!(!refusals.ended(NodeId(2), &refusal, 30_000));
-        assert!(refusals.ended(NodeId(2), &refusal, 40_000));
+        assert!(!refusals.record_close(NodeId(2), &refusal, 30_000));
+        assert!(refusals.record_close(NodeId(2), &refusal, 40_000));
     }
 
     #[test]
-    fn a_voter_that_was_down_when_this_node_joined_does_not_prove_its_removal() {
+    fn stale_voter_does_not_prove_removal() {
         let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: NOT_A_MEMBER.into() };
         let refusal = ConnectionError::ApplicationClosed(close);
         let voters = [1, 2, 3].map(NodeId);
 
-        let refuse =
-            |refusals: &Refusals, peer| [0, 6_000].map(|now| refusals.ended(NodeId(peer), &refusal, now));
+        let refuse = |refusals: &Refusals, peer| {
+            [0, 6_000].map(|now| refusals.record_close(NodeId(peer), &refusal, now))
+        };
         let refusals = Refusals::default();
         refuse(&refusals, 2);
-        assert!(!refusals.prove_removal(&voters, false));
-        assert!(refusals.prove_removal(&voters, true));
+        assert!(!refusals.is_removal_proven(&voters, false));
+        assert!(refusals.is_removal_proven(&voters, true));
 
         refuse(&refusals, 3);
-        assert!(refusals.prove_removal(&voters, false), "a quorum refuses");
+        assert!(refusals.is_removal_proven(&voters, false), "a quorum refuses");
 
         refusals.record_accepted(NodeId(3));
-        assert!(!refusals.prove_removal(&voters, false));
+        assert!(!refusals.is_removal_proven(&voters, false));
 
         let refusals = Refusals::default();
         refusals.record_accepted(NodeId(3));
         refuse(&refusals, 3);
         refusals.record_accepted(NodeId(4));
         assert!(
-            refusals.prove_removal(&voters, false),
+            refusals.is_removal_proven(&voters, false),
             "a peer that knew this node refuses, whatever others do"
         );
     }

@@ -68,14 +68,14 @@ async fn serve(endpoint: &Endpoint, member: SocketAddr, mut agent_down: watch::R
             let _ = agent_down.wait_for(|agent_down| *agent_down).await;
         };
         tokio::select! {
-            _ = answer(endpoint, member) => sleep(timing::RETRY_PAUSE).await,
+            _ = answer_pings(endpoint, member) => sleep(timing::RETRY_PAUSE).await,
             () = restarted => {}
         }
     }
 }
 
 /// Returns when the connection ends.
-async fn answer(endpoint: &Endpoint, member: SocketAddr) -> Result<(), Box<dyn Error>> {
+async fn answer_pings(endpoint: &Endpoint, member: SocketAddr) -> Result<(), Box<dyn Error>> {
     let connection = endpoint.connect(member, SERVER_NAME)?.await?;
     loop {
         if let Ok(Datagram::Ping(number)) = wire::decode(&connection.read_datagram().await?) {

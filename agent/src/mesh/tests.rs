@@ -10,7 +10,7 @@ use super::*;
 use crate::identity::pki;
 use crate::identity::roster::{Member, id_of_key};
 
-struct Side {
+struct TestNode {
     mesh: Mesh,
     /// PEM.
     authority: String,
@@ -19,15 +19,15 @@ struct Side {
     incoming: mpsc::Receiver<Incoming>,
 }
 
-fn side(name: &str) -> Side {
-    side_in(name, 0)
+fn start_node(name: &str) -> TestNode {
+    start_node_in_epoch(name, 0)
 }
 
-fn side_in(name: &str, epoch: u64) -> Side {
-    side_with(name, epoch, ClusterNetwork::default())
+fn start_node_in_epoch(name: &str, epoch: u64) -> TestNode {
+    start_node_with(name, epoch, ClusterNetwork::default())
 }
 
-fn side_with(name: &str, epoch: u64, network: ClusterNetwork) -> Side {
+fn start_node_with(name: &str, epoch: u64, network: ClusterNetwork) -> TestNode {
     let now = clock::wall();
     let authority = pki::Authority::create("test").unwrap();
     let key = pki::new_key().unwrap();
@@ -63,13 +63,13 @@ fn side_with(name: &str, epoch: u64, network: ClusterNetwork) -> Side {
     let roster = Roster::default();
     let credential = Credential::new(&identity).unwrap();
     let mesh = Mesh::start(&identity, &credential, roster.clone(), sender).unwrap();
-    member.address.set_port(mesh.0.mesh.endpoint.local_addr().unwrap().port());
+    member.address.set_port(mesh.0.mesh_lane.endpoint.local_addr().unwrap().port());
 
-    Side { mesh, authority: authority.certificate.clone(), roster, member, incoming }
+    TestNode { mesh, authority: authority.certificate.clone(), roster, member, incoming }
 }
 
 /// Sends a request over the connection of this class, and has the other end respond.
-async fn round_trip(from: &Side, to: &mut Side, class: Class) -> Result<Response, MeshError> {
+async fn round_trip(from: &TestNode, to: &mut TestNode, class: Class) -> Result<Response, MeshError> {
     let id = to.member.node_id();
     let responder = async {
         while let Some(incoming) = to.incoming.recv().await {
@@ -94,14 +94,14 @@ async fn round_trip(from: &Side, to: &mut Side, class: Class) -> Result<Response
     }
 }
 
-async fn end_of(connection: &Connection) -> ConnectionError {
+async fn close_reason(connection: &Connection) -> ConnectionError {
     tokio::time::timeout(Duration::from_secs(5), connection.closed()).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() {
-    let mut stays = side("stays");
-    let removed = side("removed");
+async fn removed_member_is_disconnected_and_refused() {
+    let mut stays = start_node("stays");
+    let removed = start_node("removed");
     let both = vec![stays.member.clone(), removed.member.clone()];
     stays.roster.replace(both.clone());
     removed.roster.replace(both);
@@ -112,7 +112,7 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
     let mut open = Vec::new();
     for class in classes {
         assert!(matches!(round_trip(&removed, &mut stays, class).await, Ok(Response::Exchanged(_))));
-        open.push(removed.mesh.0.links.used((to, class)).unwrap());
+        open.push(removed.mesh.0.links.active((to, class)).unwrap());
     }
 
     // The removed node does not know yet: its own roster still lists both.
@@ -120,7 +120,7 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
     stays.mesh.disconnect_non_members();
 
     for connection in open {
-        let ConnectionError::ApplicationClosed(close) = end_of(&connection).await else { panic!() };
+        let ConnectionError::ApplicationClosed(close) = close_reason(&connection).await else { panic!() };
         assert_eq!(&close.reason[..], refusals::REMOVED);
     }
 
@@ -129,7 +129,7 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
 
         // A dial may appear to succeed, because this end completes its handshake before the other checks its key.
         if let Ok(connection) = removed.mesh.connection(to, class).await {
-            let why = end_of(&connection).await;
+            let why = close_reason(&connection).await;
             assert!(refusals::is_refusal(&why), "{class:?}: {why}");
         }
     }
@@ -139,12 +139,12 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
 }
 
 #[tokio::test]
-async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work() {
+async fn only_raft_handshakes_fail_across_epochs() {
     const RECOVERED: u64 = 0x1234_0001;
 
     for (ours, theirs) in [(0, RECOVERED), (RECOVERED, 0), (RECOVERED, RECOVERED + 1)] {
-        let mut here = side_in("here", ours);
-        let mut there = side_in("there", theirs);
+        let mut here = start_node_in_epoch("here", ours);
+        let mut there = start_node_in_epoch("there", theirs);
         let both = vec![here.member.clone(), there.member.clone()];
         here.roster.replace(both.clone());
         there.roster.replace(both);
@@ -159,8 +159,8 @@ async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work
         assert!(round_trip(&there, &mut here, Class::Raft).await.is_err());
     }
 
-    let here = side_in("here", RECOVERED);
-    let mut there = side_in("there", RECOVERED);
+    let here = start_node_in_epoch("here", RECOVERED);
+    let mut there = start_node_in_epoch("there", RECOVERED);
     let both = vec![here.member.clone(), there.member.clone()];
     here.roster.replace(both.clone());
     there.roster.replace(both);
@@ -169,8 +169,8 @@ async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work
 
 #[tokio::test]
 async fn a_snapshots_delivery_result_is_always_reported() {
-    let mut here = side("here");
-    let there = side("there");
+    let mut here = start_node("here");
+    let there = start_node("there");
     let both = vec![here.member.clone(), there.member.clone()];
     here.roster.replace(both.clone());
     there.roster.replace(both);
@@ -179,7 +179,7 @@ async fn a_snapshots_delivery_result_is_always_reported() {
     let (arrived, mut received) = mpsc::unbounded_channel();
     there.mesh.set_raft_sink(Box::new(move |_, bytes| arrived.send(bytes.len()).unwrap()));
 
-    let delivery_result = async |here: &mut Side| {
+    let delivery_result = async |here: &mut TestNode| {
         let report =
             tokio::time::timeout(Duration::from_secs(10), here.incoming.recv()).await.unwrap().unwrap();
         let Incoming::RaftSent { to: peer, class: Class::Bulk, delivered } = report else { panic!() };
@@ -192,7 +192,7 @@ async fn a_snapshots_delivery_result_is_always_reported() {
     assert_eq!(received.recv().await, Some(1 << 20));
 
     // The connection closes during the transfer.
-    let connection = there.mesh.0.links.used((here.member.node_id(), Class::Bulk)).unwrap();
+    let connection = there.mesh.0.links.active((here.member.node_id(), Class::Bulk)).unwrap();
     let before = connection.stats().udp_rx.bytes;
     here.mesh.send_raft(to, vec![7; 60 << 20], true);
 
@@ -214,9 +214,9 @@ async fn a_snapshots_delivery_result_is_always_reported() {
 }
 
 #[tokio::test]
-async fn an_unauthenticated_peer_gets_one_stream_and_no_datagrams_and_a_member_many() {
-    let here = side("here");
-    let member = side("member");
+async fn unauthenticated_peer_is_limited_to_one_stream() {
+    let here = start_node("here");
+    let member = start_node("member");
     let both = vec![here.member.clone(), member.member.clone()];
     here.roster.replace(both.clone());
     member.roster.replace(both);
@@ -244,7 +244,7 @@ async fn an_unauthenticated_peer_gets_one_stream_and_no_datagrams_and_a_member_m
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with_the_default_ones() {
+async fn old_join_protocol_needs_default_network_settings() {
     let custom = ClusterNetwork { vxlan_port: 8472, ..ClusterNetwork::default() };
     let new = ClusterNetwork { publish_on_all_addresses: true, ..ClusterNetwork::default() };
     for (network, protocol, expected) in [
@@ -252,7 +252,7 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
         (new, tls::OLD_JOIN, "passed on"),
         (custom, tls::OLD_JOIN, "upgrade skein"),
     ] {
-        let mut here = side_with("here", 0, network);
+        let mut here = start_node_with("here", 0, network);
         let ca_hash = <Sha256 as sha2::Digest>::digest(pki::certificate_der(&here.authority).unwrap()).into();
         let address = here.member.address;
         let token = pki::Token { ca_hash, secret: String::new() };
@@ -263,7 +263,7 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
         let [secret, name, signing_request] = Default::default();
         let request = wire::JoinRequest { secret, name, address, api_port: 0, signing_request };
         let outcome = tokio::select! {
-            expected = joining.ask(&request) => expected.unwrap_err().to_string(),
+            expected = joining.send_request(&request) => expected.unwrap_err().to_string(),
             Some(Incoming::Join { .. }) = here.incoming.recv() => "passed on".into(),
         };
         assert!(outcome.contains(expected), "{outcome}");
@@ -272,8 +272,8 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
 
 #[tokio::test]
 async fn datagrams_use_packets_only_once_all_members_support_them() {
-    let here = side("here");
-    let mut there = side("there");
+    let here = start_node("here");
+    let mut there = start_node("there");
     for side in [&here, &there] {
         side.roster.replace(vec![here.member.clone(), there.member.clone()]);
         side.mesh.set_agreement(Box::new(|_| Some([7; 32].into())));
@@ -282,7 +282,7 @@ async fn datagrams_use_packets_only_once_all_members_support_them() {
     let from = here.member.node_id();
     let to = there.member.node_id();
     let has_packet = |mesh: &Mesh| mesh.packets().unwrap().is_heard(from);
-    let next = async |side: &mut Side| {
+    let next = async |side: &mut TestNode| {
         let incoming = tokio::time::timeout(Duration::from_secs(5), side.incoming.recv()).await;
         assert!(matches!(incoming, Ok(Some(Incoming::DiskFull { full: true, .. }))));
     };

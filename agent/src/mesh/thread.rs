@@ -21,7 +21,7 @@ use crate::timing;
 pub struct Handle {
     runtime: tokio::runtime::Handle,
     timers: Timers,
-    ending: Arc<Notify>,
+    stop_signal: Arc<Notify>,
 }
 
 impl Handle {
@@ -41,8 +41,8 @@ impl Handle {
     }
 
     /// Lets the connections close gracefully, then stops the thread and all its tasks.
-    pub fn end(&self) {
-        self.ending.notify_one();
+    pub fn stop(&self) {
+        self.stop_signal.notify_one();
     }
 }
 
@@ -58,13 +58,14 @@ pub fn start(
         .enable_all()
         .on_thread_park(move || park_timers.before_sleep())
         .build()?;
-    let handle = Handle { runtime: runtime.handle().clone(), timers: timers.clone(), ending: Arc::default() };
+    let handle =
+        Handle { runtime: runtime.handle().clone(), timers: timers.clone(), stop_signal: Arc::default() };
     let endpoint = {
         let _runtime = runtime.enter();
         listen(timers.clone())?
     };
 
-    let stop_signal = handle.ending.clone();
+    let stop_signal = handle.stop_signal.clone();
     let thread_endpoint = endpoint.clone();
     std::thread::Builder::new().name(name.into()).spawn(move || {
         raise_priority(name);

@@ -41,7 +41,7 @@ struct Queue {
     waiting: BTreeMap<(Tick, u64), Waker>,
     /// The alarm's deadline, which is never later than the earliest pending timer.
     armed: Option<Tick>,
-    next: u64,
+    next_id: u64,
 }
 
 impl Queue {
@@ -76,7 +76,7 @@ impl Timers {
 
         let later = queue.waiting.split_off(&(now + 1, 0));
         let due = std::mem::replace(&mut queue.waiting, later);
-        self.set(&mut queue);
+        self.arm(&mut queue);
         drop(queue);
 
         for waker in due.into_values() {
@@ -88,12 +88,12 @@ impl Timers {
     pub fn before_sleep(&self) {
         let mut queue = self.lock();
         if queue.armed != queue.first() {
-            self.set(&mut queue);
+            self.arm(&mut queue);
         }
     }
 
     /// Sets the alarm to the earliest pending deadline.
-    fn set(&self, queue: &mut Queue) {
+    fn arm(&self, queue: &mut Queue) {
         let first = queue.first();
         let outcome = match first {
             Some(tick) => {
@@ -174,15 +174,15 @@ impl Timer {
             return Poll::Pending;
         }
 
-        let key = (*at, queue.next);
-        queue.next += 1;
+        let key = (*at, queue.next_id);
+        queue.next_id += 1;
         queue.waiting.insert(key, context.waker().clone());
 
         if let Some(earlier) = registration.replace(key) {
             queue.waiting.remove(&earlier);
         }
         if queue.armed.is_none_or(|armed| *at < armed) {
-            timers.set(&mut queue);
+            timers.arm(&mut queue);
         }
 
         Poll::Pending
@@ -236,7 +236,7 @@ impl quinn::Runtime for Runtime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        Ok(Arc::new(super::udp::Watched::new(socket, tokio::sync::mpsc::channel(1).0)?))
+        Ok(Arc::new(super::udp::MeshSocket::new(socket, tokio::sync::mpsc::channel(1).0)?))
     }
 
     fn now(&self) -> Instant {
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_timer_is_deregistered_and_the_alarm_moves_to_the_next() {
+    async fn dropped_timer_moves_the_alarm_to_the_next() {
         let timers = Timers::new().unwrap();
         with_timers(&timers, async {
             let mut first = timers.after(HOUR);
@@ -353,7 +353,8 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
 
         let listen = |timers| {
-            let socket = Arc::new(super::super::udp::Watched::new(socket, tokio::sync::mpsc::channel(1).0)?);
+            let socket =
+                Arc::new(super::super::udp::MeshSocket::new(socket, tokio::sync::mpsc::channel(1).0)?);
             quinn::Endpoint::new_with_abstract_socket(
                 quinn::EndpointConfig::default(),
                 None,
@@ -381,7 +382,7 @@ mod tests {
             std::thread::yield_now();
         }
 
-        thread.end();
+        thread.stop();
     }
 
     async fn poll_once(timer: &mut Timer) -> Poll<()> {

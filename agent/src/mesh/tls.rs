@@ -54,7 +54,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn failed(error: impl std::fmt::Display) -> MeshError {
+fn tls_error(error: impl std::fmt::Display) -> MeshError {
     MeshError::Tls(error.to_string())
 }
 
@@ -68,7 +68,7 @@ pub fn server(
 ) -> Result<quinn::ServerConfig, MeshError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(failed)?
+        .map_err(tls_error)?
         .with_client_cert_verifier(Arc::new(MemberVerifier {
             roster,
             unknown,
@@ -81,7 +81,7 @@ pub fn server(
         Half::Raft => vec![raft(epoch)],
     };
 
-    let quic = QuicServerConfig::try_from(config).map_err(failed)?;
+    let quic = QuicServerConfig::try_from(config).map_err(tls_error)?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(quic));
 
     let mut transport = transport();
@@ -105,7 +105,7 @@ pub fn client(
 ) -> Result<quinn::ClientConfig, MeshError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(failed)?
+        .map_err(tls_error)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(MemberVerifier { roster, unknown, members_only: true }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
@@ -117,24 +117,24 @@ pub fn client(
     };
 
     config.alpn_protocols = vec![protocol];
-    finish(config, class.half())
+    quic_client_config(config, class.half())
 }
 
 /// The client configuration of a joining node, which trusts only the CA with this hash.
 pub fn joining(ca_hash: [u8; 32], protocols: &[&[u8]]) -> Result<quinn::ClientConfig, MeshError> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(failed)?
+        .map_err(tls_error)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedAuthority { ca_hash }))
         .with_no_client_auth();
 
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    finish(config, Half::Mesh)
+    quic_client_config(config, Half::Mesh)
 }
 
-fn finish(config: rustls::ClientConfig, half: Half) -> Result<quinn::ClientConfig, MeshError> {
-    let quic = QuicClientConfig::try_from(config).map_err(failed)?;
+fn quic_client_config(config: rustls::ClientConfig, half: Half) -> Result<quinn::ClientConfig, MeshError> {
+    let quic = QuicClientConfig::try_from(config).map_err(tls_error)?;
     let mut client = quinn::ClientConfig::new(Arc::new(quic));
     client.transport_config(Arc::new(transport()));
 
@@ -147,18 +147,18 @@ fn finish(config: rustls::ClientConfig, half: Half) -> Result<quinn::ClientConfi
 /// By default it acknowledges every second packet, and each acknowledgement costs the sender of a batch as
 /// much as a packet. A congestion window reduced by a loss must not be smaller than this, or each window
 /// would end by waiting for a 25 ms timer. The initial window is eight packets of 1,452 bytes.
-const UNACKNOWLEDGED: u32 = 4;
+const MAX_UNACKNOWLEDGED_PACKETS: u32 = 4;
 
 /// The bytes buffered for the single stream of an unauthenticated peer.
 const UNAUTHENTICATED_WINDOW: u32 = 256 << 10;
 /// The number of concurrent streams of each kind that a member may open.
-const STREAMS: u32 = 1_024;
+const MAX_STREAMS: u32 = 1_024;
 
 /// Lifts the limits for unauthenticated peers, once the peer has authenticated as a member.
-pub fn trust(connection: &quinn::Connection) {
+pub fn lift_limits(connection: &quinn::Connection) {
     connection.set_receive_window(quinn::VarInt::MAX);
-    connection.set_max_concurrent_bi_streams(STREAMS.into());
-    connection.set_max_concurrent_uni_streams(STREAMS.into());
+    connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
+    connection.set_max_concurrent_uni_streams(MAX_STREAMS.into());
 }
 
 fn transport() -> quinn::TransportConfig {
@@ -168,11 +168,11 @@ fn transport() -> quinn::TransportConfig {
     // A lost handshake packet is repeated after three times this, which must be within the dial timeout.
     transport.initial_rtt(timing::MESH_INITIAL_RTT);
     transport.keep_alive_interval(Some(timing::MESH_KEEP_ALIVE));
-    transport.max_concurrent_bidi_streams(STREAMS.into());
+    transport.max_concurrent_bidi_streams(MAX_STREAMS.into());
     transport.datagram_receive_buffer_size(Some(1 << 20));
 
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
-    acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED.into());
+    acknowledgements.ack_eliciting_threshold(MAX_UNACKNOWLEDGED_PACKETS.into());
 
     // A gap is reported immediately, as it is without the extension.
     acknowledgements.reordering_threshold(1u32.into());

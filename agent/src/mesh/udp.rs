@@ -24,29 +24,29 @@ use super::sys;
 
 /// The socket, polled for incoming packets.
 #[derive(Debug)]
-pub struct Watched {
+pub struct MeshSocket {
     socket: UdpSocket,
     /// A duplicate of the socket's descriptor, polled for readability.
-    packets: AsyncFd<OwnedFd>,
+    readable: AsyncFd<OwnedFd>,
     state: UdpSocketState,
     /// The last send found the buffer full.
-    full: AtomicBool,
+    is_full: AtomicBool,
     /// Receives the packets that are not QUIC.
     diverted: mpsc::Sender<Vec<u8>>,
 }
 
-impl Watched {
+impl MeshSocket {
     /// Registers a non-blocking socket with the current runtime.
-    pub fn new(socket: UdpSocket, diverted: mpsc::Sender<Vec<u8>>) -> io::Result<Watched> {
+    pub fn new(socket: UdpSocket, diverted: mpsc::Sender<Vec<u8>>) -> io::Result<MeshSocket> {
         let state = UdpSocketState::new((&socket).into())?;
         // With UDP_GRO, packets for the two halves could be coalesced and delivered to the half that the first is for.
         setsockopt(&socket, sockopt::UdpGroSegment, &false)?;
         let packets = sys::watch(socket.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
-        Ok(Watched { socket, packets, state, full: AtomicBool::new(false), diverted })
+        Ok(MeshSocket { socket, readable: packets, state, is_full: AtomicBool::new(false), diverted })
     }
 }
 
-impl AsyncUdpSocket for Watched {
+impl AsyncUdpSocket for MeshSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(WritablePoller { owner: self, watch: None })
     }
@@ -54,7 +54,7 @@ impl AsyncUdpSocket for Watched {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let sent = self.state.send((&self.socket).into(), transmit);
         if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.full.store(true, Ordering::Relaxed);
+            self.is_full.store(true, Ordering::Relaxed);
         }
         sent
     }
@@ -66,7 +66,7 @@ impl AsyncUdpSocket for Watched {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         loop {
-            let mut ready = ready!(self.packets.poll_read_ready(context))?;
+            let mut ready = ready!(self.readable.poll_read_ready(context))?;
             if let Ok(received) = ready.try_io(|_| self.state.recv((&self.socket).into(), buffers, meta)) {
                 if received.as_ref().is_ok_and(|count| *count < buffers.len().min(BATCH_SIZE)) {
                     // The socket is drained. New packets trigger a new event (epoll(7), EPOLLET), so another
@@ -107,7 +107,7 @@ impl AsyncUdpSocket for Watched {
 
 /// Waits until a full socket is writable again.
 struct WritablePoller {
-    owner: Arc<Watched>,
+    owner: Arc<MeshSocket>,
     /// A third descriptor of the socket, polled for writability.
     watch: Option<AsyncFd<OwnedFd>>,
 }
@@ -122,7 +122,7 @@ impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if this.watch.is_none() {
-            if !this.owner.full.load(Ordering::Relaxed) {
+            if !this.owner.is_full.load(Ordering::Relaxed) {
                 return Poll::Ready(Ok(()));
             }
 
@@ -135,7 +135,7 @@ impl UdpPoller for WritablePoller {
         }
 
         this.watch = None;
-        this.owner.full.store(false, Ordering::Relaxed);
+        this.owner.is_full.store(false, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -144,10 +144,13 @@ impl UdpPoller for WritablePoller {
 mod tests {
     use super::*;
 
-    fn pair() -> (Arc<Watched>, UdpSocket) {
+    fn pair() -> (Arc<MeshSocket>, UdpSocket) {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
-        (Arc::new(Watched::new(socket, mpsc::channel(1).0).unwrap()), UdpSocket::bind("127.0.0.1:0").unwrap())
+        (
+            Arc::new(MeshSocket::new(socket, mpsc::channel(1).0).unwrap()),
+            UdpSocket::bind("127.0.0.1:0").unwrap(),
+        )
     }
 
     fn packet(to: &UdpSocket) -> Transmit<'static> {
@@ -185,13 +188,13 @@ mod tests {
         };
         assert!(poll().await.is_ready());
 
-        ours.full.store(true, Ordering::Relaxed);
+        ours.is_full.store(true, Ordering::Relaxed);
 
         // Once registered, it is writable on the next iteration of the event loop.
         while poll().await.is_pending() {
             tokio::task::yield_now().await;
         }
 
-        assert!(!ours.full.load(Ordering::Relaxed));
+        assert!(!ours.is_full.load(Ordering::Relaxed));
     }
 }

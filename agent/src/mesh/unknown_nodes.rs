@@ -13,7 +13,7 @@ use crate::identity::pki;
 use crate::identity::roster::Roster;
 
 /// A peer that has made no attempt for this long is forgotten.
-const MEMORY_MS: u64 = 60_000;
+const RETENTION_MS: u64 = 60_000;
 /// The operator needs only a few names.
 const CAPACITY: usize = 5;
 
@@ -41,7 +41,7 @@ impl UnknownNodes {
         let mut attempts = self.attempts.lock();
         attempts.retain(|other, attempt| *other != key && now_ms < attempt.expires_ms);
         if attempts.len() < CAPACITY {
-            attempts.insert(key, Attempt { name, expires_ms: now_ms + MEMORY_MS });
+            attempts.insert(key, Attempt { name, expires_ms: now_ms + RETENTION_MS });
         }
     }
 
@@ -81,7 +81,7 @@ mod tests {
     use crate::identity::pki::Authority;
 
     #[test]
-    fn only_nodes_of_this_cluster_are_remembered_whatever_the_date_and_not_forever() {
+    fn only_this_clusters_nodes_are_recorded_and_expire() {
         let issued = Timestamp::from_second(1_600_000_000).unwrap();
         let node = |authority: &Authority, name: &str| {
             let request = pki::signing_request(&pki::new_key().unwrap()).unwrap();
@@ -97,6 +97,6 @@ mod tests {
         }
 
         assert_eq!(Vec::from_iter(unknown.names(&Roster::default(), 1)), ["host4"]);
-        assert!(unknown.names(&Roster::default(), MEMORY_MS).is_empty());
+        assert!(unknown.names(&Roster::default(), RETENTION_MS).is_empty());
     }
 }

@@ -8,12 +8,12 @@ use bincode::{Decode, Encode};
 use quinn::{RecvStream, SendStream};
 
 /// The maximum length of a received frame.
-pub const FRAME_LIMIT: usize = 8 << 20;
+pub const MAX_FRAME_BYTES: usize = 8 << 20;
 /// The maximum length of a received Raft message. Above `raft_store`'s own limit, which gives a more detailed error.
-pub const RAFT_LIMIT: usize = 64 << 20;
+pub const MAX_RAFT_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Frames up to this size are copied into one buffer instead of being written in two parts.
-const SMALL: usize = 64 << 10;
+const SMALL_FRAME_BYTES: usize = 64 << 10;
 
 /// A small message that may be lost.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -60,26 +60,26 @@ pub enum Request {
     Recover { lost: Vec<String> },
     /// Announces a new cluster epoch with these members (JSON). The receiver moves its store aside and joins it.
     NewEpoch { epoch: u64, members: String },
-    /// Propose commands at the leader: `Forwarded`s follow on the stream, `Settled`s come back in any order.
+    /// Propose commands at the leader: `Forwarded`s follow on the stream, `ForwardOutcome`s come back in any order.
     Forward,
     /// To the leader: admit this node if its token is valid.
     Enrol(JoinRequest),
     /// To the leader: seal the keyring to a new recovery key, given as the public key in hex.
     SetRecovery { public: String },
     /// Report the checksums of the applied state (`crate::recovery::consistency`).
-    Marks,
+    Checksums,
     /// Announces the sender's incarnation and location (`crate::members::duplicate_members`).
-    Life { number: u64, place: String },
+    Incarnation { number: u64, place: String },
     /// To the leader: replace the sender's key, because its store cannot be trusted (`crate::recovery::rebuild`).
     Replace { signing_request: String, life: u64, place: String, why: String },
     /// The sender is about to start this cluster epoch, so the receiver must not start one. Supersedes the
     /// claims for the epochs in `instead_of` (`crate::recovery::claim`).
-    Await { epoch: u64, instead_of: Vec<u64> },
-    /// Probe a member's agent and kernel for a while. Answered by `Found`. From cluster version 4 on.
+    ClaimEpoch { epoch: u64, instead_of: Vec<u64> },
+    /// Probe a member's agent and kernel for a while. Answered by `ProbeResult`. From cluster version 4 on.
     Find { node: u64 },
     /// Respond once the receiver's network has caught up with this revision
     /// (`crate::network::draining`). From cluster version 4 on.
-    NetworkFollows { revision: u64 },
+    WaitForNetwork { revision: u64 },
     /// Exec in or attach to a container on the receiver. `ExecFrame`s follow in both directions. From cluster
     /// version 4 on.
     Session { uid: String, container: String, mode: SessionMode },
@@ -96,7 +96,7 @@ pub enum Request {
     /// Report the resource usage of a container on the receiver. From cluster version 4 on.
     Usage { uid: String, container: String },
     /// Report the resource usage of the whole machine. From cluster version 4 on.
-    MachineUsage,
+    NodeUsage,
     /// Report how the kernel's network configuration differs from the state at this revision. From cluster
     /// version 4 on.
     CheckNetwork { revision: u64 },
@@ -214,7 +214,7 @@ impl FileStat {
 
 /// The result of a voter's probe of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum Found {
+pub enum ProbeResult {
     /// Its agent responds.
     Agent,
     /// Only its kernel responds.
@@ -231,7 +231,7 @@ pub struct Forwarded {
 
 /// The outcome of a command (encoded by raft-store).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Settled {
+pub struct ForwardOutcome {
     pub id: u64,
     pub outcome: Vec<u8>,
 }
@@ -290,17 +290,17 @@ pub enum Response {
     /// Send the request to the leader instead.
     NotLeader,
     /// The response for a joining node.
-    Admitted(JoinAnswer),
-    /// A `raft_store::consistency::Marks`.
-    Marks(Vec<u8>),
+    Admitted(JoinResponse),
+    /// A `raft_store::consistency::Checksums`.
+    Checksums(Vec<u8>),
     /// Two machines are running with the requester's identity. Holds their locations.
-    Doubled(String),
+    DuplicateIdentity(String),
     /// Retry shortly.
     NotYet,
     /// The cluster epoch that the responder is in.
     InEpoch(u64),
     /// The result of a probe.
-    Found(Found),
+    ProbeResult(ProbeResult),
     /// A `keyring::Secrets` without the CA's key, JSON.
     DataKeys(Vec<u8>),
     /// The image's record, JSON.
@@ -342,7 +342,7 @@ pub struct Progress {
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of
 /// the join protocol on.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Supports {
+pub struct SupportedVersions {
     pub oldest: u32,
     pub newest: u32,
 }
@@ -360,7 +360,7 @@ pub struct JoinRequest {
 
 /// Everything that a node needs to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum JoinAnswer {
+pub enum JoinResponse {
     Welcome {
         cluster: String,
         /// The cluster epoch, which changes with each recovery.
@@ -375,7 +375,7 @@ pub enum JoinAnswer {
         members: String,
     },
     Refused(String),
-    /// A `crate::mesh::join::Greeting`, JSON. The response to `Supports` in version 3 of the join protocol.
+    /// A `crate::mesh::join::Greeting`, JSON. The response to `SupportedVersions` in version 3 of the join protocol.
     Network(String),
 }
 
@@ -400,7 +400,7 @@ pub trait Fuzzed: Encode + Decode<()> + PartialEq {}
 
 /// Decodes a message that spans all of `bytes`, within the frame limit.
 pub fn decode<T: Fuzzed>(bytes: &[u8]) -> Result<T, FrameError> {
-    let config = bincode::config::standard().with_limit::<FRAME_LIMIT>();
+    let config = bincode::config::standard().with_limit::<MAX_FRAME_BYTES>();
     let (message, used) = bincode::decode_from_slice(bytes, config)
         .map_err(|error| FrameError::Malformed(error.to_string()))?;
     if used == bytes.len() { Ok(message) } else { Err(FrameError::Malformed("trailing bytes".into())) }
@@ -416,7 +416,7 @@ pub async fn write_bytes(stream: &mut SendStream, bytes: &[u8]) -> Result<(), Fr
     let length = u32::try_from(bytes.len()).map_err(|_| FrameError::TooLong(bytes.len()))?;
     let ended = |error: quinn::WriteError| FrameError::Ended(error.to_string());
 
-    if bytes.len() <= SMALL {
+    if bytes.len() <= SMALL_FRAME_BYTES {
         // A single write, because two can become two packets.
         let mut frame = Vec::with_capacity(4 + bytes.len());
         put_bytes(bytes, &mut frame);
@@ -440,7 +440,7 @@ pub fn put_frame<T: Encode>(message: &T, frame: &mut Vec<u8>) {
 
 /// Reads one length-prefixed message.
 pub async fn read_frame<T: Fuzzed>(stream: &mut RecvStream) -> Result<T, FrameError> {
-    decode(&read_bytes(stream, FRAME_LIMIT).await?)
+    decode(&read_bytes(stream, MAX_FRAME_BYTES).await?)
 }
 
 /// Reads length-prefixed bytes. Memory is allocated as bytes arrive, not according to the declared length.

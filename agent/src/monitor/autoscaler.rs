@@ -44,7 +44,7 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
         states.retain(|uid, _| seen.iter().any(|(seen_uid, _)| seen_uid == uid));
 
         if !seen.is_empty() {
-            pass(monitor, objects, &view, &mut states).await;
+            reconcile_all(monitor, objects, &view, &mut states).await;
         }
 
         // A new or changed autoscaler does not wait for the interval.
@@ -100,7 +100,12 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
     Measured { pod, usage: usage.collect(), since: node.and_then(window).unwrap_or_default() }
 }
 
-async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BTreeMap<String, Autoscaler>) {
+async fn reconcile_all(
+    monitor: &Monitor,
+    objects: &Objects,
+    view: &View,
+    states: &mut BTreeMap<String, Autoscaler>,
+) {
     let mut work = Vec::new();
     for autoscaler in store::list(view, HorizontalPodAutoscaler::KIND, None) {
         work.push((workload(objects, view, &autoscaler).await, autoscaler));

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::page::{Labels, Page, labels};
-use super::usage::{ContainerUsage, NodeUsage, PodUsage, Used};
+use super::usage::{ContainerUsage, NodeUsage, PodUsage, ResourceUsage};
 
 type Column = (&'static str, &'static str, fn(&ContainerUsage) -> Option<f64>);
 
@@ -25,13 +25,13 @@ const COLUMNS: [Column; 12] = [
         Some(c.counters.memory_limit_bytes.unwrap_or(0) as f64)
     }),
     ("container_cpu_cfs_periods_total", "Periods under a CPU limit", |c| {
-        limited(c, c.counters.periods as f64)
+        if_cpu_limited(c, c.counters.periods as f64)
     }),
     ("container_cpu_cfs_throttled_periods_total", "Periods in which the limit was reached", |c| {
-        limited(c, c.counters.throttled_periods as f64)
+        if_cpu_limited(c, c.counters.throttled_periods as f64)
     }),
     ("container_cpu_cfs_throttled_seconds_total", "Time spent throttled", |c| {
-        limited(c, seconds(c.counters.throttled_ns))
+        if_cpu_limited(c, seconds(c.counters.throttled_ns))
     }),
     ("container_oom_events_total", "Processes killed for lack of memory", |c| {
         Some(c.counters.oom_kills as f64)
@@ -39,11 +39,11 @@ const COLUMNS: [Column; 12] = [
     ("container_threads", "Processes and threads", |c| Some(c.counters.threads as f64)),
 ];
 
-fn limited(container: &ContainerUsage, value: f64) -> Option<f64> {
+fn if_cpu_limited(container: &ContainerUsage, value: f64) -> Option<f64> {
     (container.counters.periods > 0).then_some(value)
 }
 
-fn of_pod(pod: &PodUsage) -> Labels {
+fn pod_labels(pod: &PodUsage) -> Labels {
     labels([("namespace", &pod.namespace), ("pod", &pod.name)])
 }
 
@@ -57,8 +57,11 @@ fn add_columns(
     for (metric, help, value) in columns {
         let rows = node.pods.iter().flat_map(|(uid, pod)| {
             pod.containers.iter().filter_map(move |(name, container)| {
-                let all =
-                    [of_pod(pod), labels([("container", name)]), extra_labels(uid, name, &container.image)];
+                let all = [
+                    pod_labels(pod),
+                    labels([("container", name)]),
+                    extra_labels(uid, name, &container.image),
+                ];
                 Some((all.concat(), value(container)?))
             })
         });
@@ -77,7 +80,7 @@ pub fn cadvisor(node: &NodeUsage) -> String {
     for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
         let rows = node.pods.iter().filter_map(|(uid, pod)| {
             let image = &pod.containers.values().next()?.image;
-            let all = [of_pod(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
+            let all = [pod_labels(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
             Some((all.concat(), pod.network?[index] as f64))
         });
         page.add(&format!("container_network_{direction}_bytes_total"), "The pod's network traffic", rows);
@@ -98,7 +101,8 @@ pub fn resources(node: &NodeUsage) -> String {
     let mut page = Page::default();
     add_columns(&mut page, node, &COLUMNS[..3], |_, _, _| Vec::new());
 
-    let pods: Vec<(Labels, Used)> = node.pods.values().map(|pod| (of_pod(pod), pod.total())).collect();
+    let pods: Vec<(Labels, ResourceUsage)> =
+        node.pods.values().map(|pod| (pod_labels(pod), pod.total())).collect();
     for (scope, rows) in [("pod", pods), ("node", vec![(Vec::new(), node.used)])] {
         let cpu = rows.iter().map(|(labels, used)| (labels.clone(), seconds(used.cpu_ns)));
         page.add(&format!("{scope}_cpu_usage_seconds_total"), COLUMNS[0].1, cpu);
@@ -112,7 +116,7 @@ pub fn resources(node: &NodeUsage) -> String {
 /// `/stats/summary`.
 pub fn summary(name: &str, node: &NodeUsage) -> Value {
     let time = api::duration::rfc3339(node.time);
-    let with_usage = |used: Used, mut fields: Value| {
+    let with_usage = |used: ResourceUsage, mut fields: Value| {
         fields["cpu"] =
             json!({"time": time, "usageNanoCores": used.nanocores, "usageCoreNanoSeconds": used.cpu_ns});
         fields["memory"] = json!({"time": time, "workingSetBytes": used.memory_bytes});

@@ -24,14 +24,14 @@ use crate::store::object_cache::ObjectCache;
 use crate::store::{TransactionBuilder, read_json};
 use crate::{clock, timing};
 
-const SUMMARY: &str = "history/summary";
+const SUMMARY_KEY: &str = "history/summary";
 /// Followed by the entry's number in 20 digits.
-const ENTRIES: &str = "history/entries/";
-const KEPT: u64 = 1000;
+const ENTRY_PREFIX: &str = "history/entries/";
+const MAX_ENTRIES: u64 = 1000;
 /// The most entries in one write. The rest is summed up in one.
-const AT_ONCE: usize = 200;
+const MAX_ENTRIES_PER_WRITE: usize = 200;
 /// A shorter time without a leader is an ordinary election.
-const QUORUM_LOSS: Duration = Duration::from_secs(5);
+const MIN_QUORUM_LOSS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -106,9 +106,9 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
         add("ClusterVersion", "", format!("the cluster version is {}", new.version));
     }
 
-    if events.len() > AT_ONCE {
-        let more = format!("{} further changes at the same time", events.len() - AT_ONCE);
-        events.splice(AT_ONCE.., [("Omitted", String::new(), more)]);
+    if events.len() > MAX_ENTRIES_PER_WRITE {
+        let more = format!("{} further changes at the same time", events.len() - MAX_ENTRIES_PER_WRITE);
+        events.splice(MAX_ENTRIES_PER_WRITE.., [("Omitted", String::new(), more)]);
     }
 
     events
@@ -116,7 +116,7 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
 
 /// The recorded entries, oldest first.
 pub fn entries(view: &View) -> Vec<HistoryEntry> {
-    view.prefix(ENTRIES.as_bytes(), None).filter_map(read_json).collect()
+    view.prefix(ENTRY_PREFIX.as_bytes(), None).filter_map(read_json).collect()
 }
 
 /// Adds an entry to a transaction, which then fails if the history has changed since `view`.
@@ -127,21 +127,21 @@ pub fn append(
     node: &str,
     detail: &str,
 ) -> TransactionBuilder {
-    let stored = view.get(SUMMARY.as_bytes());
+    let stored = view.get(SUMMARY_KEY.as_bytes());
     let mut summary: Summary = stored.and_then(read_json).unwrap_or_default();
     let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
-    let plan = push(plan.expect_unchanged(SUMMARY, stored), &mut summary, &entry);
+    let plan = push(plan.expect_unchanged(SUMMARY_KEY, stored), &mut summary, &entry);
 
-    plan.put(SUMMARY, json!(summary).to_string())
+    plan.put(SUMMARY_KEY, json!(summary).to_string())
 }
 
 /// Stores the next entry in place of the oldest.
 fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntry) -> TransactionBuilder {
-    let key = |number: u64| format!("{ENTRIES}{number:020}");
+    let key = |number: u64| format!("{ENTRY_PREFIX}{number:020}");
     plan = plan.put(&key(summary.recorded), json!(entry).to_string());
 
-    if let Some(oldest) = summary.recorded.checked_sub(KEPT) {
+    if let Some(oldest) = summary.recorded.checked_sub(MAX_ENTRIES) {
         plan = plan.delete(&key(oldest));
     }
 
@@ -152,7 +152,7 @@ fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntr
 /// Runs on the leader until the store stops.
 pub async fn run(cluster: &Cluster, epoch: Epoch) {
     let mut updates =
-        cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY).membership();
+        cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY_KEY).membership();
 
     let mut nodes = ObjectCache::of(Node::KIND, |node| {
         let problem = match Health::of(node) {
@@ -194,7 +194,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         let mut missing = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
 
-        while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|state| state.leader.is_some()))
+        while tokio::time::timeout(MIN_QUORUM_LOSS, leadership.wait_for(|state| state.leader.is_some()))
             .await
             .is_err()
         {
@@ -233,12 +233,12 @@ fn is_unreported(entries: &[HistoryEntry], ended: Timestamp) -> bool {
     let last = entries.iter().rfind(|entry| matches!(entry.event.as_str(), "LeaderElected" | "QuorumLost"));
     let elected =
         last.filter(|entry| entry.event == "LeaderElected").and_then(|entry| entry.time.parse().ok());
-    elected.is_some_and(|time| ended.duration_since(time).as_secs() < QUORUM_LOSS.as_secs().cast_signed())
+    elected.is_some_and(|time| ended.duration_since(time).as_secs() < MIN_QUORUM_LOSS.as_secs().cast_signed())
 }
 
 /// Returns whether the history is current.
 async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCache<NodeState>) -> bool {
-    let stored = view.get(SUMMARY.as_bytes());
+    let stored = view.get(SUMMARY_KEY.as_bytes());
     let old: Summary = stored.and_then(read_json).unwrap_or_default();
 
     let members = roster::in_view(view);
@@ -259,13 +259,13 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     }
 
     let time = api::duration::rfc3339(clock::agreed());
-    let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY, stored);
+    let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY_KEY, stored);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
         plan = push(plan, &mut new, &entry);
     }
 
-    cluster.store.transact(plan.put(SUMMARY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
+    cluster.store.transact(plan.put(SUMMARY_KEY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
 }
 
 #[cfg(test)]
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_gap_that_an_election_ended_is_reported_and_only_once() {
+    fn quorum_loss_is_reported_once_after_an_election() {
         let entry = |event: &str, time: &str| HistoryEntry {
             time: format!("2027-01-01T00:{time}Z"),
             event: event.into(),

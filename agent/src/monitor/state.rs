@@ -57,7 +57,7 @@ fn pod_state(pod: &Object) -> Option<&'static str> {
     })
 }
 
-fn by<const N: usize>(label: &'static str, counts: [(&str, usize); N]) -> [(Labels, f64); N] {
+fn rows_by<const N: usize>(label: &'static str, counts: [(&str, usize); N]) -> [(Labels, f64); N] {
     counts.map(|(value, count)| (labels([(label, value)]), count as f64))
 }
 
@@ -71,14 +71,14 @@ pub async fn page(monitor: &Monitor) -> String {
         labels([("version", env!("CARGO_PKG_VERSION")), ("commit", cluster.config.commit.unwrap_or(""))]);
     page.add("skein_build_info", "This agent's build", [(build, 1.0)]);
     page.gauge("skein_cluster_version", "The cluster version", f64::from(view.version().0));
-    process(&mut page);
+    add_process(&mut page);
 
     if let Some(status) = cluster.store.status().await {
-        raft(&mut page, cluster, &view, &status);
+        add_raft(&mut page, cluster, &view, &status);
     }
 
-    nodes(&mut page, cluster, &view);
-    traffic(&mut page);
+    add_nodes(&mut page, cluster, &view);
+    add_traffic(&mut page);
 
     let certificate = pki::certificate_der(&monitor.credential.certificate());
     if let Ok((_, until)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
@@ -90,15 +90,15 @@ pub async fn page(monitor: &Monitor) -> String {
     }
 
     if cluster.store.leader() == Some(cluster.me()) {
-        objects(&mut page, monitor, &view);
-        backups(&mut page, &view);
+        add_objects(&mut page, monitor, &view);
+        add_backups(&mut page, &view);
     }
 
-    disks(&mut page, cluster, &view).await;
+    add_disks(&mut page, cluster, &view).await;
     page.text()
 }
 
-fn process(page: &mut Page) {
+fn add_process(page: &mut Page) {
     let cpu =
         nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).map(std::time::Duration::from);
     page.add(
@@ -116,7 +116,7 @@ fn process(page: &mut Page) {
     page.gauge("process_open_fds", "The agent's open files", files as f64);
 }
 
-fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
+fn add_raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
     let suspects = cluster.suspects();
     let reachable = status.voters.iter().filter(|voter| !suspects.contains(voter)).count();
     for (name, help, value) in [
@@ -136,7 +136,7 @@ fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
         page.gauge(&format!("skein_{name}"), help, value as f64);
     }
 
-    let (open, opened) = cluster.mesh.connections();
+    let (open, opened) = cluster.mesh.connection_counts();
     page.gauge("skein_mesh_connections", "Open connections to other nodes", open as f64);
     page.add(
         "skein_mesh_connections_opened_total",
@@ -145,7 +145,7 @@ fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
     );
 }
 
-fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
+fn add_nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     let count = |wanted| nodes_with_health(view, |health| health == wanted).len();
     let dead = count(Health::Dead);
     let agent_down = count(Health::AgentDown);
@@ -153,7 +153,7 @@ fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     page.add(
         "skein_nodes",
         "Nodes by state",
-        by("state", [("alive", alive), ("agent-away", agent_down), ("dead", dead)]),
+        rows_by("state", [("alive", alive), ("agent-away", agent_down), ("dead", dead)]),
     );
 
     if cluster.store.leader() == Some(cluster.me()) {
@@ -171,7 +171,7 @@ fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     }
 }
 
-fn traffic(page: &mut Page) {
+fn add_traffic(page: &mut Page) {
     let responses = netfabric::dns::responses().map(|(code, count)| (labels([("code", code)]), count as f64));
     page.add("skein_dns_responses_total", "DNS responses", responses);
 
@@ -189,20 +189,20 @@ fn traffic(page: &mut Page) {
     page.add("skein_ingress_request_seconds_total", "Time until the end of those requests", seconds);
 }
 
-fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
+fn add_objects(page: &mut Page, monitor: &Monitor, view: &View) {
     let Counts { pods, claims } = &mut *monitor.counts.lock();
     pods.follow(view, |_, _, _| {});
     claims.follow(view, |_, _, _| {});
 
     let pods = POD_STATES.map(|state| (state, pods.all().filter(|value| **value == state).count()));
-    page.add("skein_pods", "Pods by state. Reported by the leader", by("state", pods));
+    page.add("skein_pods", "Pods by state. Reported by the leader", rows_by("state", pods));
 
     let claims = ["pending", "bound", "lost"]
         .map(|phase| (phase, claims.all().filter(|value| *value == phase).count()));
     page.add(
         "skein_volume_claims",
         "PersistentVolumeClaims by phase. Reported by the leader",
-        by("phase", claims),
+        rows_by("phase", claims),
     );
 
     let ImageHealth { lost, unavailable, under_replicated } =
@@ -216,18 +216,18 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
     page.add(
         "skein_images_at_risk",
         "Images with too few copies. Reported by the leader",
-        by("state", images),
+        rows_by("state", images),
     );
 }
 
-fn backups(page: &mut Page, view: &View) {
+fn add_backups(page: &mut Page, view: &View) {
     let Some(health) = crate::backups::health(view) else { return };
     let results = [BackupResult::Complete, BackupResult::Partial, BackupResult::Failed];
     let results = results.map(|result| (result.as_str(), usize::from(health.last_result == Some(result))));
     page.add(
         "skein_backup_last_result",
         "How the last backup ended. Reported by the leader",
-        by("result", results),
+        rows_by("result", results),
     );
 
     page.gauge(
@@ -244,7 +244,7 @@ fn backups(page: &mut Page, view: &View) {
 }
 
 /// The data directory and this node's volumes. A volume reports the file system that it is on.
-async fn disks(page: &mut Page, cluster: &Cluster, view: &View) {
+async fn add_disks(page: &mut Page, cluster: &Cluster, view: &View) {
     let data = cluster.config.data.clone();
     let space = clock::blocking(move || Space::of(&data)).await.unwrap_or_default();
     add_space(page, "skein_disk", space.map(|space| (Vec::new(), space)).as_slice());

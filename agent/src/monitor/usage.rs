@@ -14,7 +14,7 @@ use crate::clock;
 /// A clock tick of /proc on Linux.
 const TICK_NS: u64 = 10_000_000;
 /// Columns of /proc/stat's first line: user, nice, system, irq, softirq.
-const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
+const BUSY_COLUMNS: [usize; 5] = [1, 2, 3, 6, 7];
 /// A sample is reused for this long, and is the start of the next one's window for that long.
 const FRESH_MS: u64 = 5_000;
 const USABLE_MS: u64 = 60_000;
@@ -23,7 +23,7 @@ const FIRST_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Used {
+pub struct ResourceUsage {
     pub cpu_ns: u64,
     /// The rate during the sample's window.
     pub nanocores: u64,
@@ -36,7 +36,7 @@ pub struct Used {
 pub struct NodeUsage {
     pub time: Timestamp,
     pub window_ms: u64,
-    pub used: Used,
+    pub used: ResourceUsage,
     pub memory_total: u64,
     /// By UID. Only pods with a running container.
     pub pods: BTreeMap<String, PodUsage>,
@@ -57,11 +57,11 @@ pub struct PodUsage {
 pub struct ContainerUsage {
     pub image: String,
     pub started: Timestamp,
-    pub used: Used,
+    pub used: ResourceUsage,
     pub counters: runtime::Counters,
 }
 
-fn number(text: &str, name: &str, column: usize) -> Option<u64> {
+fn parse_column(text: &str, name: &str, column: usize) -> Option<u64> {
     text.lines()
         .find(|line| line.trim_start().starts_with(name))?
         .split_whitespace()
@@ -71,25 +71,25 @@ fn number(text: &str, name: &str, column: usize) -> Option<u64> {
 }
 
 /// The machine's CPU time that is neither idle nor stolen, its memory in use, and its total memory.
-pub fn machine() -> (Used, u64) {
+pub fn read_machine() -> (ResourceUsage, u64) {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     parse_machine(&read("/proc/stat"), &read("/proc/meminfo"))
 }
 
-fn parse_machine(stat: &str, meminfo: &str) -> (Used, u64) {
-    let ticks: u64 = BUSY.iter().filter_map(|column| number(stat, "cpu ", *column)).sum();
+fn parse_machine(stat: &str, meminfo: &str) -> (ResourceUsage, u64) {
+    let ticks: u64 = BUSY_COLUMNS.iter().filter_map(|column| parse_column(stat, "cpu ", *column)).sum();
     let [total, available] =
-        ["MemTotal:", "MemAvailable:"].map(|name| number(meminfo, name, 1).unwrap_or(0) << 10);
+        ["MemTotal:", "MemAvailable:"].map(|name| parse_column(meminfo, name, 1).unwrap_or(0) << 10);
 
     let cpu_ns = ticks.wrapping_mul(TICK_NS);
-    let used = Used { cpu_ns, nanocores: 0, memory_bytes: total.saturating_sub(available) };
+    let used = ResourceUsage { cpu_ns, nanocores: 0, memory_bytes: total.saturating_sub(available) };
     (used, total)
 }
 
-fn network(pid: i32) -> Option<[u64; 2]> {
+fn read_network(pid: i32) -> Option<[u64; 2]> {
     // A long count follows the colon without a space.
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?.replace(':', ": ");
-    Some([number(&table, "eth0:", 1)?, number(&table, "eth0:", 9)?])
+    Some([parse_column(&table, "eth0:", 1)?, parse_column(&table, "eth0:", 9)?])
 }
 
 /// The current counters, without rates.
@@ -102,8 +102,11 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
         for container in pod.containers {
             let ContainerStatus::Running(started) = container.status else { continue };
             let counters = runtime.counters(&spec.uid, &container.name).await;
-            let used =
-                Used { cpu_ns: counters.cpu_ns, nanocores: 0, memory_bytes: counters.working_set_bytes };
+            let used = ResourceUsage {
+                cpu_ns: counters.cpu_ns,
+                nanocores: 0,
+                memory_bytes: counters.working_set_bytes,
+            };
             let image = container.image_name.unwrap_or_else(|| container.image.to_string());
             let container_usage = ContainerUsage {
                 image,
@@ -115,7 +118,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
 
             usage.containers.insert(container.name.as_str().into(), container_usage);
             if usage.network.is_none() && !spec.host_network {
-                usage.network = network(started.pid);
+                usage.network = read_network(started.pid);
             }
         }
 
@@ -127,7 +130,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
         }
     }
 
-    let (used, memory_total) = machine();
+    let (used, memory_total) = read_machine();
     NodeUsage { time: clock::wall(), window_ms: 0, used, memory_total, pods }
 }
 
@@ -156,10 +159,11 @@ impl NodeUsage {
 }
 
 impl PodUsage {
-    pub fn total(&self) -> Used {
-        let sum =
-            |field: fn(&Used) -> u64| self.containers.values().map(|container| field(&container.used)).sum();
-        Used {
+    pub fn total(&self) -> ResourceUsage {
+        let sum = |field: fn(&ResourceUsage) -> u64| {
+            self.containers.values().map(|container| field(&container.used)).sum()
+        };
+        ResourceUsage {
             cpu_ns: sum(|used| used.cpu_ns),
             nanocores: sum(|used| used.nanocores),
             memory_bytes: sum(|used| used.memory_bytes),
@@ -208,7 +212,7 @@ mod tests {
     fn a_restarted_container_is_averaged_over_its_new_life() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let reading = |time, started, cpu_seconds: u64| {
-            let used = Used { cpu_ns: cpu_seconds * 1_000_000_000, ..Used::default() };
+            let used = ResourceUsage { cpu_ns: cpu_seconds * 1_000_000_000, ..ResourceUsage::default() };
             let container = ContainerUsage { started: at(started), used, ..ContainerUsage::default() };
             let pod = PodUsage { containers: [("c".into(), container)].into(), ..PodUsage::default() };
             NodeUsage { time: at(time), pods: [("u".into(), pod)].into(), ..NodeUsage::default() }

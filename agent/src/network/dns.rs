@@ -30,7 +30,7 @@ use crate::store::object_cache::{Key, ObjectCache};
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(100);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves DNS at this node's addresses until the process ends.
 pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
@@ -45,7 +45,7 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
 
     let mut names = Names::new(*cluster.network());
     names.node = cluster.name().into();
-    names.run = cluster.config.run.clone();
+    names.run_dir = cluster.config.run.clone();
     names.search = search_domains();
 
     let (sender, records) = watch::channel(Records::default());
@@ -86,11 +86,11 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
 
         let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
         let addresses: Vec<SocketAddr> =
-            blocks.map(network::overlay).chain([local]).map(|ip| (ip, 53).into()).collect();
+            blocks.map(network::node_address).chain([local]).map(|ip| (ip, 53).into()).collect();
 
         let result = server.listen(&addresses);
         if result.is_err() {
-            ticks.reset_after(RETRY);
+            ticks.reset_after(BIND_RETRY_DELAY);
         }
 
         let is_listening = result.is_ok();
@@ -141,7 +141,7 @@ struct Names {
     custom: ObjectCache<api::dns::Settings>,
     /// This node's name and run directory.
     node: String,
-    run: PathBuf,
+    run_dir: PathBuf,
     search: Vec<String>,
     is_built: bool,
     revision: Revision,
@@ -178,7 +178,7 @@ impl Names {
                 (namespace.name() == network::SETTINGS_NAMESPACE).then(|| api::dns::Settings::of(namespace).0)
             }),
             node: String::new(),
-            run: PathBuf::new(),
+            run_dir: PathBuf::new(),
             search: Vec::new(),
             is_built: false,
             revision: Revision(0),
@@ -196,7 +196,7 @@ impl Names {
             self.published.clear();
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
             changes.pods = self.pods.all().map(|pod| (pod.clone(), true)).collect();
-            changes.has_custom = true;
+            changes.has_custom_changed = true;
 
             // Queries are answered from the old records meanwhile.
             let mut new = self.empty_records();
@@ -230,12 +230,12 @@ impl Names {
         self.policies.follow(view, |_, _, _| have_policies_changed = true);
         if have_policies_changed {
             let now: BTreeSet<&String> = self.policies.all().collect();
-            changes.has_restrictions = !self.restricted.iter().eq(now.iter().copied());
+            changes.have_restrictions_changed = !self.restricted.iter().eq(now.iter().copied());
             self.restricted = now.into_iter().cloned().collect();
         }
 
-        self.nodes.follow(view, |_, _, _| changes.has_custom = true);
-        self.custom.follow(view, |_, _, _| changes.has_custom = true);
+        self.nodes.follow(view, |_, _, _| changes.has_custom_changed = true);
+        self.custom.follow(view, |_, _, _| changes.has_custom_changed = true);
         changes
     }
 
@@ -256,7 +256,7 @@ impl Names {
         }
 
         let has_policies = &|namespace: &str| self.restricted.contains(namespace);
-        let Names { node, run, settings, networks, .. } = &*self;
+        let Names { node, run_dir: run, settings, networks, .. } = &*self;
         let server = pods::Server { node, run, settings, networks, has_policies };
 
         for (pod, is_present) in changes.pods {
@@ -264,13 +264,13 @@ impl Names {
             pod.set_client(records, &server, is_present);
         }
 
-        if changes.has_restrictions {
+        if changes.have_restrictions_changed {
             for pod in self.pods.all() {
                 pod.set_client(records, &server, true);
             }
         }
 
-        if changes.has_custom {
+        if changes.has_custom_changed {
             let custom = self.custom.all().flat_map(|settings| settings.records.clone()).collect();
             records.set_custom(CustomRecords::new(&custom, self.nodes.all()));
         }
@@ -296,8 +296,11 @@ impl Names {
             )
         });
 
-        let mut records =
-            by_network.next().map(|(_, records)| records).unwrap_or_default().beside(by_network.collect());
+        let mut records = by_network
+            .next()
+            .map(|(_, records)| records)
+            .unwrap_or_default()
+            .with_networks(by_network.collect());
         records.set_search(&self.search);
         records
     }
@@ -313,8 +316,10 @@ impl Names {
         let unready = slices.flat_map(|slice| &slice.unready).copied();
         let home =
             self.networks.of_service(choice, ready.clone().map(|endpoint| endpoint.address), unready)?;
-        let endpoints =
-            ready.filter(|endpoint| !self.networks.is_apart(endpoint.address, home)).cloned().collect();
+        let endpoints = ready
+            .filter(|endpoint| !self.networks.is_in_other_network(endpoint.address, home))
+            .cloned()
+            .collect();
         let networks =
             self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home);
 
@@ -332,8 +337,8 @@ struct Changes {
     /// In order, the versions to remove (false) and to add (true).
     pods: Vec<(Arc<pods::Pod>, bool)>,
     /// Whether the set of namespaces with NetworkPolicies has changed.
-    has_restrictions: bool,
-    has_custom: bool,
+    have_restrictions_changed: bool,
+    has_custom_changed: bool,
 }
 
 fn named_service(service: &Object) -> Option<NamedService> {

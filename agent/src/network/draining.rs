@@ -19,14 +19,14 @@ use crate::timing;
 use control::health::{Health, nodes_with_health};
 
 /// Waits until the pod gets no new Service connections, for at most half of its grace period.
-pub async fn left(cluster: &Cluster, fabric: &FabricHandle, pod: &Object, grace: Duration) {
-    if !grace.is_zero() && is_served(&cluster.store.view(), pod) {
+pub async fn wait_until_drained(cluster: &Cluster, fabric: &FabricHandle, pod: &Object, grace: Duration) {
+    if !grace.is_zero() && is_selected_by_service(&cluster.store.view(), pod) {
         let limit = timing::LEAVE_SERVICES.get().min(grace / 2);
-        let _ = tokio::time::timeout(limit, removed_everywhere(cluster, fabric, pod)).await;
+        let _ = tokio::time::timeout(limit, wait_until_removed_everywhere(cluster, fabric, pod)).await;
     }
 }
 
-async fn removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Object) {
+async fn wait_until_removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Object) {
     // Not a subscription: its view may end in a stream write, which older nodes never confirm.
     let mut views = cluster.store.objects();
     let Ok(view) = views.wait_for(|view| !is_listed(view, pod)).await.map(|view| view.clone()) else {
@@ -45,33 +45,33 @@ async fn removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Obje
     tokio::time::sleep(timing::LEAVE_DRAIN.get()).await;
 }
 
-/// Like [`follows`], but waits only a fixed time for a suspected member, which may just be slow.
+/// Like [`wait_for_revision`], but waits only a fixed time for a suspected member, which may just be slow.
 async fn applied_or_suspected(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, revision: Revision) {
     let suspected = async {
         let _ = cluster.suspects.clone().wait_for(|suspects| suspects.contains(&member)).await;
         tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     };
     tokio::select! {
-        () = follows(cluster, fabric, member, revision) => {}
+        () = wait_for_revision(cluster, fabric, member, revision) => {}
         () = suspected => {}
     }
 }
 
 /// Waits until the member's network has applied this revision.
-pub async fn follows(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, revision: Revision) {
+pub async fn wait_for_revision(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, revision: Revision) {
     if member == cluster.me() {
         fabric.applied(revision).await;
         return;
     }
 
-    let request = Request::NetworkFollows { revision: revision.0 };
+    let request = Request::WaitForNetwork { revision: revision.0 };
     while !matches!(cluster.mesh.request(member, request.clone()).await, Ok(Response::Done)) {
         tokio::time::sleep(timing::RETRY_PAUSE).await;
     }
 }
 
 /// Responds to another member once this node's network has applied the revision.
-pub async fn answer(fabric: &FabricHandle, revision: u64) -> Response {
+pub async fn respond_when_applied(fabric: &FabricHandle, revision: u64) -> Response {
     match tokio::time::timeout(timing::LEAVE_SERVICES.get(), fabric.applied(Revision(revision))).await {
         Ok(true) => Response::Done,
         _ => Response::NotYet,
@@ -79,11 +79,11 @@ pub async fn answer(fabric: &FabricHandle, revision: u64) -> Response {
 }
 
 /// Whether a Service selects the pod.
-fn is_served(view: &View, pod: &Object) -> bool {
+fn is_selected_by_service(view: &View, pod: &Object) -> bool {
     let Some(labels) = pod.labels() else { return false };
     // Every matching selector contains one of these pairs.
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
-    any(view, Service::KIND, pod.namespace(), &pairs, |service| {
+    any_object(view, Service::KIND, pod.namespace(), &pairs, |service| {
         let selector = Service::of(service).spec().selector().as_object();
         selector.is_some_and(|selector| {
             !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
@@ -95,7 +95,7 @@ fn is_served(view: &View, pod: &Object) -> bool {
 /// until its pod ends, if it is the last one or its Service publishes unready addresses, so waiting longer is useless.
 fn is_listed(view: &View, pod: &Object) -> bool {
     let uid = pod.uid();
-    any(view, EndpointSlice::KIND, pod.namespace(), &[uid.to_string()], |slice| {
+    any_object(view, EndpointSlice::KIND, pod.namespace(), &[uid.to_string()], |slice| {
         let mut endpoints =
             EndpointSlice::of(slice).endpoints().filter(|endpoint| endpoint.target_ref().uid() == uid);
         endpoints.any(|endpoint| is_ready(&endpoint) && endpoint.conditions().terminating() != Some(true))
@@ -103,7 +103,7 @@ fn is_listed(view: &View, pod: &Object) -> bool {
 }
 
 /// Whether `predicate` holds for an object in the namespace. Only objects that contain one of `texts` are decoded.
-fn any(
+fn any_object(
     view: &View,
     kind: &Kind,
     namespace: &str,
@@ -125,18 +125,18 @@ mod tests {
     use crate::testing::Bed;
 
     #[test]
-    fn a_pod_is_served_while_selected_and_listed_while_ready_in_a_slice() {
+    fn pod_is_listed_while_ready_in_a_slice() {
         let mut bed = Bed::new(&["host1"]);
         let pod = |labels| json!({"metadata": {"name": "a", "labels": labels}, "spec": {}});
         let web = bed.create("Pod", pod(json!({"app": "web", "tier": "front"})));
         let other = bed.create("Pod", pod(json!({"app": "other", "tier": "front"})));
-        assert!(!is_served(&bed.view(), &web));
+        assert!(!is_selected_by_service(&bed.view(), &web));
 
         let selector = json!({"tier": "front", "app": "web"});
         bed.create("Service", json!({"metadata": {"name": "web"}, "spec": {"selector": selector}}));
         bed.create("Service", json!({"metadata": {"name": "by-hand"}, "spec": {}}));
-        assert!(is_served(&bed.view(), &web));
-        assert!(!is_served(&bed.view(), &other), "one of two labels");
+        assert!(is_selected_by_service(&bed.view(), &web));
+        assert!(!is_selected_by_service(&bed.view(), &other), "one of two labels");
 
         let endpoint = |ready| json!([{"addresses": ["10.42.1.2"], "conditions": {"ready": ready}, "targetRef": {"uid": web.uid()}}]);
         let slice =

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::network::overlay;
+use api::network::node_address;
 use netfabric::encryption::probe::{Origin, Prober, Target};
 use netfabric::encryption::{Encryption, PrivateKey, PublicKey, Tunnel};
 use netfabric::{Failure, NodeName, Subject};
@@ -33,7 +33,7 @@ use crate::timing;
 use saved::Saved;
 
 /// The interval of probes, and of retries.
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the agent holds back its own traffic to pods at startup.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,7 +44,7 @@ pub fn prepare_join(data: &Path) -> Result<(), IdentityError> {
 
 /// Waits until packets to pods no longer take the default route, as they do after a reboot or a join until the
 /// network is configured. Gives up eventually, because another program's routes may always take precedence.
-pub async fn routes_exist(cluster: &Cluster) {
+pub async fn wait_for_routes(cluster: &Cluster) {
     let pods = cluster.network().pod_cidr;
     let is_outside = |source| !matches!(source, IpAddr::V4(source) if pods.contains(source));
     let configured = async {
@@ -80,7 +80,7 @@ pub fn start(cluster: &Arc<Cluster>) -> Tunnels {
 
 impl Tunnels {
     /// Waits until the setting is known. Nothing may be configured before that.
-    pub async fn known(&mut self) {
+    pub async fn wait_until_known(&mut self) {
         if self.saved.wait_for(|saved| saved.setting.is_some()).await.is_err() {
             std::future::pending().await
         }
@@ -202,7 +202,7 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(ROUND), if !is_done => {}
+            () = tokio::time::sleep(ROUND_INTERVAL), if !is_done => {}
         }
     }
 }
@@ -265,7 +265,7 @@ async fn probe(
         let through = to.map_or(member.address.ip(), |to| to.slot().address(member.block).into());
         Some(Target {
             name: member.name.as_str().into(),
-            overlay: overlay(network.block(member.block)?),
+            overlay: node_address(network.block(member.block)?),
             through,
         })
     };

@@ -18,7 +18,7 @@ use crate::store::{Attempts, Store, TransactError, TransactionBuilder, shared_ob
 
 /// The address follows. The value is `NODE UID KEY`, of the pod.
 pub const PREFIX: &str = "a/fixed-addresses/";
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 struct Claim<'a> {
     address: Ipv4Addr,
@@ -70,7 +70,7 @@ pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), St
         .find(|other| other.uid() != pod.uid() && !Pod::of(other).has_ended());
     let name = match &user {
         None => return Ok(()),
-        Some(other) if other.namespace() == pod.namespace() => containers::names::shown(&other.0),
+        Some(other) if other.namespace() == pod.namespace() => containers::names::display_name(&other.0),
         Some(_) => "a pod in another namespace",
     };
 
@@ -134,7 +134,7 @@ pub async fn release_unused(store: Store, me: NodeId) {
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if has_failed => {}
+            () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
         }
     }
 }

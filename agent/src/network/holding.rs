@@ -21,10 +21,10 @@ use crate::timing::{HOLDER_CHECK, HOLDER_ROUND};
 pub type Addresses = BTreeSet<Ipv4Addr>;
 
 /// After a change, addresses are announced for this many rounds, and then periodically.
-const SHORT_INTERVAL: u32 = 4;
-const LONG_INTERVAL: u32 = 20;
+const INITIAL_ANNOUNCE_ROUNDS: u32 = 4;
+const ANNOUNCE_INTERVAL_ROUNDS: u32 = 20;
 /// Rounds between rewrites of the ARP table, in case a firewall reload has removed it.
-const RESTORE_TABLE: u32 = 120;
+const RESTORE_TABLE_ROUNDS: u32 = 120;
 
 /// The result of a round.
 enum RoundResult {
@@ -54,7 +54,11 @@ impl Holder {
             RoundResult::Confirmed => {
                 self.yielded.clear();
                 self.rounds = if has_changed { 1 } else { self.rounds.wrapping_add(1) };
-                (assigned.clone(), self.rounds <= SHORT_INTERVAL || self.rounds.is_multiple_of(LONG_INTERVAL))
+                (
+                    assigned.clone(),
+                    self.rounds <= INITIAL_ANNOUNCE_ROUNDS
+                        || self.rounds.is_multiple_of(ANNOUNCE_INTERVAL_ROUNDS),
+                )
             }
         }
     }
@@ -65,7 +69,7 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
     store.startup_view().await;
     let mut changes = store.subscribe().kinds(&[Service::KIND, Node::KIND]);
     let mut services = ObjectCache::of(Service::KIND, |service| {
-        balancer::given(service).map(|(ip, holder)| (ip, holder.to_string()))
+        balancer::assigned_address(service).map(|(ip, holder)| (ip, holder.to_string()))
     });
     let mut nodes = ObjectCache::of(Node::KIND, |node| Some(Health::of(node)));
 
@@ -95,7 +99,7 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
 
         let agent_served = responder.respond(&store.view(), &to_hold, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
-        let is_due = !to_hold.is_empty() && holder.rounds % RESTORE_TABLE == SHORT_INTERVAL;
+        let is_due = !to_hold.is_empty() && holder.rounds % RESTORE_TABLE_ROUNDS == INITIAL_ANNOUNCE_ROUNDS;
         if in_table.replace(to_hold.clone()).as_ref() != Some(&to_hold) || is_due {
             write_table(to_hold.clone()).await;
         }
@@ -103,7 +107,7 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
         if should_announce && !to_hold.is_empty() {
             let _ = blocking(move || {
                 arp::announce(&to_hold);
-                agent_served.into_iter().try_for_each(arp::announce_loose)
+                agent_served.into_iter().try_for_each(arp::announce_unassigned)
             })
             .await;
         }
@@ -145,7 +149,7 @@ impl ArpResponder {
                 return None;
             }
 
-            let (address, _) = balancer::given(service)?;
+            let (address, _) = balancer::assigned_address(service)?;
             Some((address, api::api_address::is_service(service)))
         });
         ArpResponder { addresses, responding: BTreeMap::new() }
@@ -190,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_holder_without_a_quorum_keeps_its_address_unannounced_until_another_node_claims_it() {
+    fn holder_without_quorum_yields_only_when_claimed() {
         let assigned = Addresses::from([[192, 0, 2, 100].into()]);
         let none = Addresses::new();
 

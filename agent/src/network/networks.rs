@@ -19,7 +19,7 @@ use crate::store::shared_object;
 /// All networks, updated from view to view.
 pub struct Networks {
     default: Network,
-    made: ObjectCache<Network>,
+    custom: ObjectCache<Network>,
     /// The network that each namespace names.
     namespaces: ObjectCache<String>,
     /// Earlier releases store the annotation unchecked, so invalid entries are possible. They allow nothing.
@@ -61,7 +61,7 @@ impl Networks {
     pub fn new(settings: &ClusterNetwork) -> Networks {
         Networks {
             default: settings.default_network(),
-            made: ObjectCache::of(typed::Network::KIND, |object| {
+            custom: ObjectCache::of(typed::Network::KIND, |object| {
                 Network::of(object).filter(|network| network.name != DEFAULT)
             }),
             namespaces: ObjectCache::of(typed::Namespace::KIND, |namespace| {
@@ -83,7 +83,7 @@ impl Networks {
     /// Advances to this view. Returns whether anything has changed.
     pub fn follow(&mut self, view: &View) -> bool {
         let mut has_changed = false;
-        self.made.follow(view, |_, _, _| has_changed = true);
+        self.custom.follow(view, |_, _, _| has_changed = true);
         self.namespaces.follow(view, |_, _, _| has_changed = true);
         self.allowed_sources.follow(view, |_, _, _| has_changed = true);
         has_changed
@@ -96,7 +96,7 @@ impl Networks {
 
     /// The default one first.
     pub fn all(&self) -> impl Iterator<Item = &Network> {
-        std::iter::once(&self.default).chain(self.made.all())
+        std::iter::once(&self.default).chain(self.custom.all())
     }
 
     pub fn of_address(&self, address: Ipv4Addr) -> Option<&Network> {
@@ -104,7 +104,7 @@ impl Networks {
     }
 
     /// Whether the address belongs to a network other than `from`.
-    pub fn is_apart(&self, address: Ipv4Addr, from: &Network) -> bool {
+    pub fn is_in_other_network(&self, address: Ipv4Addr, from: &Network) -> bool {
         self.of_address(address).is_some_and(|network| network.vni != from.vni)
     }
 
@@ -171,7 +171,7 @@ pub fn named(view: &View, name: &str) -> Result<Network, String> {
 pub fn block(view: &View, network: &Network, block_number: u16) -> Result<Block, String> {
     let range = network.block(block_number).ok_or_else(|| {
         let name = &network.name;
-let max_nodes = network.machines();
+let max_nodes = network.node_capacity();
         format!("network {name} has addresses for the first {max_nodes} nodes only: run the pod on one of them, or create a larger network")
     })?;
 

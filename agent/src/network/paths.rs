@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use api::network::overlay;
+use api::network::node_address;
 use api::typed::Node;
 use control::health::Health;
 use futures_util::future::join_all;
@@ -25,7 +25,7 @@ use crate::members::probe::{Pings, kernel_responds};
 use crate::store::object_cache::ObjectCache;
 use crate::timing;
 use echo::Echo;
-use tracker::{Broken, Cause, Probe, Tracker};
+use tracker::{BrokenPaths, Cause, Probe, Tracker};
 
 /// What this node knows about its paths to the others.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct Paths {
     /// The nodes whose endpoints are used only if no others are left: suspected, or behind a broken path.
     pub avoided: watch::Receiver<BTreeSet<NodeId>>,
     /// The healthy nodes to which the path has been broken for a while.
-    pub broken: watch::Receiver<Broken>,
+    pub broken: watch::Receiver<BrokenPaths>,
 }
 
 struct Prober {
@@ -47,13 +47,13 @@ pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
     let avoided = watch::Sender::default();
     let broken = watch::Sender::default();
     let paths = Paths { avoided: avoided.subscribe(), broken: broken.subscribe() };
-    spawn(unite([cluster.suspects.clone(), unreachable.subscribe()], avoided));
+    spawn(publish_union([cluster.suspects.clone(), unreachable.subscribe()], avoided));
     spawn(Prober { cluster: cluster.clone(), pings: pings.clone() }.run(unreachable, broken));
 
     paths
 }
 
-async fn unite(sets: [watch::Receiver<BTreeSet<NodeId>>; 2], union: watch::Sender<BTreeSet<NodeId>>) {
+async fn publish_union(sets: [watch::Receiver<BTreeSet<NodeId>>; 2], union: watch::Sender<BTreeSet<NodeId>>) {
     let [mut first, mut second] = sets;
     loop {
         publish(&union, &*first.borrow_and_update() | &*second.borrow_and_update());
@@ -72,11 +72,11 @@ fn publish<T: PartialEq + Clone>(sender: &watch::Sender<T>, new: T) {
 }
 
 impl Prober {
-    async fn run(self, unreachable: watch::Sender<BTreeSet<NodeId>>, broken: watch::Sender<Broken>) {
+    async fn run(self, unreachable: watch::Sender<BTreeSet<NodeId>>, broken: watch::Sender<BrokenPaths>) {
         let cluster = &self.cluster;
         let pods = cluster.network().default_network();
         cluster.store.startup_view().await;
-        super::encryption::routes_exist(cluster).await;
+        super::encryption::wait_for_routes(cluster).await;
 
         let mut tracker = Tracker::default();
         let mut unhealthy = ObjectCache::of(Node::KIND, |node| {
@@ -84,7 +84,7 @@ impl Prober {
         });
         loop {
             let peers = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
-            let address = |member: Member| Some((overlay(pods.block(member.block)?), member));
+            let address = |member: Member| Some((node_address(pods.block(member.block)?), member));
             let peers: Vec<(Ipv4Addr, Member)> = peers.filter_map(address).collect();
             let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
             let round = timing::PATH_ROUND.get().max(timing::PATH_PROBE_SPACING * count);
@@ -108,7 +108,7 @@ impl Prober {
                 fault,
             });
 
-            tracker.round(probes);
+            tracker.record_round(probes);
             publish(&unreachable, tracker.unreachable());
             self.pings.set_lost_overlays(tracker.lost());
 

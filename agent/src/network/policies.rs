@@ -158,8 +158,9 @@ impl Policies {
         namespaces.0.follow(view, |_, old, new| {
             members.retain(|peers, _| {
                 // An absent namespace may have other labels than none, or hold pods that are about to go.
-                let is_outdated = peers.tells_apart(old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null))
-                    || old.xor(new).is_some_and(|labels| peers.tells_apart(labels, &NGINX));
+                let is_outdated = peers
+                    .distinguishes(old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null))
+                    || old.xor(new).is_some_and(|labels| peers.distinguishes(labels, &NGINX));
                 has_changed |= is_outdated;
                 !is_outdated
             });
@@ -196,7 +197,7 @@ impl Policies {
             return Vec::new();
         }
 
-        let local = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP));
+        let local = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP_PREFIX));
         let local: Vec<_> = local.map(|pod| (pod.uid.0.clone(), pod.address)).collect();
         if let Some((_, filters)) = self.filters.as_ref().filter(|(previous, _)| *previous == local) {
             return filters.clone();

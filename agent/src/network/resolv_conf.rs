@@ -6,7 +6,7 @@ use api::typed::{PodDNSConfig, PodSpec};
 use runtime::spec::DnsConfig;
 
 /// musl ignores a `search` line of more than 255 characters.
-const SEARCH_MAX: usize = 255 - "search".len();
+const MAX_SEARCH_LENGTH: usize = 255 - "search".len();
 
 pub fn read() -> String {
     std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
@@ -38,7 +38,7 @@ pub fn parse(text: &str) -> DnsConfig {
 pub fn inherit_search(search: &mut Vec<String>, node: Vec<String>) {
     for domain in node {
         let length: usize = search.iter().chain([&domain]).map(|domain| domain.len() + 1).sum();
-        if length < SEARCH_MAX && !search.contains(&domain) {
+        if length < MAX_SEARCH_LENGTH && !search.contains(&domain) {
             search.push(domain);
         }
     }
@@ -59,7 +59,7 @@ pub fn set_options(config: &mut DnsConfig, pod_config: PodDNSConfig<'_>) {
 }
 
 /// The domains of `--dns-search`, which replace the node's. `.` stands for none.
-pub fn own_search(pod_config: PodDNSConfig<'_>) -> Option<Vec<String>> {
+pub fn search_override(pod_config: PodDNSConfig<'_>) -> Option<Vec<String>> {
     let domains = pod_config.searches().map(|domain| domain.trim_end_matches('.').to_lowercase());
     (!pod_config.searches().is_empty()).then(|| domains.filter(|domain| !domain.is_empty()).collect())
 }
@@ -89,7 +89,7 @@ pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConf
         }
     }
 
-    config.search = own_search(pod_config).unwrap_or(config.search);
+    config.search = search_override(pod_config).unwrap_or(config.search);
     set_options(&mut config, pod_config);
     config
 }

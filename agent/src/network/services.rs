@@ -14,7 +14,7 @@ use super::networks::{self, NetworkChoice, Networks};
 use crate::store::object_cache::{Key, ObjectCache};
 
 /// The default timeout of session affinity, as in Kubernetes.
-const AFFINITY_SECONDS: u32 = 10_800;
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// Marks a Service that another proxy implements.
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
@@ -97,10 +97,10 @@ pub struct Services {
     slices_of: BTreeSet<(Key, Key)>,
     /// The names of nodes, and the keys of the slices that have candidates on them.
     slices_on: BTreeSet<(String, Key)>,
-    made: netfabric::Services,
+    built: netfabric::Services,
     /// The keys of the Services that must be rebuilt.
     stale: BTreeSet<Key>,
-    out: Excluded,
+    excluded: Excluded,
     held: BTreeSet<Ipv4Addr>,
 }
 
@@ -117,16 +117,16 @@ impl Services {
             slices: ObjectCache::of(typed::EndpointSlice::KIND, routed_slice),
             slices_of: BTreeSet::new(),
             slices_on: BTreeSet::new(),
-            made: Default::default(),
+            built: Default::default(),
             stale: BTreeSet::new(),
-            out: Excluded::default(),
+            excluded: Excluded::default(),
             held: BTreeSet::new(),
         }
     }
 
     /// Advances to this view. Returns whether any Service has changed.
     pub fn follow(&mut self, view: &View) -> bool {
-        let Services { stale, slices_of, slices_on, made, .. } = self;
+        let Services { stale, slices_of, slices_on, built: made, .. } = self;
         self.specs.follow(view, |key, before, after| {
             if let (Some(before), None) = (before, after) {
                 made.remove(&before.id);
@@ -160,12 +160,12 @@ impl Services {
 
     /// Sets the nodes whose endpoints are excluded.
     pub fn exclude(&mut self, excluded: Excluded) {
-        let suspected = self.out.suspected.symmetric_difference(&excluded.suspected);
-        for node in suspected.chain(self.out.dead.symmetric_difference(&excluded.dead)) {
+        let suspected = self.excluded.suspected.symmetric_difference(&excluded.suspected);
+        for node in suspected.chain(self.excluded.dead.symmetric_difference(&excluded.dead)) {
             let slices = self.slices_on.range((node.clone(), Key::new())..).take_while(|(on, _)| on == node);
             self.stale.extend(slices.filter_map(|(_, key)| Some(self.slices.get(key)?.service.clone())));
         }
-        self.out = excluded;
+        self.excluded = excluded;
     }
 
     /// Sets the load balancer addresses that this node holds.
@@ -175,8 +175,10 @@ impl Services {
         }
 
         let is_outdated = |balancer: &Balancer| balancer.held != held.contains(&balancer.address);
-        let outdated =
-            self.made.balanced().filter(|service| service.traffic.balancer.as_ref().is_some_and(is_outdated));
+        let outdated = self
+            .built
+            .balanced()
+            .filter(|service| service.traffic.balancer.as_ref().is_some_and(is_outdated));
         let names = outdated.filter_map(|service| service.id.0.split_once('/'));
         self.stale.extend(
             names.map(|(namespace, name)| keys::object(typed::Service::KIND, namespace, name).into_bytes()),
@@ -188,13 +190,13 @@ impl Services {
     pub fn desired(&mut self, me: &str) -> netfabric::Services {
         for key in std::mem::take(&mut self.stale) {
             let Some(spec) = self.specs.get(&key) else { continue };
-            match self.make(&key, spec, me) {
-                Some(service) => self.made.insert(service),
-                None => self.made.remove(&spec.id),
+            match self.build(&key, spec, me) {
+                Some(service) => self.built.insert(service),
+                None => self.built.remove(&spec.id),
             }
         }
 
-        self.made.clone()
+        self.built.clone()
     }
 
     #[cfg(test)]
@@ -202,7 +204,7 @@ impl Services {
         self.stale.iter().filter_map(|key| std::str::from_utf8(key).ok()).collect()
     }
 
-    fn make(&self, key: &Key, spec: &ServiceSpec, me: &str) -> Option<Service> {
+    fn build(&self, key: &Key, spec: &ServiceSpec, me: &str) -> Option<Service> {
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
@@ -221,7 +223,8 @@ impl Services {
             protocol: port.protocol,
             port: port.port,
             node_port: port.node_port,
-            endpoints: self.endpoints(&port.name, &slices, network, |node| !self.out.dead.contains(node)),
+            endpoints: self
+                .endpoints(&port.name, &slices, network, |node| !self.excluded.dead.contains(node)),
             local: self.endpoints(&port.name, &slices, network, |node| node == me),
         });
 
@@ -240,7 +243,9 @@ impl Services {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port) else { continue };
 
             for candidate in &slice.endpoints {
-                if !is_eligible(&candidate.node) || self.networks.is_apart(candidate.address, network) {
+                if !is_eligible(&candidate.node)
+                    || self.networks.is_in_other_network(candidate.address, network)
+                {
                     continue;
                 }
 
@@ -248,7 +253,7 @@ impl Services {
                     Some((listed, local)) if listed == candidate.address => local,
                     _ => candidate.address,
                 };
-                let tier = candidate.tier(self.out.suspected.contains(&candidate.node));
+                let tier = candidate.tier(self.excluded.suspected.contains(&candidate.node));
                 tiers.entry(tier).or_default().insert(Endpoint { address, port: *port });
             }
         }
@@ -287,7 +292,8 @@ fn traffic(service: &Object) -> Traffic {
     let spec = typed::Service::of(service).spec();
     let seconds =
         u32::try_from(spec.session_affinity_config().client_ip().timeout_seconds().unwrap_or(0)).ok();
-    let seconds = seconds.filter(|seconds| (1..=86_400).contains(seconds)).unwrap_or(AFFINITY_SECONDS);
+    let seconds =
+        seconds.filter(|seconds| (1..=86_400).contains(seconds)).unwrap_or(DEFAULT_AFFINITY_SECONDS);
     let ranges = spec.load_balancer_source_ranges();
     let sources =
         (!ranges.is_empty()).then(|| ranges.filter_map(|range| range.trim().parse().ok()).collect());
@@ -297,7 +303,7 @@ fn traffic(service: &Object) -> Traffic {
         affinity_seconds: (spec.session_affinity() == typed::SessionAffinity::ClientIP).then_some(seconds),
         internal_local: spec.internal_traffic_policy() == typed::TrafficPolicy::Local,
         external_local: spec.external_traffic_policy() == typed::TrafficPolicy::Local,
-        balancer: balancer::given(service).map(|(address, _)| Balancer {
+        balancer: balancer::assigned_address(service).map(|(address, _)| Balancer {
             address,
             held: false,
             by_agent: balancer::is_served_by_agents(service),

@@ -37,7 +37,7 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
             return None;
         }
 
-        let (address, holder) = api::balancer::given(service)?;
+        let (address, holder) = api::balancer::assigned_address(service)?;
         Some((address, holder.to_owned()))
     });
 
@@ -60,7 +60,7 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
         info!(%address, %holder, "no leader, and the holder's agent is down: answering for the Ingress address");
         let until_claimed = async {
             while is_unclaimed(address).await && is_listening(ingress) {
-                let _ = blocking(move || arp::announce_loose(address)).await;
+                let _ = blocking(move || arp::announce_unassigned(address)).await;
                 tokio::time::sleep(HOLDER_ROUND).await;
             }
         };

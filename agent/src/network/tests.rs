@@ -93,7 +93,7 @@ fn endpoints_are_excluded_only_while_their_node_is_suspected() {
 }
 
 #[test]
-fn suspected_endpoints_are_a_last_resort_and_dead_ones_are_never_used() {
+fn suspected_endpoints_are_a_last_resort() {
     let mut cluster = Cluster::new();
     cluster.bed.change("EndpointSlice", "web", |slice| {
         slice.0["endpoints"][0]["conditions"]["ready"] = json!(false);
@@ -154,7 +154,7 @@ fn labels_exclude_a_slice_or_a_service_from_routing() {
 }
 
 #[test]
-fn a_recurring_failure_is_logged_once_per_cause() {
+fn recurring_failure_is_logged_once_per_cause() {
     let failure = |uid: &str, reason: &str| Failure {
         subject: Subject::Pod(uid.into()),
         reason: reason.to_string().into(),
@@ -265,7 +265,7 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
 }
 
 #[test]
-fn a_change_rebuilds_only_the_affected_services() {
+fn change_rebuilds_only_the_affected_services() {
     let mut cluster = Cluster::new();
     let member_record = serde_json::to_vec(&member(1)).unwrap();
     let put = Op::Put { key: Key::from("m/host1"), value: member_record.into() };

@@ -31,7 +31,7 @@ pub fn watch(
     let (sender, receiver) = watch::channel(None);
     spawn(async move {
         while conditions.wait_for(|all| failure(all).is_some()).await.is_ok() {
-            if tokio::time::timeout(GRACE, recovery(&mut conditions)).await.is_ok() {
+            if tokio::time::timeout(GRACE, wait_for_recovery(&mut conditions)).await.is_ok() {
                 continue;
             }
 
@@ -44,7 +44,7 @@ pub fn watch(
             }
 
             sender.send_replace(Some(message));
-            recovery(&mut conditions).await;
+            wait_for_recovery(&mut conditions).await;
             sender.send_replace(None);
         }
     });
@@ -53,7 +53,7 @@ pub fn watch(
 }
 
 /// Waits until the rules are applied again.
-async fn recovery(conditions: &mut watch::Receiver<Vec<Condition>>) {
+async fn wait_for_recovery(conditions: &mut watch::Receiver<Vec<Condition>>) {
     if conditions.wait_for(|all| failure(all).is_none()).await.is_err() {
         std::future::pending().await
     }

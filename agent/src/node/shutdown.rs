@@ -38,7 +38,7 @@ pub async fn run(host: Arc<PodHost>) {
     let Ok(mut terminate) = signal(SignalKind::terminate()) else { return };
     if terminate.recv().await.is_some() {
         if clock::blocking(is_system_stopping).await.unwrap_or(false) {
-            end_pods(&host).await;
+            stop_pods(&host).await;
         } else {
             fencing::disarm(&host.fencing).await;
         }
@@ -53,7 +53,7 @@ fn is_system_stopping() -> bool {
         && state().is_ok_and(|state| state.stdout.trim_ascii() == b"stopping")
 }
 
-async fn end_pods(host: &PodHost) {
+async fn stop_pods(host: &PodHost) {
     let cluster = &host.cluster;
     let view = cluster.store.view();
     let all = store::list(&view, Pod::KIND, None);
@@ -71,26 +71,27 @@ async fn end_pods(host: &PodHost) {
 
     let has_others = store::list(&view, Node::KIND, None)
         .iter()
-        .any(|node| node.name() != cluster.name() && takes_pods(node));
+        .any(|node| node.name() != cluster.name() && is_schedulable(node));
     let leaving = if has_others { replaceable(host, &view, &local_pods).await } else { BTreeSet::new() };
     hand_over(host, &ordinary, &leaving).await;
 
     if !critical.is_empty() {
         host.lifecycle.shutdown.send_replace(Stage::EndingOrdinary);
         let limit = longest_grace(&ordinary).saturating_add(NOTIFY_TIMEOUT);
-        let _ = tokio::time::timeout(limit, until_stopped(&host.runtime, &critical)).await;
+        let _ = tokio::time::timeout(limit, wait_until_stopped(&host.runtime, &critical)).await;
         hand_over(host, &critical, &leaving).await;
     }
 
     host.lifecycle.shutdown.send_replace(Stage::Ending);
-    until_stopped(&host.runtime, &[]).await;
+    wait_until_stopped(&host.runtime, &[]).await;
 
     let are_deletions_finished = |view: &View| {
         let pods = store::list(view, Pod::KIND, None);
         !pods.iter().any(|pod| pod.is_deleting() && runs_on(pod, cluster.name()))
     };
     let _ =
-        tokio::time::timeout(NOTIFY_TIMEOUT, until(&cluster.store, Pod::KIND, are_deletions_finished)).await;
+        tokio::time::timeout(NOTIFY_TIMEOUT, wait_until(&cluster.store, Pod::KIND, are_deletions_finished))
+            .await;
 
     info!("all pods on this node have stopped");
 }
@@ -131,7 +132,7 @@ async fn hand_over(host: &PodHost, pods: &[&Object], leaving: &BTreeSet<&str>) {
 
 /// First stops new traffic and pods from coming here, then marks the pods to be replaced elsewhere.
 async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<Item = &Object>) {
-    until(&cluster.store, Node::KIND, |view| {
+    wait_until(&cluster.store, Node::KIND, |view| {
         !store::list(view, Node::KIND, None)
             .iter()
             .any(|node| node.name() == cluster.name() && is_true(node, "Ready"))
@@ -147,17 +148,17 @@ async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<It
     }
 }
 
-async fn until(store: &Store, kind: &Kind, holds: impl Fn(&View) -> bool) {
+async fn wait_until(store: &Store, kind: &Kind, holds: impl Fn(&View) -> bool) {
     let _ = store.subscribe().kinds(&[kind]).wait_for(holds).await;
 }
 
-async fn until_stopped(runtime: &Runtime, except: &[&Object]) {
-    while is_busy(runtime, except).await {
+async fn wait_until_stopped(runtime: &Runtime, except: &[&Object]) {
+    while has_running_containers(runtime, except).await {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn is_busy(runtime: &Runtime, except: &[&Object]) -> bool {
+async fn has_running_containers(runtime: &Runtime, except: &[&Object]) -> bool {
     let mut states = runtime.pods().await;
     states.retain(|state| except.iter().all(|pod| pod.uid() != state.spec.uid.as_str()));
     let mut containers = states.iter().flat_map(|state| &state.containers);
@@ -179,7 +180,7 @@ fn is_replaced(pod: &Object) -> bool {
     })
 }
 
-fn takes_pods(node: &Object) -> bool {
+fn is_schedulable(node: &Object) -> bool {
     is_true(node, "Ready") && !Node::of(node).spec().unschedulable()
 }
 

@@ -88,7 +88,7 @@ impl Objects {
     ) -> Result<Object, ApiError> {
         let model = self.model(target.kind).await?;
         let rules = Rules::of(target.kind);
-        let opener = self.opener(target.kind).await?;
+        let opener = self.cipher(target.kind).await?;
         let hooks = self.admission(&model, Operation::Update, target.namespace, options);
         let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
         while let Some(attempt) = attempts.next().await {

@@ -5,12 +5,12 @@ use api::{Object, managed};
 use raft_store::limits::VALUE_BYTES;
 use raft_store::{Compare, Expect, Transaction, View};
 
-use super::sealed::Opener;
+use super::sealed::Cipher;
 use super::{Freshness, Objects, WriteOptions};
 use crate::store::TransactError;
 
 /// The stored form of an object. One that fits only without its managed fields loses them, unless it is applied.
-pub(super) fn encode(opener: &Opener, object: &Object, options: WriteOptions) -> Result<Vec<u8>, ApiError> {
+pub(super) fn encode(opener: &Cipher, object: &Object, options: WriteOptions) -> Result<Vec<u8>, ApiError> {
     let mut bytes = opener.seal(object);
     if bytes.len() > VALUE_BYTES && !options.is_apply {
         let mut untracked = object.clone();

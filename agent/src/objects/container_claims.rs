@@ -25,7 +25,7 @@ pub struct Locks(BTreeSet<u16>);
 
 impl Locks {
     fn add_name(&mut self, pod: &Object, namespace: &str) {
-        let bytes = namespace.bytes().chain(names::shown(&pod.0).bytes());
+        let bytes = namespace.bytes().chain(names::display_name(&pod.0).bytes());
         self.0
             .insert(bytes.fold(0, |hash: u16, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % LOCKS);
     }
@@ -49,10 +49,10 @@ pub fn name_in_use(name: &str) -> ApiError {
 
 /// Fails if another pod of the namespace has this container's name.
 pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, ApiError> {
-    let name = names::shown(&pod.0);
+    let name = names::display_name(&pod.0);
     let mut locks = Locks::default();
 
-    let is_rival = |other: &Object| names::shown(&other.0) == name && other.uid() != pod.uid();
+    let is_rival = |other: &Object| names::display_name(&other.0) == name && other.uid() != pod.uid();
     if let Some(other) = all(view, Pod::KIND, Some(namespace)).iter().find(|other| is_rival(other)) {
         let nodes = [other, pod].map(|pod| Pod::of(pod).spec().node_name());
         if !nodes.contains(&"") && nodes[0] != nodes[1] {
@@ -73,7 +73,9 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
 /// The rule for an update of a pod: a container's new name must be free.
 pub(super) fn check_rename(old: &Object, new: &Object, view: &View) -> Result<TransactionBuilder, ApiError> {
     let plan = TransactionBuilder::new();
-    if !containers::is(new, CONTAINER) || names::shown(&old.0) == names::shown(&new.0) {
+    if !containers::annotation_is_true(new, CONTAINER)
+        || names::display_name(&old.0) == names::display_name(&new.0)
+    {
         return Ok(plan);
     }
     Ok(claim_name(view, new.namespace(), new)?.take(view, plan))
@@ -90,7 +92,7 @@ pub fn claim(
     let mut locks = claim_name(view, namespace, pod)?;
     // A renamed container keeps the name of its pod.
     if view.get(keys::object(Pod::KIND, namespace, pod.name()).as_bytes()).is_some() {
-        let display_name = names::shown(&pod.0).to_string();
+        let display_name = names::display_name(&pod.0).to_string();
         let prefix = format!("{}-", pod.name());
         pod.set_annotation(NAME, &display_name);
 

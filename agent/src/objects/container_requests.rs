@@ -56,12 +56,14 @@ pub async fn submit(
 
         match action {
             _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
-            Action::Pause | Action::Unpause if !containers::is(&pod, containers::CONTAINER) => {
+            Action::Pause | Action::Unpause
+                if !containers::annotation_is_true(&pod, containers::CONTAINER) =>
+            {
                 return Err(ApiError::BadRequest(format!(
                     "{name} was not created by 'skein run', and a pod cannot be paused"
                 )));
             }
-            _ if !containers::is(&pod, containers::CONTAINER) => {
+            _ if !containers::annotation_is_true(&pod, containers::CONTAINER) => {
                 return Err(ApiError::BadRequest(format!(
                     "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
                 )));
@@ -79,7 +81,7 @@ pub async fn submit(
         apply(&mut new, action).map_err(|state| ApiError::Conflict {
             resource: Pod::KIND.resource(),
             name: name.into(),
-            why: format!("container {} {state}", names::shown(&pod.0)),
+            why: format!("container {} {state}", names::display_name(&pod.0)),
         })?;
 
         api::managed::system::record(Pod::KIND, &pod, &mut new, crate::clock::wall());
@@ -102,16 +104,16 @@ pub async fn submit(
 /// The error describes the state that rules the action out.
 fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
     let is_running = lifecycle::status(pod).state().running().exists();
-    let is_wanted = is_running && containers::stopped(pod).is_none();
+    let is_wanted = is_running && containers::stop_grace_seconds(pod).is_none();
     let id = lifecycle::status(pod).container_id().to_string();
 
-    let is_paused = is_wanted && containers::said(pod, PAUSE) == Some(&id);
+    let is_paused = is_wanted && containers::annotation(pod, PAUSE) == Some(&id);
     match action {
         Action::Start { .. } if is_paused => return Err("is paused: resume it with 'skein unpause'"),
         Action::Start { .. } if is_wanted => {}
         Action::Start { attached } => {
             begin_run(pod, None);
-            note(pod, ATTACHED, attached.then_some(true));
+            set_or_remove_annotation(pod, ATTACHED, attached.then_some(true));
             Request::record(pod, "start", 0);
         }
         Action::Restart { seconds } => {
@@ -128,11 +130,11 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
         Action::Pause | Action::Unpause => {}
     }
 
-    note(pod, PAUSE, (action == Action::Pause).then_some(id));
+    set_or_remove_annotation(pod, PAUSE, (action == Action::Pause).then_some(id));
     Ok(())
 }
 
-fn note(pod: &mut Object, name: &str, value: Option<impl ToString>) {
+fn set_or_remove_annotation(pod: &mut Object, name: &str, value: Option<impl ToString>) {
     match value {
         Some(value) => pod.set_annotation(name, &value.to_string()),
         None => _ = pod.edit_meta().annotations().key(name).remove(),
@@ -141,7 +143,7 @@ fn note(pod: &mut Object, name: &str, value: Option<impl ToString>) {
 
 fn stop(pod: &mut Object, seconds: Option<u64>, verb: &str, signal: i32) {
     let default = Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0).unsigned_abs();
-    note(pod, STOPPED, Some(seconds.unwrap_or(default)));
+    set_or_remove_annotation(pod, STOPPED, Some(seconds.unwrap_or(default)));
     Request::record(pod, verb, signal);
 }
 
@@ -150,11 +152,11 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
     let next = if status.container_id().is_empty() { 0 } else { status.restart_count() + 1 };
 
     for name in [STOPPED, ATTACHED, UNSTARTED] {
-        note(pod, name, None::<bool>);
+        set_or_remove_annotation(pod, name, None::<bool>);
     }
 
-    note(pod, GRACE, seconds);
-    note(pod, RUN, Some(next));
+    set_or_remove_annotation(pod, GRACE, seconds);
+    set_or_remove_annotation(pod, RUN, Some(next));
 
     if matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed) {
         Pod::edit(pod).status().phase().set(PodPhase::Pending);
@@ -198,18 +200,22 @@ mod tests {
     fn a_container_is_stopped_and_started_through_its_pod() {
         let mut ended = pod("Failed", "terminated");
         apply(&mut ended, Action::Stop { seconds: None }).unwrap();
-        assert_eq!(containers::stopped(&ended), Some(7));
+        assert_eq!(containers::stop_grace_seconds(&ended), Some(7));
 
         apply(&mut ended, Action::Kill).unwrap();
-        assert_eq!(containers::stopped(&ended), Some(0));
+        assert_eq!(containers::stop_grace_seconds(&ended), Some(0));
 
         apply(&mut ended, START).unwrap();
-        let state = (containers::stopped(&ended), containers::run(&ended), ended.text("/status/phase"));
+        let state = (
+            containers::stop_grace_seconds(&ended),
+            containers::current_run(&ended),
+            ended.text("/status/phase"),
+        );
         assert_eq!(state, (None, 3, "Pending"));
 
         let mut running = pod("Running", "running");
         apply(&mut running, START).unwrap();
-        assert_eq!(containers::run(&running), 0, "it runs already");
+        assert_eq!(containers::current_run(&running), 0, "it runs already");
     }
 
     #[test]
@@ -224,7 +230,7 @@ mod tests {
             assert!([Action::Pause, START].iter().all(|action| apply(&mut pod, *action).is_err()));
 
             apply(&mut pod, ending).unwrap();
-            assert_eq!(containers::said(&pod, PAUSE), None);
+            assert_eq!(containers::annotation(&pod, PAUSE), None);
         }
     }
 

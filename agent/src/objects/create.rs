@@ -47,7 +47,7 @@ impl Objects {
             "" => object.meta().generate_name().to_string(),
             _ => String::new(),
         };
-        let opener = self.opener(kind).await?;
+        let opener = self.cipher(kind).await?;
         let hooks = self.admission(&model, Operation::Create, namespace, options);
 
         let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);

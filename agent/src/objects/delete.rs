@@ -193,7 +193,7 @@ impl Objects {
     }
 
     async fn decrypted(&self, target: Target<'_>, stored: Object) -> Result<Object, ApiError> {
-        let stored = self.opener(target.kind).await?.open(stored)?;
+        let stored = self.cipher(target.kind).await?.open(stored)?;
         self.model(target.kind).await?.present(stored).await
     }
 }

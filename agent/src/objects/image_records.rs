@@ -6,7 +6,7 @@ use api::typed::{Image, Secret};
 use api::{Object, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use images::registry::Key;
+use images::registry::Credential;
 use raft_store::View;
 use sha2::{Digest, Sha256};
 
@@ -87,11 +87,11 @@ pub fn has_digest(image: &Object, digest: &str) -> bool {
 }
 
 /// The registry credentials in a Secret, in either of the two formats.
-pub fn keys_of(secret: &Object) -> Option<Vec<Key>> {
+pub fn keys_of(secret: &Object) -> Option<Vec<Credential>> {
     let read = |name: &str| STANDARD.decode(Secret::of(secret).data().get(name)?).ok();
     match read(".dockerconfigjson") {
-        Some(config) => Key::of_config(&config).ok(),
-        None => Key::of_old_config(&read(".dockercfg")?).ok(),
+        Some(config) => Credential::from_docker_config(&config).ok(),
+        None => Credential::from_dockercfg(&read(".dockercfg")?).ok(),
     }
 }
 

@@ -9,7 +9,7 @@ use raft_store::{Compacted, Entry, Revision, View};
 use serde_json::{Value, json};
 
 use super::model::Model;
-use super::sealed::Opener;
+use super::sealed::Cipher;
 use super::verbatim::{self, Verbatim};
 
 /// Selects objects of one kind.
@@ -20,7 +20,7 @@ pub struct Selection {
     pub namespace: Option<String>,
     pub labels: LabelSelector,
     pub fields: FieldSelector,
-    pub opener: Opener,
+    pub opener: Cipher,
 }
 
 impl Selection {
@@ -65,7 +65,7 @@ pub struct PageReader {
     /// The key at which the next chunk starts. `None` at the end of the list.
     from: Option<Vec<u8>>,
     /// The number of objects that the page may still return.
-    left: usize,
+    remaining: usize,
 }
 
 impl PageReader {
@@ -94,7 +94,7 @@ impl PageReader {
         let prefix = selection.prefix();
         let from = start.unwrap_or_else(|| prefix.clone()).into_bytes();
         let left = if limit == 0 { usize::MAX } else { limit };
-        let reading = PageReader { view, selection, prefix, revision, from: Some(from), left };
+        let reading = PageReader { view, selection, prefix, revision, from: Some(from), remaining: left };
         drop(reading.entries(b"")?);
         Ok(reading)
     }
@@ -121,8 +121,8 @@ impl PageReader {
             objects.retain(|object| self.selection.matches(object));
         }
 
-        self.left -= objects.len();
-        Ok((objects, self.left > 0 && self.from.is_some()))
+        self.remaining -= objects.len();
+        Ok((objects, self.remaining > 0 && self.from.is_some()))
     }
 
     /// Like [`PageReader::next`], but appends each object as a list item after a comma, without decoding it.
@@ -149,8 +149,8 @@ impl PageReader {
         };
 
         self.selection.is_verbatim().then(|| {
-            self.left -= self.scan(copy)?;
-            Ok(self.left > 0 && self.from.is_some())
+            self.remaining -= self.scan(copy)?;
+            Ok(self.remaining > 0 && self.from.is_some())
         })
     }
 
@@ -178,7 +178,7 @@ impl PageReader {
         let mut bytes = 0;
         let mut next = None;
         for (scanned, entry) in self.entries(&from)?.enumerate() {
-            if count == self.left || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
+            if count == self.remaining || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
                 next = Some(entry.key().to_vec());
                 break;
             }

@@ -119,7 +119,8 @@ pub fn allocate(
         typed::Network::edit(object).spec().block_size().set(network::block_size(cidr, node_count).into());
     }
 
-    match Network::of(object).map(|network| network.machines()).filter(|capacity| *capacity < node_count) {
+    match Network::of(object).map(|network| network.node_capacity()).filter(|capacity| *capacity < node_count)
+    {
         Some(capacity) => Err(invalid(
             object,
             "cidr",
@@ -165,7 +166,7 @@ pub fn allocate_pool(
 }
 
 /// The routers and name servers that this machine uses.
-pub fn own_servers() -> Vec<Ipv4Addr> {
+pub fn local_servers() -> Vec<Ipv4Addr> {
     let [routes, resolvers] =
         ["/proc/net/route", "/etc/resolv.conf"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
     let routers = routes.lines().filter_map(|line| u32::from_str_radix(line.split('\t').nth(2)?, 16).ok());
@@ -215,7 +216,7 @@ pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
 pub fn users_of_pool(pool: &Object, view: &View) -> Vec<String> {
     let is_in_pool = |address: Ipv4Addr| balancer::ranges(pool).any(|range| range.contains(&address));
     all(view, typed::Service::KIND)
-        .filter(|service| balancer::given(service).is_some_and(|(ip, _)| is_in_pool(ip)))
+        .filter(|service| balancer::assigned_address(service).is_some_and(|(ip, _)| is_in_pool(ip)))
         .map(|user| title(&user))
         .collect()
 }
@@ -241,7 +242,7 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
 }
 
 /// The subnets that this machine is in, by interface.
-pub fn own_subnets() -> Vec<(String, Ipv4Net)> {
+pub fn local_subnets() -> Vec<(String, Ipv4Net)> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let subnets = interfaces
         .filter(|interface| !netfabric::is_our_link(&interface.interface_name))
@@ -306,8 +307,8 @@ pub fn title(object: &Object) -> String {
         format!("{}/", object.namespace())
     };
 
-    if api::containers::is(object, api::containers::CONTAINER) {
-        format!("container {within}{}", api::containers::names::shown(&object.0))
+    if api::containers::annotation_is_true(object, api::containers::CONTAINER) {
+        format!("container {within}{}", api::containers::names::display_name(&object.0))
     } else {
         format!("{} {within}{}", object.kind().to_lowercase(), object.name())
     }

@@ -102,7 +102,7 @@ static RULES: [Rules; 34] = [
         prepare: |object| set_status(object, json!({"loadBalancer": {}})),
         allocate: |old, new, view, _| Ok(admit_ingress(old, new, view)),
         warnings: |object, namespace, view| {
-            [ingress::Routes::faults_of(object.clone()), network::shared_hosts(object, namespace, view)]
+            [ingress::Routes::problems_of(object.clone()), network::shared_hosts(object, namespace, view)]
                 .concat()
         },
         ..BASE
@@ -134,7 +134,7 @@ static RULES: [Rules; 34] = [
         kind: typed::Network::ID,
         preserve: network::keep_allocated,
         allocate: |old, new, view, _| match old {
-            None => network::allocate(new, view, &network::own_subnets()),
+            None => network::allocate(new, view, &network::local_subnets()),
             Some(_) => Ok(TransactionBuilder::new()),
         },
         is_deletable: |name| name != api::network::DEFAULT,
@@ -144,7 +144,7 @@ static RULES: [Rules; 34] = [
     },
     Rules {
         kind: typed::AddressPool::ID,
-        allocate: |old, new, view, _| network::allocate_pool(old, new, view, &network::own_servers()),
+        allocate: |old, new, view, _| network::allocate_pool(old, new, view, &network::local_servers()),
         users: network::users_of_pool,
         ..BASE
     },

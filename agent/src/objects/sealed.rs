@@ -23,20 +23,20 @@ const UNREADABLE: &str = "skein.dev/unreadable";
 
 /// Decrypts and encrypts the stored objects of a kind. Most kinds are not encrypted and need no keys.
 #[derive(Clone, Debug, Default)]
-pub struct Opener(Option<DataKeys>);
+pub struct Cipher(Option<DataKeys>);
 
 impl Objects {
-    pub async fn opener(&self, kind: &Kind) -> Result<Opener, ApiError> {
+    pub async fn cipher(&self, kind: &Kind) -> Result<Cipher, ApiError> {
         if !is_encrypted(kind) {
-            return Ok(Opener::default());
+            return Ok(Cipher::default());
         }
 
         let keys = self.keys.data_keys().await;
-        keys.map(|keys| Opener(Some(keys))).map_err(|error| ApiError::Unavailable(error.to_string()))
+        keys.map(|keys| Cipher(Some(keys))).map_err(|error| ApiError::Unavailable(error.to_string()))
     }
 }
 
-impl Opener {
+impl Cipher {
     /// The object of an entry, with its revision.
     pub fn read(&self, entry: &Entry) -> Result<Object, ApiError> {
         self.open(decode_object(entry)?)
@@ -128,8 +128,8 @@ mod tests {
     use crate::keyring::Secrets;
     use crate::keyring::data_keys::generations_in_use;
 
-    fn opener(byte: u8) -> Opener {
-        Opener(Some(DataKeys::new(&Secrets::new("ca".into(), [byte; 32]))))
+    fn opener(byte: u8) -> Cipher {
+        Cipher(Some(DataKeys::new(&Secrets::new("ca".into(), [byte; 32]))))
     }
 
     fn secret(name: &str) -> Object {

@@ -138,7 +138,7 @@ fn revision(view: &View, key: &str) -> Option<Revision> {
 async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reconciled, ApiError> {
     let no_key = || ApiError::Unavailable("the keyring has no signing key yet".into());
     let ring = Ring::in_view(view).ok_or_else(no_key)?;
-    let opener = objects.opener(Secret::KIND).await?;
+    let opener = objects.cipher(Secret::KIND).await?;
     let secret = opener.read(entry)?;
     let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };
     let name = secret.annotation(NAME_ANNOTATION).unwrap_or_default();

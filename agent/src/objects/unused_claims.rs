@@ -58,7 +58,7 @@ impl Objects {
             // Docker's clients look for the words "volume is in use".
             Err(state_conflict(format!(
                 "cannot remove {}: volume is in use by {}: remove that before the volume",
-                names::shown(&claim.0),
+                names::display_name(&claim.0),
                 network::title(user)
             )))
         };

@@ -12,7 +12,7 @@ const TYPE: [&[u8]; 2] = [b"\"apiVersion\":", b"\"kind\":"];
 
 /// Whether clients see the objects of this kind as they are stored.
 pub fn is_stored_form(kind: &Kind) -> bool {
-    !kind.is_custom() && kind.newer().is_none() && !crate::keyring::data_keys::is_encrypted(kind)
+    !kind.is_custom() && kind.storage_version().is_none() && !crate::keyring::data_keys::is_encrypted(kind)
 }
 
 /// The text of a stored object, split into `"key":value` members.

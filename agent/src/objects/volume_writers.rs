@@ -41,7 +41,7 @@ struct Writer<'a> {
 impl<'a> Writer<'a> {
     fn of(kind: &Kind, object: &'a Object) -> Option<Writer<'a>> {
         let pod = template(kind, object)?;
-        let (tool, application) = if containers::is(object, CONTAINER) {
+        let (tool, application) = if containers::annotation_is_true(object, CONTAINER) {
             (Tool::Compose, project_of(object)?)
         } else {
             (Tool::Stack, pod.metadata().labels().get(STACK)?)
@@ -51,7 +51,7 @@ impl<'a> Writer<'a> {
             return None;
         }
 
-        Some(Writer { tool, application, name: names::shown(&object.0), claims: writable_claims(pod) })
+        Some(Writer { tool, application, name: names::display_name(&object.0), claims: writable_claims(pod) })
     }
 
     fn has_created(&self, claim: &Object) -> bool {
@@ -86,7 +86,7 @@ impl<'a> Writer<'a> {
         ApiError::Forbidden(format!(
             "volume {} would have two writers, because {reason}. To share it on purpose, run 'skein annotate pvc {} \
              {SHARED}=true'",
-            names::shown(&claim.0),
+            names::display_name(&claim.0),
             claim.name()
         ))
     }
@@ -101,8 +101,8 @@ fn project_of(object: &Object) -> Option<&str> {
 fn is_idle(kind: &Kind, object: &Object) -> bool {
     let has_ended = || matches!(Pod::of(object).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
     match kind.id() {
-        Pod::ID if containers::is(object, CONTAINER) => {
-            let awaits_start = containers::stopped(object).is_none() && !is_current(object);
+        Pod::ID if containers::annotation_is_true(object, CONTAINER) => {
+            let awaits_start = containers::stop_grace_seconds(object).is_none() && !is_current(object);
             matches!(status_of(&object.0), Status::Created) || (has_ended() && !awaits_start)
         }
         Pod::ID => has_ended(),
@@ -162,7 +162,7 @@ pub fn admit(
 }
 
 fn check_alone(view: &View, writer: &Writer<'_>, claim: &Object) -> Result<(), ApiError> {
-    if containers::is(claim, SHARED) {
+    if containers::annotation_is_true(claim, SHARED) {
         return Ok(());
     }
 

@@ -38,7 +38,7 @@ const POLICY_KEY: &str = "admission/policy";
 #[derive(Clone, Copy, PartialEq)]
 enum Payload {
     /// Objects of the request's kind.
-    Whole,
+    Object,
     Scale,
     /// The options of a subresource, which cannot be changed.
     Options,
@@ -80,7 +80,7 @@ impl Objects {
             requested,
             equivalents,
             subresource,
-            payload: if options.part == Part::Scale { Payload::Scale } else { Payload::Whole },
+            payload: if options.part == Part::Scale { Payload::Scale } else { Payload::Object },
             dry_run: options.dry_run,
         }
     }
@@ -130,7 +130,7 @@ impl Admission<'_> {
         self.complete(view, new);
         let name = old.unwrap_or(new).name().to_string();
 
-        if self.payload == Payload::Whole {
+        if self.payload == Payload::Object {
             return self.run_mutating(view, &configurations, &name, old, Some(new)).await;
         }
 
@@ -156,7 +156,7 @@ impl Admission<'_> {
             return Err(ApiError::Denied { resource: kind.resource(), name: new.name().into(), why });
         }
 
-        if self.payload == Payload::Whole {
+        if self.payload == Payload::Object {
             self.run_validating(view, new.name(), old, Some(new)).await?;
         } else {
             let old = old.map(|old| self.scale_of(old));
@@ -177,7 +177,7 @@ impl Admission<'_> {
             return Ok(());
         }
 
-        let old = self.objects.opener(self.model.kind).await?.open(stored.clone());
+        let old = self.objects.cipher(self.model.kind).await?.open(stored.clone());
         // A Secret that cannot be decrypted must stay deletable.
         let old = &self
             .model
@@ -236,7 +236,7 @@ impl Admission<'_> {
     }
 
     fn creates_pod(&self) -> bool {
-        (self.operation, self.model.kind) == (Operation::Create, Pod::KIND) && self.payload == Payload::Whole
+        (self.operation, self.model.kind) == (Operation::Create, Pod::KIND) && self.payload == Payload::Object
     }
 
     fn set_limits(&self, view: &View, new: &mut Object) {
@@ -249,7 +249,7 @@ impl Admission<'_> {
 
     /// Adds what webhooks expect to find in an object, and what the containers that they add need.
     fn complete(&self, view: &View, new: &mut Object) {
-        if self.payload != Payload::Whole {
+        if self.payload != Payload::Object {
             return;
         }
 
@@ -284,7 +284,7 @@ impl Admission<'_> {
                 }
 
                 let Some((version, review)) =
-                    self.ask(view, (webhook, true), name, old, new.as_deref()).await?
+                    self.call_webhook(view, (webhook, true), name, old, new.as_deref()).await?
                 else {
                     continue;
                 };
@@ -328,14 +328,14 @@ impl Admission<'_> {
         let configurations = self.configurations(view, ValidatingWebhookConfiguration::KIND);
         let mut calls = Vec::new();
         for webhook in all_of(&configurations) {
-            calls.push(self.ask(view, (webhook, false), name, old, new));
+            calls.push(self.call_webhook(view, (webhook, false), name, old, new));
         }
         futures_util::future::join_all(calls).await.into_iter().try_for_each(|answer| answer.map(drop))
     }
 
     /// The consent of one webhook, and the version that it was sent. `None` if the webhook does not match, or has
     /// failed and may be ignored.
-    async fn ask(
+    async fn call_webhook(
         &self,
         view: &View,
         (webhook, may_patch): (Webhook<'_>, bool),
@@ -355,7 +355,7 @@ impl Admission<'_> {
         let objects = [self.in_version(version, new).await?, self.in_version(version, old).await?];
         let mut review = Review::new(self, webhook, version, name, objects);
         let answered = async {
-            if !conditions::hold(webhook, review.request()).await.map_err(Failure::Condition)? {
+            if !conditions::evaluate(webhook, review.request()).await.map_err(Failure::Condition)? {
                 return Ok(false);
             }
 

@@ -45,7 +45,7 @@ pub struct Request {
 }
 
 /// Without the block's first and last address, and the node's own.
-fn for_pods(block: Ipv4Net) -> std::ops::Range<Ipv4Addr> {
+fn pod_range(block: Ipv4Net) -> std::ops::Range<Ipv4Addr> {
     (block.address().to_bits() + 2).into()..block.last()
 }
 
@@ -84,7 +84,7 @@ impl Addresses {
     fn save(&self, state: &mut State, uid: &str, leases: Vec<Lease>) -> Result<(), AddressError> {
         if state.allocated.get(uid).map_or(&[][..], Vec::as_slice) != leases {
             let path = self.directory.join(uid);
-            let lines = leases.iter().map(line).collect::<Vec<_>>();
+            let lines = leases.iter().map(format_lease).collect::<Vec<_>>();
             let written = images::files::replace(&path, lines.join("\n").as_bytes(), 0o644);
             written.map_err(|cause| AddressError::Record { path, cause })?;
             state.allocated.insert(uid.into(), leases);
@@ -94,10 +94,10 @@ impl Addresses {
     }
 
     /// Reserves the address that a pod had before this boot, if it is free.
-    pub fn keep(&self, uid: &str, address: Ipv4Addr, block: Ipv4Net) {
+    pub fn restore(&self, uid: &str, address: Ipv4Addr, block: Ipv4Net) {
         let mut state = self.state();
         let is_free = !state.allocated.contains_key(uid) && !state.taken(block).contains(&address);
-        if for_pods(block).contains(&address)
+        if pod_range(block).contains(&address)
             && is_free
             && let Err(error) =
                 self.save(&mut state, uid, vec![Lease { address, interface: Interface::default() }])
@@ -199,15 +199,15 @@ impl State {
         let taken = self.taken(*range);
         let is_free = |address: &Ipv4Addr| is_allowed(address) && !taken.contains(address);
         if let Some(address) =
-            request.previous.filter(|address| for_pods(*range).contains(address)).filter(is_free)
+            request.previous.filter(|address| pod_range(*range).contains(address)).filter(is_free)
         {
             return Some(address);
         }
 
         let last = self.last.get(range).or(taken.last()).copied();
-        let address = for_pods(*range)
+        let address = pod_range(*range)
             .skip_while(|address| Some(*address) <= last)
-            .chain(for_pods(*range))
+            .chain(pod_range(*range))
             .find(is_free)?;
         self.last.insert(*range, address);
 
@@ -216,7 +216,7 @@ impl State {
 }
 
 /// `ADDRESS [NUMBER [MAC]]`, with the MAC as a decimal number. Earlier releases read only the first form.
-fn line(Lease { address, interface }: &Lease) -> String {
+fn format_lease(Lease { address, interface }: &Lease) -> String {
     match *interface {
         Interface { number: 0, mac: None } => address.to_string(),
         Interface { number, mac: None } => format!("{address} {number}"),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn connecting_and_disconnecting_leaves_the_other_leases_alone() {
+    fn network_changes_keep_the_other_leases() {
         let run = std::env::temp_dir().join(format!("skein-leases-{}", std::process::id()));
         let addresses = Addresses::open(&run).unwrap();
 
@@ -264,7 +264,7 @@ mod tests {
         let assign = |uid, requests: &[Request]| {
             addresses.assign(uid, requests).unwrap();
             assert_eq!(Addresses::open(&run).unwrap().leases(uid), addresses.leases(uid));
-            addresses.leases(uid).iter().map(line).collect::<Vec<_>>()
+            addresses.leases(uid).iter().map(format_lease).collect::<Vec<_>>()
         };
         assert_eq!(assign("a", &[request(46), request(44)]), ["10.44.0.2 1", "10.46.0.2"]);
         assert_eq!(assign("a", &[request(45), request(44)]), ["10.44.0.2 1", "10.45.0.2 2"]);
@@ -283,11 +283,11 @@ mod tests {
         let run = std::env::temp_dir().join(format!("skein-kept-addresses-{}", std::process::id()));
         let addresses = Addresses::open(&run).unwrap();
         let low = |n| Ipv4Addr::new(10, 42, 3, n);
-        addresses.keep("b", low(3), BLOCK);
-        addresses.keep("a", low(2), BLOCK);
-        addresses.keep("late", low(2), BLOCK);
-        addresses.keep("of another block", Ipv4Addr::new(10, 42, 4, 9), BLOCK);
-        addresses.keep("on the host's network", Ipv4Addr::new(192, 0, 2, 1), BLOCK);
+        addresses.restore("b", low(3), BLOCK);
+        addresses.restore("a", low(2), BLOCK);
+        addresses.restore("late", low(2), BLOCK);
+        addresses.restore("of another block", Ipv4Addr::new(10, 42, 4, 9), BLOCK);
+        addresses.restore("on the host's network", Ipv4Addr::new(192, 0, 2, 1), BLOCK);
 
         let allocated =
             ["late", "b", "a", "of another block"].map(|uid| addresses.allocate(uid, block(BLOCK)).unwrap());

@@ -25,16 +25,17 @@ use crate::volumes::ownership::Scope;
 use crate::volumes::{record_directory, run_job};
 
 /// How long a container's start waits for its new claims to be bound before the attempt fails.
-const BINDING: Duration = Duration::from_secs(1);
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
-pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
-    if containers::is(pod, containers::CONTAINER) {
+pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
+    if containers::annotation_is_true(pod, containers::CONTAINER) {
         let claims = claim_names(pod);
-        let are_bound = |view: &View| claims.iter().all(|claim| found(view, pod.namespace(), claim).is_ok());
+        let are_bound =
+            |view: &View| claims.iter().all(|claim| bound_volume(view, pod.namespace(), claim).is_ok());
         let mut changes =
             objects.store.subscribe().kinds(&[PersistentVolumeClaim::KIND, PersistentVolume::KIND]);
-        let _ = tokio::time::timeout(BINDING, changes.wait_for(are_bound)).await;
+        let _ = tokio::time::timeout(BIND_TIMEOUT, changes.wait_for(are_bound)).await;
     }
 
     let local_pods = runtime.pods().await;
@@ -54,7 +55,7 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             return Err(format!("the device {} is not a hostPath volume", volume.name()));
         }
 
-        let persistent = found(&view, pod.namespace(), &claim)?;
+        let persistent = bound_volume(&view, pod.namespace(), &claim)?;
         check_present(&persistent, &claim, Pod::of(pod).spec().node_name())?;
 
         if is_first_start {
@@ -123,7 +124,7 @@ fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), Stri
 }
 
 /// The volume of a claim.
-fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
+fn bound_volume(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
     let get = |kind, namespace, name| store::get(view, kind, namespace, name);
     let object = get(PersistentVolumeClaim::KIND, namespace, claim)
         .ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_only_claim_is_read_only_in_every_container() {
+    fn read_only_claim_applies_to_every_container() {
         let mounts = json!([{"name": "v"}, {"name": "w"}]);
         let mut pod = Object(
             json!({"spec": {"containers": [{"volumeMounts": mounts}], "initContainers": [{"volumeMounts": mounts}]}}),

@@ -54,7 +54,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
         store_keys.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
     }
 
-    let by_digest = containers::is(pod, containers::CONTAINER)
+    let by_digest = containers::annotation_is_true(pod, containers::CONTAINER)
         || all_containers(pod).any(|container| container.image().contains('@'));
     Dependencies { keys: store_keys, all_images: obstacles.has_failed && by_digest }
 }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn every_referenced_config_map_and_secret_is_a_dependency_before_it_exists() {
+    fn referenced_objects_count_before_they_exist() {
         let sources = json!([{"configMap": {"name": "b"}}, {"secret": {"name": "t", "optional": true}}]);
         let pod = pod(json!({
             "volumes": [
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_service_account_matters_only_without_own_pull_secrets() {
+    fn service_account_counts_without_pull_secrets() {
         for (spec, account, secrets) in [
             (json!({}), "default", ""),
             (json!({"serviceAccountName": "robot"}), "robot", "of-account"),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_controller_matters_only_while_the_pod_is_held_and_nothing_after_its_end() {
+    fn controller_counts_only_while_the_pod_is_held() {
         let mut pod = pod(json!({}));
         let held = Obstacles { is_held: true, has_failed: false };
         let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "controller": true});

@@ -28,8 +28,8 @@ pub fn environment(
     }
 
     // Programs take the variables of the cluster's API to mean that they run in Kubernetes and have a token.
-    let is_docker_style =
-        containers::is(pod, containers::CONTAINER) || pod.label(docker_compat::stack::STACK).is_some();
+    let is_docker_style = containers::annotation_is_true(pod, containers::CONTAINER)
+        || pod.label(docker_compat::stack::STACK).is_some();
     if !is_docker_style && !services.iter().any(|service| service.name() == "kubernetes") {
         let api = (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
         services.extend(api);
@@ -57,7 +57,7 @@ pub fn environment(
     for variable in container.env() {
         let value = match variable.value_from() {
             source if source.exists() => value_from(pod, container, source, context)?,
-            _ => Some(expanded(variable.value().unwrap_or(""), &env)),
+            _ => Some(expand_variables(variable.value().unwrap_or(""), &env)),
         };
         if let Some(value) = value {
             set(&mut env, variable.name().into(), value);
@@ -140,7 +140,7 @@ fn value_from(
     }
 
     if let Some(value) =
-        own_value(pod, Some(container), source.field_ref(), source.resource_field_ref(), context)?
+        downward_api_value(pod, Some(container), source.field_ref(), source.resource_field_ref(), context)?
     {
         return Ok(Some(value));
     }
@@ -151,7 +151,7 @@ fn value_from(
 }
 
 /// The value of a `fieldRef` or `resourceFieldRef`; `None` if both are absent. A volume's files have no `container`.
-pub fn own_value(
+pub fn downward_api_value(
     pod: &Object,
     container: Option<Container<'_>>,
     field_ref: ObjectFieldSelector<'_>,
@@ -220,8 +220,8 @@ fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
         "metadata.namespace" => Some(pod.namespace().into()),
         "metadata.uid" => Some(pod.uid().into()),
         // The API accepts these two only in volumes.
-        "metadata.labels" => Some(lines(pod.meta().labels())),
-        "metadata.annotations" => Some(lines(pod.meta().annotations())),
+        "metadata.labels" => Some(format_map(pod.meta().labels())),
+        "metadata.annotations" => Some(format_map(pod.meta().annotations())),
         "spec.nodeName" | "spec.host" => Some(context.node.into()),
         "status.podIP" | "status.podIPs" => Some(context.pod_ip.into()),
         "status.hostIP" | "status.hostIPs" => Some(context.host_ip.into()),
@@ -231,14 +231,14 @@ fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
 }
 
 /// One `key="value"` per line, sorted, with JSON escapes.
-fn lines(map: Map<'_, &str>) -> String {
+fn format_map(map: Map<'_, &str>) -> String {
     let pairs = map.as_object().into_iter().flatten();
     let lines: Vec<String> = pairs.map(|(key, value)| format!("{key}={value}")).collect();
     lines.join("\n")
 }
 
 /// `$(NAME)` becomes the variable's value, `$$(NAME)` stays as `$(NAME)`, unknown names stay as they are.
-pub fn expanded(text: &str, env: &[(String, String)]) -> String {
+pub fn expand_variables(text: &str, env: &[(String, String)]) -> String {
     let mut out = String::new();
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_reference_is_named_in_the_error() {
+    fn missing_reference_is_named_in_the_error() {
         let missing = env_of(
             json!({"env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "x", "key": "k"}}}]}),
         );
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_optional_secret_is_skipped() {
+    fn missing_optional_secret_is_skipped() {
         let reference = json!({"name": "x", "key": "k", "optional": true});
         let env = env_of(json!({
             "envFrom": [{"secretRef": {"name": "x", "optional": true}}],

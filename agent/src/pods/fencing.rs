@@ -25,7 +25,7 @@ use crate::store::TransactionBuilder;
 use crate::timing;
 
 /// How many members are asked at once to relay a read.
-const RELAYS: usize = 4;
+const MAX_RELAYS: usize = 4;
 
 /// What the fencing driver shares with the rest of the agent.
 #[derive(Default)]
@@ -134,7 +134,7 @@ impl Driver {
                 self.leases.renew_relayed(relay_started_ms, &record);
             }
             // Also without a renewal: a guard that was killed is started again.
-            let _ = self.guard().await;
+            let _ = self.update_guard().await;
             relay_due = relay_started_ms + timing::LEASE_RENEWAL.as_millis() as u64;
         };
 
@@ -145,14 +145,14 @@ impl Driver {
 
     async fn renew_from(&mut self, started_ms: u64, view: &View, can_guard: bool) {
         let mut update = self.leases.renew(started_ms, view, can_guard);
-        let error = self.guard().await.err().map(|error| error.to_string());
+        let error = self.update_guard().await.err().map(|error| error.to_string());
         if let Some(error) = &error {
             if self.guard_error.as_ref() != Some(error) {
                 warn!(%error, "cannot start the fencing guard: this node's fenced pods will not be replaced automatically");
             }
 
             update = self.leases.renew(started_ms, view, false);
-            let _ = self.guard().await;
+            let _ = self.update_guard().await;
         }
 
         self.guard_error = error;
@@ -177,12 +177,16 @@ impl Driver {
             return None;
         }
 
-        self.next_relay = (self.next_relay + RELAYS) % members.len();
+        self.next_relay = (self.next_relay + MAX_RELAYS) % members.len();
         members.rotate_left(self.next_relay);
 
-        let requests = members.into_iter().take(RELAYS).map(|member| {
+        let requests = members.into_iter().take(MAX_RELAYS).map(|member| {
             Box::pin(async move {
-                match cluster.mesh.request_for(member, Request::ConfirmLeases, timing::LEASE_READ).await {
+                match cluster
+                    .mesh
+                    .request_with_timeout(member, Request::ConfirmLeases, timing::LEASE_READ)
+                    .await
+                {
                     Ok(Response::Leases(record)) => Ok(Record::parse(&record)),
                     _ => Err(()),
                 }
@@ -193,7 +197,7 @@ impl Driver {
     }
 
     /// Hands the deadlines to the guard, and counts the pods that this thaws.
-    async fn guard(&mut self) -> std::io::Result<()> {
+    async fn update_guard(&mut self) -> std::io::Result<()> {
         let runtime = &self.runtime;
         let existing: BTreeSet<String> =
             runtime.pods().await.iter().map(|pod| pod.spec.uid.to_string()).collect();

@@ -23,7 +23,7 @@ pub fn first_container(pod: &Object) -> Container<'_> {
 }
 
 /// A container's entry in the pod's status; empty if there is none.
-pub fn reported<'a>(pod: &'a Object, name: &str) -> ContainerStatus<'a> {
+pub fn reported_status<'a>(pod: &'a Object, name: &str) -> ContainerStatus<'a> {
     let status = Pod::of(pod).status();
     let others = status.init_container_statuses().chain(status.ephemeral_container_statuses());
     let found = status.container_statuses().chain(others).find(|status| status.name() == name);

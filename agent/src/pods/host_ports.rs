@@ -12,7 +12,7 @@ use super::spec::SpecError;
 
 /// The agent's own ports. A pod that took one would disconnect the node.
 #[derive(Debug, Clone, Copy)]
-pub struct OwnPorts {
+pub struct AgentPorts {
     /// TCP.
     pub api: u16,
     /// UDP.
@@ -22,7 +22,7 @@ pub struct OwnPorts {
 }
 
 /// The host ports of a pod's containers and sidecars. A pod on the host's network listens there itself.
-pub fn mappings(pod: &Object, agent_ports: OwnPorts) -> Result<Vec<PortMapping>, SpecError> {
+pub fn mappings(pod: &Object, agent_ports: AgentPorts) -> Result<Vec<PortMapping>, SpecError> {
     let spec = Pod::of(pod).spec();
     if spec.host_network() {
         return Ok(Vec::new());
@@ -37,14 +37,18 @@ pub fn mappings(pod: &Object, agent_ports: OwnPorts) -> Result<Vec<PortMapping>,
 
     let mut found = Vec::new();
     for port in spec.ports() {
-        if let Some(host_port) = number("hostPort", port.host_port())? {
+        if let Some(host_port) = port_number("hostPort", port.host_port())? {
             found.push(mapping(port, host_port, agent_ports)?);
         }
     }
     Ok(found)
 }
 
-fn mapping(port: ContainerPort<'_>, host_port: u16, agent_ports: OwnPorts) -> Result<PortMapping, SpecError> {
+fn mapping(
+    port: ContainerPort<'_>,
+    host_port: u16,
+    agent_ports: AgentPorts,
+) -> Result<PortMapping, SpecError> {
     let unsupported = |what: String| Err(SpecError::Unsupported { what });
     let protocol = match port.protocol() {
         Protocol::Unset | Protocol::TCP => PortProtocol::Tcp,
@@ -70,13 +74,13 @@ fn mapping(port: ContainerPort<'_>, host_port: u16, agent_ports: OwnPorts) -> Re
         return Err(SpecError::Invalid(message));
     }
 
-    let container_port = number("containerPort", port.container_port())?
+    let container_port = port_number("containerPort", port.container_port())?
         .ok_or_else(|| SpecError::Invalid(format!("hostPort {host_port} without a containerPort")))?;
     Ok(PortMapping { protocol, host_port, container_port, host_address })
 }
 
 /// Zero means no port.
-fn number(field: &str, value: i64) -> Result<Option<u16>, SpecError> {
+fn port_number(field: &str, value: i64) -> Result<Option<u16>, SpecError> {
     let invalid = |_| SpecError::Invalid(format!("{field} {value} is not a valid port"));
     Ok(Some(u16::try_from(value).map_err(invalid)?).filter(|number| *number > 0))
 }
@@ -87,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    const OWN: OwnPorts = OwnPorts { api: 6443, mesh: 7443, vxlan: 4789 };
+    const OWN: AgentPorts = AgentPorts { api: 6443, mesh: 7443, vxlan: 4789 };
 
     fn of(ports: Value) -> Result<Vec<PortMapping>, String> {
         let pod = Object(json!({"spec": {"containers": [{"name": "c", "ports": ports}]}}));
@@ -121,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unavailable_port_is_named_in_the_error() {
+    fn unavailable_port_is_named_in_the_error() {
         for (port, words) in [
             (
                 json!({"containerPort": 1, "hostPort": 2, "protocol": "SCTP"}),
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_port_of_an_init_container_is_rejected() {
+    fn host_port_of_an_init_container_is_rejected() {
         let init = |port: Value| json!({"name": "first", "ports": [port]});
         let of = |port| mappings(&Object(json!({"spec": {"initContainers": [init(port)]}})), OWN);
         assert_eq!(of(json!({"containerPort": 1, "hostPort": 0})).ok(), Some(Vec::new()));

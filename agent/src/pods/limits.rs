@@ -22,8 +22,8 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
         ))
     };
 
-    let annotated =
-        containers::said(pod, containers::PIDS_LIMIT).map(|text| text.parse().map_err(|_| invalid(text)));
+    let annotated = containers::annotation(pod, containers::PIDS_LIMIT)
+        .map(|text| text.parse().map_err(|_| invalid(text)));
     Ok(match annotated.transpose()?.or(configured) {
         // The kernel rejects values above its highest PID.
         Some(limit) => u64::try_from(limit.min(1 << 22)).ok().filter(|limit| *limit > 0),
@@ -39,8 +39,8 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
 /// Whether the pod may be evicted for its use of the disk.
 pub fn is_evictable(state: &PodState, pod: &Object) -> bool {
     state.spec.has_limits
-        && containers::said(pod, containers::STORAGE_EVICTION) != Some("false")
-        && containers::stopped(pod).is_none()
+        && containers::annotation(pod, containers::STORAGE_EVICTION) != Some("false")
+        && containers::stop_grace_seconds(pod).is_none()
 }
 
 pub fn disk_volumes(pod: &Object) -> Vec<VolumeName> {
@@ -72,7 +72,7 @@ fn pod_total(pod: &Object, amount: fn(ResourceRequirements<'_>) -> u64) -> u64 {
 }
 
 /// The eviction message, if a container or the whole pod is above its limit.
-pub fn excess(pod: &Object, usage: &StorageUsage) -> Option<String> {
+pub fn eviction_message(pod: &Object, usage: &StorageUsage) -> Option<String> {
     let spec = Pod::of(pod).spec();
     let mut total = usage.volumes;
     for container in spec.containers().chain(spec.init_containers()) {

@@ -6,7 +6,7 @@ use api::typed::{Container, Pod, RestartPolicy};
 use api::{Object, containers};
 use runtime::state::PodState;
 
-use super::fields::{is_sidecar, reported};
+use super::fields::{is_sidecar, reported_status};
 
 /// The reason of such a pod and of its containers, as in Kubernetes.
 pub const REASON: &str = "ContainerStatusUnknown";
@@ -29,10 +29,10 @@ pub fn would_run_again(pod: &Object, state: Option<&PodState>) -> bool {
 
 /// A run from before the latest `skein start` does not count.
 fn has_run(pod: &Object, container: Container<'_>) -> bool {
-    let status = reported(pod, container.name());
+    let status = reported_status(pod, container.name());
     let has_started = status.state().running().exists() || status.state().terminated().exists();
 
-    has_started && status.restart_count() >= i64::from(containers::run(pod))
+    has_started && status.restart_count() >= i64::from(containers::current_run(pod))
 }
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_started_container_that_is_never_restarted_is_lost() {
+    fn lost_requires_a_start_and_the_policy_never() {
         assert!(would_run_again(&pod("Never", "running"), None));
         assert!(would_run_again(&pod("Never", "terminated"), None));
         assert!(!would_run_again(&pod("Never", "waiting"), None));
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_can_start_a_lost_container() {
+    fn lost_container_can_be_started_by_a_user() {
         let mut started = pod("Never", "terminated");
         started.set_annotation(containers::RUN, "1");
 

@@ -9,12 +9,12 @@ use api::{Object, containers};
 use control::wrong_clock;
 use jiff::Timestamp;
 
-use super::fields::{deletion_grace, first_container, is_sidecar, reported, termination_grace};
+use super::fields::{deletion_grace, first_container, is_sidecar, reported_status, termination_grace};
 
 /// First wait of the back-off; it doubles with each restart.
-pub const BACK_OFF_FIRST_MS: i64 = 10_000;
+pub const INITIAL_BACK_OFF_MS: i64 = 10_000;
 /// Longest wait.
-pub const BACK_OFF_MAX_MS: i64 = 300_000;
+pub const MAX_BACK_OFF_MS: i64 = 300_000;
 /// The minimum grace period of a container that is stopped after others.
 const LAST_GRACE_SECONDS: i64 = 2;
 /// After running this long a container's back-off is reset.
@@ -22,11 +22,11 @@ pub const BACK_OFF_RESET_MS: i64 = 600_000;
 
 /// The state of one container. Times are Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ContainerFact {
+pub struct ObservedContainer {
     pub name: String,
     pub attempt: u32,
     /// Its consecutive restarts after exiting by itself: see [`next_restart_streak`].
-    pub streak: u32,
+    pub restart_streak: u32,
     pub state: ContainerState,
     /// It runs, and its startup probe has succeeded.
     pub started: bool,
@@ -34,11 +34,11 @@ pub struct ContainerFact {
     pub replaced: bool,
 }
 
-impl ContainerFact {
+impl ObservedContainer {
     /// Its exit code, if it will not be restarted.
-    fn last_code(&self, policy: RestartPolicy<'_>) -> Option<i32> {
+    fn final_exit_code(&self, policy: RestartPolicy<'_>) -> Option<i32> {
         let ContainerState::Exited { code, .. } = self.state else { return None };
-        (!self.replaced && !restarts(policy, code)).then_some(code)
+        (!self.replaced && !should_restart(policy, code)).then_some(code)
     }
 }
 
@@ -68,7 +68,7 @@ pub enum Activity {
 
 /// The pod's state on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct ObservedPod {
     /// The sandbox (network namespace, shim) exists.
     pub sandboxed: bool,
     /// The sandbox is attached to the network.
@@ -83,13 +83,13 @@ pub struct Facts {
     pub prepared: bool,
     /// The processes of a running Docker-style container are frozen at a user's request.
     pub paused: bool,
-    pub containers: Vec<ContainerFact>,
+    pub containers: Vec<ObservedContainer>,
     /// By the container's name.
     pub activities: BTreeMap<String, Activity>,
     pub now: i64,
 }
 
-impl Facts {
+impl ObservedPod {
     fn has_activity(&self, wanted: Activity) -> bool {
         self.activities.values().any(|activity| *activity == wanted)
     }
@@ -135,7 +135,7 @@ pub fn init_policy(pod: RestartPolicy<'_>, container: Container<'_>) -> RestartP
 }
 
 /// Whether a container that exited with this code is restarted.
-pub fn restarts(policy: RestartPolicy<'_>, code: i32) -> bool {
+pub fn should_restart(policy: RestartPolicy<'_>, code: i32) -> bool {
     match policy {
         RestartPolicy::Never => false,
         RestartPolicy::OnFailure => code != 0,
@@ -143,16 +143,16 @@ pub fn restarts(policy: RestartPolicy<'_>, code: i32) -> bool {
     }
 }
 
-/// The delay before the next restart, after `streak` consecutive restarts.
+/// The delay before the next restart, after `restart_streak` consecutive restarts.
 pub fn back_off(streak: u32, ran_for: i64) -> i64 {
     if streak == 0 || ran_for >= BACK_OFF_RESET_MS {
         return 0;
     }
-    BACK_OFF_FIRST_MS.saturating_mul(1 << (streak - 1).min(10)).min(BACK_OFF_MAX_MS)
+    INITIAL_BACK_OFF_MS.saturating_mul(1 << (streak - 1).min(10)).min(MAX_BACK_OFF_MS)
 }
 
 /// Docker's back-off: from a tenth of a second to a minute, and none after a run of ten seconds.
-fn short_back_off(streak: u32, ran_for: i64) -> i64 {
+fn docker_back_off(streak: u32, ran_for: i64) -> i64 {
     if ran_for >= 10_000 { 0 } else { (100 << streak.min(10)).min(60_000) }
 }
 
@@ -163,18 +163,18 @@ pub fn next_restart_streak(before: u32, ran_for: i64) -> u32 {
 
 /// The attempt number for a container that the runtime does not know. It continues after the one in the status.
 fn first_attempt(pod: &Object, name: &str) -> u32 {
-    let status = reported(pod, name);
+    let status = reported_status(pod, name);
     let has_run = !status.container_id().is_empty();
     let next = match u32::try_from(status.restart_count()) {
         Ok(last) if has_run => last.saturating_add(1),
         _ => 0,
     };
 
-    next.max(containers::run(pod))
+    next.max(containers::current_run(pod))
 }
 
 /// Decides for a pod that should run here; `None` when its object is gone.
-pub fn next(pod: Option<&Object>, facts: &Facts) -> Step {
+pub fn next(pod: Option<&Object>, facts: &ObservedPod) -> Step {
     let is_busy = facts.has_activity(Activity::Starting) || facts.has_activity(Activity::Stopping);
     let paused = pod.is_some_and(|pod| wants_pause(pod, facts));
 
@@ -202,39 +202,42 @@ pub enum StopReason {
 }
 
 /// Why [`next`] has returned [`Step::Stop`]. The cases are in the order of `reconcile`.
-pub fn stop_reason(pod: Option<&Object>, facts: &Facts) -> StopReason {
+pub fn stop_reason(pod: Option<&Object>, facts: &ObservedPod) -> StopReason {
     match pod {
         None => StopReason::PodDeleted,
         Some(pod) if pod.is_deleting() => StopReason::PodDeleted,
         Some(pod) if is_terminal(pod) => StopReason::PodEnded,
-        Some(pod) if containers::stopped(pod).is_some() => StopReason::StoppedByUser,
+        Some(pod) if containers::stop_grace_seconds(pod).is_some() => StopReason::StoppedByUser,
         Some(_) if facts.shutdown => StopReason::NodeShutdown,
-        Some(pod) if over(pod, facts) => StopReason::MainContainersExited,
+        Some(pod) if has_finished(pod, facts) => StopReason::MainContainersExited,
         Some(_) => StopReason::ImageChanged,
     }
 }
 
 /// Whether all containers of the pod are to stop, and none is to start.
-pub fn stops_all(pod: Option<&Object>, facts: &Facts) -> bool {
+pub fn stops_all(pod: Option<&Object>, facts: &ObservedPod) -> bool {
     pod.is_none_or(|pod| {
-        is_terminal(pod) || containers::stopped(pod).is_some() || facts.shutdown || over(pod, facts)
+        is_terminal(pod)
+            || containers::stop_grace_seconds(pod).is_some()
+            || facts.shutdown
+            || has_finished(pod, facts)
     })
 }
 
 /// Whether a user has paused the attempt that is running.
-fn wants_pause(pod: &Object, facts: &Facts) -> bool {
+fn wants_pause(pod: &Object, facts: &ObservedPod) -> bool {
     let name = first_container(pod).name();
-    let is_paused = |id, fact: &ContainerFact| {
+    let is_paused = |id, fact: &ObservedContainer| {
         fact.name == name
             && matches!(fact.state, ContainerState::Running { .. })
             && id == container_id(pod, name, fact.attempt)
     };
 
-    if !containers::is(pod, containers::CONTAINER) {
+    if !containers::annotation_is_true(pod, containers::CONTAINER) {
         return false;
     }
 
-    let id = containers::said(pod, lifecycle::PAUSE);
+    let id = containers::annotation(pod, lifecycle::PAUSE);
     id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
 }
 
@@ -243,17 +246,19 @@ pub fn container_id(pod: &Object, name: &str, attempt: u32) -> String {
     format!("skein://{}/{name}/{attempt}", pod.uid())
 }
 
-fn reconcile(pod: Option<&Object>, facts: &Facts) -> Step {
+fn reconcile(pod: Option<&Object>, facts: &ObservedPod) -> Step {
     match pod {
-        None => leave(None, facts, 0, false),
-        Some(pod) if pod.is_deleting() => leave(Some(pod), facts, grace_left(pod, facts), true),
-        Some(pod) if is_terminal(pod) => ended(pod, facts),
-        Some(pod) if let Some(grace_seconds) = containers::stopped(pod) => stopped(pod, facts, grace_seconds),
-        Some(pod) if facts.shutdown => halt(pod, facts),
+        None => plan_removal(None, facts, 0, false),
+        Some(pod) if pod.is_deleting() => plan_removal(Some(pod), facts, remaining_grace(pod, facts), true),
+        Some(pod) if is_terminal(pod) => plan_ended(pod, facts),
+        Some(pod) if let Some(grace_seconds) = containers::stop_grace_seconds(pod) => {
+            plan_stopped(pod, facts, grace_seconds)
+        }
+        Some(pod) if facts.shutdown => plan_halt(pod, facts),
         // Only sidecars are left. The pod is released once its status shows that it has ended.
-        Some(pod) if over(pod, facts) => halt(pod, facts),
+        Some(pod) if has_finished(pod, facts) => plan_halt(pod, facts),
         Some(_) if !facts.sandboxed => Step::Sandbox,
-        Some(pod) => run(pod, facts),
+        Some(pod) => plan_running(pod, facts),
     }
 }
 
@@ -277,7 +282,7 @@ pub fn is_terminal(pod: &Object) -> bool {
 }
 
 /// The next containers to stop: all but sidecars, then the sidecars one by one in reverse order.
-fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step> {
+fn next_stop(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64) -> Option<Step> {
     let is_running = |name: &str| {
         let found = facts.containers.iter().find(|container| container.name == name);
         found.is_some_and(|container| matches!(container.state, ContainerState::Running { .. }))
@@ -300,19 +305,20 @@ fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step>
 pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
     let Some(pod) = pod else { return grace_seconds > 0 };
     pod.is_deleting() && deletion_grace(pod) < grace_seconds
-        || containers::stopped(pod).is_some_and(|seconds| seconds < grace_seconds && !is_terminal(pod))
+        || containers::stop_grace_seconds(pod)
+            .is_some_and(|seconds| seconds < grace_seconds && !is_terminal(pod))
 }
 
 /// The remaining grace period, but at least [`LAST_GRACE_SECONDS`].
-fn grace_left(pod: &Object, facts: &Facts) -> i64 {
+fn remaining_grace(pod: &Object, facts: &ObservedPod) -> i64 {
     let grace = deletion_grace(pod);
     let end = pod.meta().deletion_timestamp().timestamp();
     let remaining = end.map_or(grace, |end| end.as_second() - facts.now.div_euclid(1_000));
     remaining.clamp(grace.min(LAST_GRACE_SECONDS), grace)
 }
 
-fn leave(pod: Option<&Object>, facts: &Facts, grace_seconds: i64, forget: bool) -> Step {
-    if let Some(stop) = stop(pod, facts, grace_seconds) {
+fn plan_removal(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64, forget: bool) -> Step {
+    if let Some(stop) = next_stop(pod, facts, grace_seconds) {
         stop
     } else if facts.known {
         Step::Remove
@@ -324,9 +330,10 @@ fn leave(pod: Option<&Object>, facts: &Facts, grace_seconds: i64, forget: bool) 
 }
 
 /// Keeps a container that a user has stopped, or has not started yet, from running.
-fn stopped(pod: &Object, facts: &Facts, grace_seconds: i64) -> Step {
-    let has_not_run = containers::is(pod, containers::CONTAINER) && facts.containers.is_empty();
-    if let Some(stop) = stop(Some(pod), facts, grace_seconds) {
+fn plan_stopped(pod: &Object, facts: &ObservedPod, grace_seconds: i64) -> Step {
+    let has_not_run =
+        containers::annotation_is_true(pod, containers::CONTAINER) && facts.containers.is_empty();
+    if let Some(stop) = next_stop(Some(pod), facts, grace_seconds) {
         stop
     } else if has_not_run && facts.attached {
         Step::Detach
@@ -338,14 +345,14 @@ fn stopped(pod: &Object, facts: &Facts, grace_seconds: i64) -> Step {
 }
 
 /// Stops the running containers and keeps the pod.
-fn halt(pod: &Object, facts: &Facts) -> Step {
-    stop(Some(pod), facts, termination_grace(pod)).unwrap_or(Step::Wait { until: None })
+fn plan_halt(pod: &Object, facts: &ObservedPod) -> Step {
+    next_stop(Some(pod), facts, termination_grace(pod)).unwrap_or(Step::Wait { until: None })
 }
 
 /// Stops what still runs in a pod that has ended, as after an eviction, and then releases its resources.
-fn ended(pod: &Object, facts: &Facts) -> Step {
-    let is_container = containers::is(pod, containers::CONTAINER);
-    if let Some(stop) = stop(Some(pod), facts, termination_grace(pod)) {
+fn plan_ended(pod: &Object, facts: &ObservedPod) -> Step {
+    let is_container = containers::annotation_is_true(pod, containers::CONTAINER);
+    if let Some(stop) = next_stop(Some(pod), facts, termination_grace(pod)) {
         stop
     } else if is_container && facts.attached {
         // A Docker-style container keeps its files, because it may be started again.
@@ -360,11 +367,11 @@ fn ended(pod: &Object, facts: &Facts) -> Step {
 }
 
 /// Whether all main containers have exited, or an init container has failed, and none will be restarted.
-fn over(pod: &Object, facts: &Facts) -> bool {
+fn has_finished(pod: &Object, facts: &ObservedPod) -> bool {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
     let last_code = |container: Container<'_>, policy: RestartPolicy<'_>| {
-        facts.containers.iter().find(|fact| fact.name == container.name())?.last_code(policy)
+        facts.containers.iter().find(|fact| fact.name == container.name())?.final_exit_code(policy)
     };
 
     spec.init_containers()
@@ -372,7 +379,7 @@ fn over(pod: &Object, facts: &Facts) -> bool {
         || !spec.containers().is_empty() && spec.containers().all(|main| last_code(main, policy).is_some())
 }
 
-fn run(pod: &Object, facts: &Facts) -> Step {
+fn plan_running(pod: &Object, facts: &ObservedPod) -> Step {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
 
@@ -382,31 +389,33 @@ fn run(pod: &Object, facts: &Facts) -> Step {
     let mut earliest: Option<i64> = None;
     for container in spec.init_containers() {
         let name = container.name();
-        match consider(pod, name, init_policy(policy, container), facts) {
-            Considered::Done => {}
-            Considered::Do(step) => return step,
-            Considered::Starting => return Step::Wait { until: earliest },
-            Considered::Later(until)
+        match plan_container(pod, name, init_policy(policy, container), facts) {
+            ContainerPlan::Done => {}
+            ContainerPlan::Do(step) => return step,
+            ContainerPlan::Starting => return Step::Wait { until: earliest },
+            ContainerPlan::Later(until)
                 if is_sidecar(container) && (main_started || has_started(name, facts)) =>
             {
                 earliest = earliest.into_iter().chain(until).min();
             }
-            Considered::Later(until) => return Step::Wait { until: earliest.into_iter().chain(until).min() },
+            ContainerPlan::Later(until) => {
+                return Step::Wait { until: earliest.into_iter().chain(until).min() };
+            }
         }
     }
 
     for container in spec.containers() {
-        match consider(pod, container.name(), policy, facts) {
-            Considered::Do(step) => return step,
-            Considered::Starting => return Step::Wait { until: earliest },
-            Considered::Later(until) => earliest = earliest.into_iter().chain(until).min(),
-            Considered::Done => {}
+        match plan_container(pod, container.name(), policy, facts) {
+            ContainerPlan::Do(step) => return step,
+            ContainerPlan::Starting => return Step::Wait { until: earliest },
+            ContainerPlan::Later(until) => earliest = earliest.into_iter().chain(until).min(),
+            ContainerPlan::Done => {}
         }
     }
 
     // Ephemeral containers run once, regardless of the others.
     for container in spec.ephemeral_containers() {
-        if let Considered::Do(step) = consider(pod, container.name(), RestartPolicy::Never, facts) {
+        if let ContainerPlan::Do(step) = plan_container(pod, container.name(), RestartPolicy::Never, facts) {
             return step;
         }
     }
@@ -415,23 +424,24 @@ fn run(pod: &Object, facts: &Facts) -> Step {
 }
 
 /// The containers that are in back-off, with the attempt that exited.
-pub fn backing_off<'a>(pod: &'a Object, facts: &'a Facts) -> impl Iterator<Item = (&'a str, u32)> {
+pub fn backing_off<'a>(pod: &'a Object, facts: &'a ObservedPod) -> impl Iterator<Item = (&'a str, u32)> {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
-    let waits = move |fact: &&ContainerFact| {
+    let waits = move |fact: &&ObservedContainer| {
         let init = spec.init_containers().find(|init| init.name() == fact.name);
         let policy = init.map_or(policy, |init| init_policy(policy, init));
-        !is_terminal(pod) && matches!(consider(pod, &fact.name, policy, facts), Considered::Later(Some(_)))
+        !is_terminal(pod)
+            && matches!(plan_container(pod, &fact.name, policy, facts), ContainerPlan::Later(Some(_)))
     };
 
     facts.containers.iter().filter(waits).map(|fact| (fact.name.as_str(), fact.attempt))
 }
 
-fn has_started(name: &str, facts: &Facts) -> bool {
+fn has_started(name: &str, facts: &ObservedPod) -> bool {
     facts.containers.iter().any(|container| container.name == name && container.started)
 }
 
-enum Considered {
+enum ContainerPlan {
     Do(Step),
     /// The containers after it wait for its start, as in Kubernetes.
     Starting,
@@ -440,45 +450,53 @@ enum Considered {
     Done,
 }
 
-fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) -> Considered {
+fn plan_container(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &ObservedPod) -> ContainerPlan {
     match facts.activities.get(name) {
-        Some(Activity::Starting) => return Considered::Starting,
-        Some(Activity::Delayed | Activity::Stopping) => return Considered::Later(None),
+        Some(Activity::Starting) => return ContainerPlan::Starting,
+        Some(Activity::Delayed | Activity::Stopping) => return ContainerPlan::Later(None),
         None => {}
     }
 
-    let start = |attempt| Considered::Do(Step::Start { container: name.into(), attempt });
+    let start = |attempt| ContainerPlan::Do(Step::Start { container: name.into(), attempt });
     let Some(observed) = facts.containers.iter().find(|container| container.name == name) else {
         // A first start may change the ownership of the pod's volumes, which must not overlap with another start.
         if facts.has_activity(Activity::Starting) {
-            return Considered::Later(None);
+            return ContainerPlan::Later(None);
         }
         return start(first_attempt(pod, name));
     };
 
     match observed.state {
         // A start replaces the partial attempt too, and keeps the container's files.
-        ContainerState::Stale if containers::is(pod, containers::CONTAINER) => start(observed.attempt),
-        ContainerState::Stale => Considered::Do(Step::Discard { container: name.into() }),
-        ContainerState::Running { .. } if observed.replaced => Considered::Do(Step::Stop {
+        ContainerState::Stale if containers::annotation_is_true(pod, containers::CONTAINER) => {
+            start(observed.attempt)
+        }
+        ContainerState::Stale => ContainerPlan::Do(Step::Discard { container: name.into() }),
+        ContainerState::Running { .. } if observed.replaced => ContainerPlan::Do(Step::Stop {
             containers: vec![name.into()],
-            grace_seconds: containers::grace(pod),
+            grace_seconds: containers::restart_grace_seconds(pod),
         }),
-        ContainerState::Running { .. } => Considered::Later(None),
+        ContainerState::Running { .. } => ContainerPlan::Later(None),
         ContainerState::Exited { .. } if observed.replaced => start(observed.attempt + 1),
-        ContainerState::Exited { .. } if containers::is_last_try(pod, observed.attempt) => Considered::Done,
-        ContainerState::Exited { code, started, finished } if restarts(policy, code) => {
-            let wait = if containers::is(pod, containers::CONTAINER) { short_back_off } else { back_off };
-            let due = finished + wait(observed.streak, finished - started);
+        ContainerState::Exited { .. } if containers::is_last_attempt(pod, observed.attempt) => {
+            ContainerPlan::Done
+        }
+        ContainerState::Exited { code, started, finished } if should_restart(policy, code) => {
+            let wait = if containers::annotation_is_true(pod, containers::CONTAINER) {
+                docker_back_off
+            } else {
+                back_off
+            };
+            let due = finished + wait(observed.restart_streak, finished - started);
 
             // The container cannot have exited in the future, so the clock was set back.
             if facts.now >= due || finished > facts.now + CLOCK_STEP_MS {
                 start(observed.attempt + 1)
             } else {
-                Considered::Later(Some(due))
+                ContainerPlan::Later(Some(due))
             }
         }
-        ContainerState::Exited { .. } => Considered::Done,
+        ContainerState::Exited { .. } => ContainerPlan::Done,
     }
 }
 

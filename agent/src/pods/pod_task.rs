@@ -33,7 +33,7 @@ use tracing::{Span, debug, info};
 
 use super::fields::{self, termination_grace};
 use super::lost;
-use super::plan::{self, Facts, Step, StopReason};
+use super::plan::{self, ObservedPod, Step, StopReason};
 use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
 use super::shared::Shared;
@@ -45,14 +45,14 @@ use crate::events::Report;
 use crate::objects::Target;
 use crate::pods::PodHost;
 use crate::store::{Subscription, TransactionBuilder, decode_object};
-use error::{ActError, failed};
+use error::{ActionError, failed};
 use lookups::Lookups;
-use observing::{attached_before, facts, running, running_states};
+use observing::{is_already_attached, observe, running, running_states};
 use starting::{Starts, Work};
 use stopping::{Stops, Turn};
 
 /// The longest delay before a failed action is retried.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
 
@@ -78,40 +78,40 @@ pub struct PodTask {
     /// How often the pod has been thawed.
     thaws: u32,
     /// The failure that was logged last, for each container and for the whole pod. It is not logged again.
-    logged: BTreeMap<Option<String>, String>,
+    logged_failures: BTreeMap<Option<String>, String>,
     /// The last object seen: a pod whose object is gone still has a name for messages.
-    last: Option<Object>,
+    last_pod: Option<Object>,
     waiting: BTreeMap<String, Waiting>,
     /// The last reported failure to create the sandbox.
-    refused: Option<String>,
+    sandbox_failure: Option<String>,
     /// When each container's failure to start was last reported.
     reported_at: BTreeMap<String, u64>,
     /// The attempts whose back-off has been reported.
     backing_off: BTreeMap<String, u32>,
-    earlier: BTreeMap<String, Exit>,
+    previous_exits: BTreeMap<String, Exit>,
     /// Restarts in a row of each container, for its back-off.
-    streaks: BTreeMap<String, u32>,
+    restart_streaks: BTreeMap<String, u32>,
     /// Failures in a row of the steps that concern the whole pod.
     failures: u32,
     /// Messages about exceeded storage limits.
-    excess: mpsc::Receiver<String>,
-    exceeded: Option<String>,
+    limit_violations: mpsc::Receiver<String>,
+    pending_eviction: Option<String>,
     /// The network is attached, including host ports.
     attached: bool,
     probes: Probes,
-    checking: Option<health::Checking>,
+    health_checker: Option<health::HealthChecker>,
     /// The UID of the pod that `probes` was built from.
-    probed: Option<String>,
+    probed_uid: Option<String>,
     ended_probes: mpsc::UnboundedReceiver<Input>,
     probe_ended: mpsc::UnboundedSender<Input>,
-    results: Vec<Input>,
+    probe_results: Vec<Input>,
     /// A hash of the files in each container's generated volumes.
     file_hashes: BTreeMap<ContainerName, u64>,
     /// Held by the task that updates those files.
     updating_files: Arc<Mutex<()>>,
     starts: Starts,
-    ended_starts: mpsc::UnboundedReceiver<Box<starting::Ended>>,
-    start_ended: mpsc::UnboundedSender<Box<starting::Ended>>,
+    ended_starts: mpsc::UnboundedReceiver<Box<starting::StartResult>>,
+    start_ended: mpsc::UnboundedSender<Box<starting::StartResult>>,
     stops: Stops,
     lookups: Lookups,
     tokens: PodTokens,
@@ -124,7 +124,7 @@ impl PodTask {
         pod: watch::Receiver<Option<Object>>,
         shared: Arc<Shared>,
     ) -> PodTask {
-        let wake = shared.of(&uid);
+        let wake = shared.waker(&uid);
         let (probe_ended, ended_probes) = mpsc::unbounded_channel();
         let excess = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
         let (start_ended, ended_starts) = mpsc::unbounded_channel();
@@ -146,24 +146,24 @@ impl PodTask {
             is_saved: false,
             deletion_seen: None,
             thaws: 0,
-            logged: BTreeMap::new(),
-            last: None,
+            logged_failures: BTreeMap::new(),
+            last_pod: None,
             waiting: BTreeMap::new(),
-            refused: None,
+            sandbox_failure: None,
             reported_at: BTreeMap::new(),
             backing_off: BTreeMap::new(),
-            earlier: BTreeMap::new(),
-            streaks: BTreeMap::new(),
+            previous_exits: BTreeMap::new(),
+            restart_streaks: BTreeMap::new(),
             failures: 0,
-            excess,
-            exceeded: None,
+            limit_violations: excess,
+            pending_eviction: None,
             attached: false,
             probes: Probes::default(),
-            checking: None,
-            probed: None,
+            health_checker: None,
+            probed_uid: None,
             ended_probes,
             probe_ended,
-            results: Vec::new(),
+            probe_results: Vec::new(),
             file_hashes: BTreeMap::new(),
             updating_files: Arc::default(),
             starts: Starts::default(),
@@ -175,7 +175,7 @@ impl PodTask {
 
     pub async fn run(mut self) {
         let found = self.host.runtime.pod(&self.uid).await;
-        self.attached = attached_before(found.as_ref());
+        self.attached = is_already_attached(found.as_ref());
         if !self.attached {
             // It may be a container whose start failed, which must hold no ports.
             self.host.fabric.detach(self.uid.as_str()).await;
@@ -202,14 +202,14 @@ impl PodTask {
         let stored = self.pod.borrow_and_update().clone();
         let state = self.host.runtime.pod(&self.uid).await;
         let state = state.as_ref();
-        let pod = self.effective(stored, state);
+        let pod = self.effective_pod(stored, state);
         let pod = pod.as_ref();
 
         self.starts.follow(state, clock::millis());
         self.stops.follow(state);
         if let Some(pod) = pod {
-            if self.last.replace(pod.clone()).is_none() {
-                Span::current().record("name", tracing::field::display(self.title()));
+            if self.last_pod.replace(pod.clone()).is_none() {
+                Span::current().record("name", tracing::field::display(self.display_name()));
             }
             self.forget_failures_if_stopped(pod);
             self.start_after_boot(pod, state).await;
@@ -247,8 +247,8 @@ impl PodTask {
             Step::Wait { .. } if pod.is_none() && !facts.known && self.starts.is_idle() => {
                 return ControlFlow::Break(());
             }
-            Step::Wait { until } => self.pause(until.into_iter().chain(deadline).min()).await,
-            Step::Stop { .. } => self.pause(deadline).await,
+            Step::Wait { until } => self.wait_until(until.into_iter().chain(deadline).min()).await,
+            Step::Stop { .. } => self.wait_until(deadline).await,
             step => {
                 log_restart(&step, state, &facts);
                 self.take_step(&step, pod, visible.as_ref()).await;
@@ -257,10 +257,10 @@ impl PodTask {
         ControlFlow::Continue(())
     }
 
-    fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> Facts {
+    fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> ObservedPod {
         let first = pod.and_then(|pod| status::first(pod, state));
 
-        let mut facts = facts(pod, state, &self.streaks, clock::wall().as_millisecond());
+        let mut facts = observe(pod, state, &self.restart_streaks, clock::wall().as_millisecond());
         facts.sandboxed &= self.attached;
         facts.attached = facts.sandboxed;
         facts.paused = first.is_some_and(|first| self.is_paused(first));
@@ -288,11 +288,11 @@ impl PodTask {
     }
 
     /// Completes the facts with the effects of the probes, and plans.
-    fn next_step(&mut self, pod: Option<&Object>, facts: &mut Facts) -> Step {
+    fn next_step(&mut self, pod: Option<&Object>, facts: &mut ObservedPod) -> Step {
         facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
         for container in &mut facts.containers {
             let is_running = matches!(container.state, plan::ContainerState::Running { .. });
-            container.started = is_running && self.probes.started(&container.name);
+            container.started = is_running && self.probes.is_started(&container.name);
         }
 
         match plan::next(pod, facts) {
@@ -304,7 +304,13 @@ impl PodTask {
         }
     }
 
-    fn begin_stops(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>, facts: &Facts) {
+    fn begin_stops(
+        &mut self,
+        step: &Step,
+        pod: Option<&Object>,
+        state: Option<&PodState>,
+        facts: &ObservedPod,
+    ) {
         let Step::Stop { containers, grace_seconds } = step else { return };
         let reason = plan::stop_reason(pod, facts);
 
@@ -319,7 +325,7 @@ impl PodTask {
     }
 
     /// Updates the pod's status, networks and generated files.
-    async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &Facts) {
+    async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &ObservedPod) {
         self.report(pod, state).await;
         self.report_back_off(pod, facts);
         self.follow_networks(pod, state).await;
@@ -339,9 +345,9 @@ impl PodTask {
         match result {
             Ok(()) => {
                 self.failures = 0;
-                self.logged.remove(&None);
+                self.logged_failures.remove(&None);
             }
-            Err(ActError::ImagePending) => {}
+            Err(ActionError::ImagePending) => {}
             Err(error)
                 if let Some(pod) = pod
                     && let Some((reason, message)) = self.rejection(pod, &error) =>
@@ -350,7 +356,7 @@ impl PodTask {
             }
             Err(error) => {
                 self.record_failure(None, &error).await;
-                if let (ActError::Container { .. }, Some(pod)) = (&error, pod) {
+                if let (ActionError::Container { .. }, Some(pod)) = (&error, pod) {
                     self.report(pod, state).await;
                 }
                 self.back_off().await;
@@ -361,10 +367,10 @@ impl PodTask {
     /// A frozen pod is neither probed nor restarted. Once it is replaced, it is killed without running again.
     async fn while_frozen(&mut self, pod: Option<&Object>) {
         if pod.is_some_and(|pod| !control::fencing::is_force_deleted(pod)) {
-            return self.wait_for_change(RETRY_MAX).await;
+            return self.wait_for_change(MAX_RETRY_DELAY).await;
         }
 
-        info!(pod = %self.title(), "killing a frozen pod that has been replaced");
+        info!(pod = %self.display_name(), "killing a frozen pod that has been replaced");
         self.starts.cancel_all();
 
         if let Err(error) = self.act(&Step::Remove, pod).await {
@@ -378,18 +384,18 @@ impl PodTask {
         let Some(pod) = pod.filter(|pod| !Pod::of(pod).has_ended()) else {
             // The probes of a pod that has ended must not wake this task.
             self.probes = Probes::default();
-            self.probed = None;
+            self.probed_uid = None;
             return;
         };
 
-        if self.probed.as_deref() != Some(pod.uid()) {
+        if self.probed_uid.as_deref() != Some(pod.uid()) {
             self.probes = Probes::of(pod);
-            self.probed = Some(pod.uid().to_string());
+            self.probed_uid = Some(pod.uid().to_string());
         }
 
         let mut inputs = vec![Input::Running(running(pod, state))];
         inputs.extend(self.stops.probe_inputs());
-        inputs.append(&mut self.results);
+        inputs.append(&mut self.probe_results);
 
         while let Ok(ended) = self.ended_probes.try_recv() {
             inputs.push(ended);
@@ -437,27 +443,27 @@ impl PodTask {
         let runtime = self.host.runtime.clone();
         let ended = self.probe_ended.clone();
         clock::spawn_in_span(async move {
-            let outcome = probing::once(&runtime, &target).await;
+            let outcome = probing::run_probe(&runtime, &target).await;
             // The pod's task may have ended meanwhile.
             let _ = ended.send(Input::Ended { which, outcome });
         });
     }
 
-    async fn pause(&mut self, until: Option<i64>) {
+    async fn wait_until(&mut self, until: Option<i64>) {
         let now = clock::wall().as_millisecond();
         let wait = until.map_or(Duration::from_secs(3600), |until| {
             Duration::from_millis(u64::try_from(until - now).unwrap_or(0))
         });
 
-        let check = self.checking.as_ref().and_then(health::Checking::due);
+        let check = self.health_checker.as_ref().and_then(health::HealthChecker::due);
         let next_timer_ms =
-            [self.probes.next(), check, self.starts.next_retry_ms()].into_iter().flatten().min();
+            [self.probes.next_due(), check, self.starts.next_retry_ms()].into_iter().flatten().min();
         let wait = match next_timer_ms {
             Some(due) => wait.min(Duration::from_millis(due.saturating_sub(clock::millis()))),
             None => wait,
         };
 
-        self.wait_for_change(if self.needs_retry { wait.min(RETRY_MAX) } else { wait }).await;
+        self.wait_for_change(if self.needs_retry { wait.min(MAX_RETRY_DELAY) } else { wait }).await;
     }
 
     async fn wait_for_change(&mut self, at_most: Duration) {
@@ -468,17 +474,17 @@ impl PodTask {
             biased;
             Ok(()) = self.pod.changed() => self.starts.retry_now(),
             Ok(()) = self.changes.changed() => self.starts.retry_now(),
-            Some(message) = self.excess.recv() => self.exceeded = Some(message),
+            Some(message) = self.limit_violations.recv() => self.pending_eviction = Some(message),
             () = self.wake.notified() => self.starts.retry_now(),
             Some(ended) = self.ended_starts.recv() => self.finish_start(*ended).await,
-            Some(ended) = self.ended_probes.recv() => self.results.push(ended),
+            Some(ended) = self.ended_probes.recv() => self.probe_results.push(ended),
             () = tokio::time::sleep(at_most) => {}
         }
     }
 
     /// Namespace and name, as far as they are known.
-    fn title(&self) -> String {
-        let known = self.last.as_ref();
+    fn display_name(&self) -> String {
+        let known = self.last_pod.as_ref();
         known.map_or(self.uid.as_str().to_string(), |pod| format!("{}/{}", pod.namespace(), pod.name()))
     }
 
@@ -487,15 +493,18 @@ impl PodTask {
         self.wait_for_change(retry_delay(self.failures)).await;
     }
 
-    async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActError> {
+    async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActionError> {
         let runtime = &self.host.runtime;
         let present = || pod.ok_or_else(|| failed("the pod was removed"));
 
         match step {
-            Step::Sandbox if let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) => {
-                self.sandbox_or_reason(pod).await
+            Step::Sandbox
+                if let Some(pod) =
+                    pod.filter(|pod| containers::annotation_is_true(pod, containers::CONTAINER)) =>
+            {
+                self.create_container_sandbox(pod).await
             }
-            Step::Sandbox => self.sandbox(present()?).await,
+            Step::Sandbox => self.create_sandbox(present()?).await,
             Step::Create => self.create(present()?).await,
             Step::Pause(paused) => self.set_paused(present()?, *paused).await,
             Step::Start { container, attempt } => {
@@ -529,20 +538,20 @@ impl PodTask {
     }
 
     /// Deletes the object of a pod that has gone from this node, if it is still the same pod.
-    async fn forget(&self) -> Result<(), ActError> {
-        let Some(pod) = &self.last else { return Ok(()) };
+    async fn forget(&self) -> Result<(), ActionError> {
+        let Some(pod) = &self.last_pod else { return Ok(()) };
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let view = self.cluster.store.view();
-        let Some(entry) = view.get(target.key().as_bytes()) else { return self.settle().await };
+        let Some(entry) = view.get(target.key().as_bytes()) else { return self.wait_for_deletion().await };
 
         let current = decode_object(entry).map_err(failed)?;
         if current.uid() != pod.uid() {
-            return self.settle().await;
+            return self.wait_for_deletion().await;
         }
 
         if current.finalizers() == [control::job_tracking::FINALIZER] {
             // Its Job is about to count it.
-            return self.settle().await;
+            return self.wait_for_deletion().await;
         }
 
         if !current.finalizers().is_empty() {
@@ -555,11 +564,11 @@ impl PodTask {
             .delete(&target.key());
         self.cluster.store.transact(plan.build(), None).await.map_err(failed)?;
 
-        self.settle().await
+        self.wait_for_deletion().await
     }
 
     /// Waits until the deletion has come back as a change, so that it is not done twice.
-    async fn settle(&self) -> Result<(), ActError> {
+    async fn wait_for_deletion(&self) -> Result<(), ActionError> {
         let mut pod = self.pod.clone();
         let _ = tokio::time::timeout(Duration::from_secs(1), pod.wait_for(Option::is_none)).await;
         Ok(())
@@ -567,7 +576,7 @@ impl PodTask {
 }
 
 /// Logs why a container runs again, if the step restarts one.
-fn log_restart(step: &Step, state: Option<&PodState>, facts: &Facts) {
+fn log_restart(step: &Step, state: Option<&PodState>, facts: &ObservedPod) {
     let Step::Start { container: name, attempt } = step else { return };
     let previous = state.and_then(|state| state.containers.iter().find(|other| other.name.as_str() == name));
     let Some(previous) = previous.filter(|previous| !previous.is_unstarted()) else { return };
@@ -594,5 +603,5 @@ fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
 
 /// The delay after this many failures in a row.
 fn retry_delay(failures: u32) -> Duration {
-    Duration::from_millis(100 << failures.min(8)).min(RETRY_MAX)
+    Duration::from_millis(100 << failures.min(8)).min(MAX_RETRY_DELAY)
 }

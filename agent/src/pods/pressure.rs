@@ -21,7 +21,7 @@ use crate::{clock, disks};
 /// Longer than the disk monitor needs to delete unused images, which comes first.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Less disk usage, or growth between two checks, is ignored.
-const SIGNIFICANT: u64 = 1 << 20;
+const SIGNIFICANT_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 struct Candidate {
@@ -85,12 +85,12 @@ async fn candidates(
         let earlier = before.and_then(|before| before.get(&state.spec.uid));
 
         let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
-        let keeps_files = containers::is(&pod, containers::CONTAINER);
+        let keeps_files = containers::annotation_is_true(&pod, containers::CONTAINER);
         found.push(Candidate {
             priority,
             used,
             requested: limits::storage_request(&pod),
-            is_growing: earlier.is_some_and(|earlier| used >= earlier + SIGNIFICANT),
+            is_growing: earlier.is_some_and(|earlier| used >= earlier + SIGNIFICANT_BYTES),
             is_evictable: !api::priority::is_critical(&pod) && limits::is_evictable(&state, &pod),
             keeps_files,
             is_leaving: pod.is_deleting() || plan::is_terminal(&pod) && !keeps_files,
@@ -104,7 +104,7 @@ async fn candidates(
 /// The next pod to evict, in the kubelet's order, among those that are to blame. None if evicting them all would
 /// not restore the `reserve` of free bytes.
 fn victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate> {
-    pods.retain(|pod| pod.used >= (reserve / 10).max(SIGNIFICANT));
+    pods.retain(|pod| pod.used >= (reserve / 10).max(SIGNIFICANT_BYTES));
     if pods.iter().any(|pod| pod.is_leaving) {
         return None;
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_pod_is_not_evicted_for_files_that_cannot_be_freed() {
+    fn idle_pod_is_not_evicted_for_anothers_files() {
         for (largest, evicted) in
             [("exempt", ""), ("container", ""), ("growing-container", "growing-container")]
         {

@@ -106,28 +106,28 @@ struct Timing {
 }
 
 #[derive(Debug, Default)]
-struct Track {
+struct ProbeState {
     /// When the next probe is due; `None` while one is in flight.
     due: Option<u64>,
     succeeded: u32,
     failed: u32,
     /// The message of its last failure or warning.
-    reason: String,
+    last_message: String,
 }
 
 #[derive(Debug)]
-struct Tracked {
+struct ContainerProbes {
     attempt: u32,
     started: bool,
     ready: bool,
-    tracks: BTreeMap<Kind, Track>,
+    tracks: BTreeMap<Kind, ProbeState>,
 }
 
 /// All probes of a pod.
 #[derive(Debug, Default)]
 pub struct Probes {
     timings: BTreeMap<(String, Kind), Timing>,
-    containers: BTreeMap<String, Tracked>,
+    containers: BTreeMap<String, ContainerProbes>,
 }
 
 impl Probes {
@@ -143,16 +143,16 @@ impl Probes {
         Probes { timings, containers: BTreeMap::new() }
     }
 
-    pub fn started(&self, container: &str) -> bool {
+    pub fn is_started(&self, container: &str) -> bool {
         self.containers.get(container).is_none_or(|tracked| tracked.started)
     }
 
-    pub fn ready(&self, container: &str) -> bool {
+    pub fn is_ready(&self, container: &str) -> bool {
         self.containers.get(container).is_none_or(|tracked| tracked.started && tracked.ready)
     }
 
     /// When the next probe is due.
-    pub fn next(&self) -> Option<u64> {
+    pub fn next_due(&self) -> Option<u64> {
         self.containers
             .values()
             .flat_map(|tracked| tracked.tracks.values().filter_map(|track| track.due))
@@ -178,7 +178,7 @@ impl Probes {
                 }
                 Vec::new()
             }
-            Input::Ended { which, outcome } => self.ended(now, which, outcome),
+            Input::Ended { which, outcome } => self.record_outcome(now, which, outcome),
         };
 
         self.begin_due(now, &mut effects);
@@ -196,7 +196,7 @@ impl Probes {
             }
 
             let has = |kind| self.timings.contains_key(&(container.clone(), kind));
-            let mut tracked = Tracked {
+            let mut tracked = ContainerProbes {
                 attempt,
                 started: was_started || !has(Kind::Startup),
                 ready: was_ready || !has(Kind::Readiness),
@@ -211,14 +211,14 @@ impl Probes {
                 // A previous agent's result is valid for one period: this one may still be setting up its network.
                 let first = if was_ready { timing.period_ms } else { timing.delay_ms };
                 let due = (!waits).then_some(now + first);
-                tracked.tracks.insert(kind, Track { due, ..Track::default() });
+                tracked.tracks.insert(kind, ProbeState { due, ..ProbeState::default() });
             }
 
             self.containers.insert(container, tracked);
         }
     }
 
-    fn ended(&mut self, now: u64, which: ProbeId, outcome: Result<Success, String>) -> Vec<Effect> {
+    fn record_outcome(&mut self, now: u64, which: ProbeId, outcome: Result<Success, String>) -> Vec<Effect> {
         let key = (which.container.clone(), which.kind);
         let (Some(timing), Some(tracked)) =
             (self.timings.get(&key).copied(), self.containers.get_mut(&which.container))
@@ -236,16 +236,16 @@ impl Probes {
             Ok(success) => {
                 let mut effects = Vec::new();
                 if let Success::Warning(message) = success
-                    && track.reason != message
+                    && track.last_message != message
                 {
-                    track.reason.clone_from(&message);
+                    track.last_message.clone_from(&message);
                     effects.push(Effect::Warning { which: which.clone(), message });
                 }
 
                 track.succeeded = track.succeeded.saturating_add(1);
                 track.failed = 0;
                 if track.succeeded >= timing.successes {
-                    tracked.succeeded(now, which.kind);
+                    tracked.record_success(now, which.kind);
                 }
                 effects
             }
@@ -257,8 +257,8 @@ impl Probes {
                 let has_reached_threshold = track.failed >= timing.failures;
 
                 let mut effects = Vec::new();
-                if failed == 1 || track.reason != message {
-                    track.reason.clone_from(&message);
+                if failed == 1 || track.last_message != message {
+                    track.last_message.clone_from(&message);
                     effects.push(Effect::Unhealthy { which: which.clone(), message });
                 }
 
@@ -288,8 +288,8 @@ impl Probes {
     }
 }
 
-impl Tracked {
-    fn succeeded(&mut self, now: u64, kind: Kind) {
+impl ContainerProbes {
+    fn record_success(&mut self, now: u64, kind: Kind) {
         match kind {
             Kind::Startup => {
                 self.started = true;
@@ -351,11 +351,11 @@ mod tests {
     }
 
     #[test]
-    fn a_running_container_without_probes_is_ready() {
+    fn container_without_probes_is_ready() {
         let mut probes = probes(json!({}));
         assert_eq!(probes.handle(0, up(0, false)), []);
-        assert!(probes.ready("a") && probes.started("a"));
-        assert_eq!(probes.next(), None);
+        assert!(probes.is_ready("a") && probes.is_started("a"));
+        assert_eq!(probes.next_due(), None);
     }
 
     #[test]
@@ -364,34 +364,34 @@ mod tests {
             json!({"readinessProbe": probe(json!({"initialDelaySeconds": 5, "successThreshold": 2}))}),
         );
         assert_eq!(probes.handle(1_000, up(0, false)), []);
-        assert!(!probes.ready("a") && probes.started("a"));
-        assert_eq!(probes.next(), Some(6_000));
+        assert!(!probes.is_ready("a") && probes.is_started("a"));
+        assert_eq!(probes.next_due(), Some(6_000));
         assert_eq!(probes.handle(6_000, up(0, false)), begins(Kind::Readiness));
-        assert_eq!(probes.next(), None, "one at a time");
+        assert_eq!(probes.next_due(), None, "one at a time");
 
         probes.handle(6_100, ended(Kind::Readiness, true));
-        assert!(!probes.ready("a"));
+        assert!(!probes.is_ready("a"));
         assert_eq!(probes.handle(16_100, up(0, false)), begins(Kind::Readiness));
 
         probes.handle(16_200, ended(Kind::Readiness, true));
-        assert!(probes.ready("a"));
+        assert!(probes.is_ready("a"));
 
         let reported = probes.handle(26_200, ended(Kind::Readiness, false));
         assert!(matches!(reported[..], [Effect::Unhealthy { .. }]), "{reported:?}");
-        assert!(probes.ready("a"), "one failure is below the threshold");
+        assert!(probes.is_ready("a"), "one failure is below the threshold");
         assert_eq!(
             probes.handle(26_300, ended(Kind::Readiness, false)),
             [],
             "no restart, and only one event"
         );
-        assert!(!probes.ready("a"));
+        assert!(!probes.is_ready("a"));
     }
 
     #[test]
     fn liveness_restarts_after_enough_failures_in_a_row() {
         let mut probes = probes(json!({"livenessProbe": probe(json!({}))}));
         assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Liveness));
-        assert!(probes.ready("a"));
+        assert!(probes.is_ready("a"));
 
         probes.handle(1, ended(Kind::Liveness, false));
         probes.handle(2, ended(Kind::Liveness, true));
@@ -404,14 +404,14 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_counts_as_a_success_and_is_reported_once() {
+    fn warning_is_a_success_and_is_reported_once() {
         let mut probes = probes(json!({"readinessProbe": probe(json!({}))}));
         let warned =
             Input::Ended { which: which(Kind::Readiness), outcome: Ok(Success::Warning("why".into())) };
         probes.handle(0, up(0, false));
 
         assert!(matches!(probes.handle(1, warned.clone())[..], [Effect::Warning { .. }]));
-        assert!(probes.ready("a"));
+        assert!(probes.is_ready("a"));
         assert_eq!(probes.handle(2, warned), []);
     }
 
@@ -422,23 +422,23 @@ mod tests {
         probes.handle(0, up(0, true));
 
         assert_eq!(probes.handle(10_000, Input::Stopping("a".into())), begins(Kind::Readiness));
-        assert!(probes.ready("a"));
+        assert!(probes.is_ready("a"));
 
         for now in [10_001, 10_002] {
             assert_eq!(probes.handle(now, ended(Kind::Liveness, false)), []);
             probes.handle(now, ended(Kind::Readiness, false));
         }
-        assert!(!probes.ready("a"));
+        assert!(!probes.is_ready("a"));
     }
 
     #[test]
-    fn an_abandoned_attempt_never_becomes_ready() {
+    fn abandoned_attempt_never_becomes_ready() {
         let mut probes = probes(json!({"startupProbe": probe(json!({}))}));
         probes.handle(0, up(0, false));
         probes.handle(0, Input::Abandoned("a".into()));
 
         probes.handle(1, ended(Kind::Startup, true));
-        assert!(!probes.ready("a"));
+        assert!(!probes.is_ready("a"));
     }
 
     #[test]
@@ -446,15 +446,15 @@ mod tests {
         let all = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))});
         let mut probes = probes(all);
         assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Startup));
-        assert!(!probes.started("a"));
+        assert!(!probes.is_started("a"));
 
         probes.handle(1, ended(Kind::Startup, false));
         let began = probes.handle(2, ended(Kind::Startup, true));
         assert_eq!(began, [begins(Kind::Readiness), begins(Kind::Liveness)].concat());
-        assert!(probes.started("a") && !probes.ready("a"));
+        assert!(probes.is_started("a") && !probes.is_ready("a"));
 
         probes.handle(3, ended(Kind::Readiness, true));
-        assert!(probes.ready("a"));
+        assert!(probes.is_ready("a"));
         assert_eq!(
             probes.handle(100_000, up(0, false)),
             begins(Kind::Readiness),
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_startup_probe_restarts_the_container() {
+    fn failing_startup_probe_restarts_the_container() {
         let mut probes = probes(json!({"startupProbe": probe(json!({}))}));
         probes.handle(0, up(0, false));
         probes.handle(1, ended(Kind::Startup, false));
@@ -479,16 +479,16 @@ mod tests {
         assert_eq!(probes.handle(1, up(1, false)), [Effect::Probe(new)]);
 
         probes.handle(2, ended(Kind::Readiness, true));
-        assert!(!probes.ready("a"));
+        assert!(!probes.is_ready("a"));
         assert_eq!(probes.handle(3, Input::Running(vec![])), []);
     }
 
     #[test]
-    fn a_new_agent_keeps_a_ready_container_ready() {
+    fn readiness_survives_an_agent_restart() {
         let all = json!({"startupProbe": probe(json!({})), "readinessProbe": probe(json!({}))});
         let mut probes = probes(all);
         assert_eq!(probes.handle(0, up(0, true)), []);
-        assert!(probes.ready("a") && probes.started("a"));
+        assert!(probes.is_ready("a") && probes.is_started("a"));
         assert_eq!(probes.handle(10_000, up(0, true)), begins(Kind::Readiness), "after a period");
     }
 }

@@ -21,7 +21,7 @@ use super::probes::Success;
 use crate::clock;
 
 /// How much of a command's output goes into a message.
-const OUTPUT_MAX: usize = 1 << 10;
+const MAX_OUTPUT_BYTES: usize = 1 << 10;
 
 /// Everything one probe needs.
 pub struct Target {
@@ -35,14 +35,14 @@ pub struct Target {
 }
 
 /// Runs a probe with its timeout. The error is the message of an event.
-pub async fn once(runtime: &Runtime, target: &Target) -> Result<Success, String> {
+pub async fn run_probe(runtime: &Runtime, target: &Target) -> Result<Success, String> {
     let seconds = Probe::new(&target.probe).timeout_seconds().max(1).unsigned_abs();
-    let timed = tokio::time::timeout(Duration::from_secs(seconds), act(runtime, target)).await;
+    let timed = tokio::time::timeout(Duration::from_secs(seconds), run_action(runtime, target)).await;
     timed.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
 }
 
 /// Runs the action of a probe or hook, without a timeout.
-pub async fn act(runtime: &Runtime, target: &Target) -> Result<Success, String> {
+pub async fn run_action(runtime: &Runtime, target: &Target) -> Result<Success, String> {
     let probe = Probe::new(&target.probe);
     let sleep = LifecycleHandler::new(&target.probe).sleep();
 
@@ -97,47 +97,47 @@ pub async fn command(
 ) -> Result<(i32, impl Future<Output = [String; 2]> + use<>), String> {
     let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
     let mut session = session.map_err(|error| error.to_string())?;
-    let out = Reader::of(session.stdout);
-    let err = Reader::of(session.stderr);
+    let out = OutputReader::of(session.stdout);
+    let err = OutputReader::of(session.stderr);
     let code = session.end.wait().await.map_err(|error| error.to_string())?;
 
     Ok((code, async {
         // Later output of a background process is not awaited.
-        let output = async { [out.kept().await, err.kept().await] };
+        let output = async { [out.into_bytes().await, err.into_bytes().await] };
         let output = tokio::time::timeout(Duration::from_millis(200), output).await.unwrap_or_default();
         output.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }))
 }
 
 /// Reads one output of a command. Dropping it closes the pipe, even if a process still writes to it.
-struct Reader(tokio::task::JoinHandle<Vec<u8>>);
+struct OutputReader(tokio::task::JoinHandle<Vec<u8>>);
 
-impl Reader {
-    fn of(pipe: impl AsyncRead + Unpin + Send + 'static) -> Reader {
-        Reader(clock::spawn_in_span(beginning(pipe)))
+impl OutputReader {
+    fn of(pipe: impl AsyncRead + Unpin + Send + 'static) -> OutputReader {
+        OutputReader(clock::spawn_in_span(read_head(pipe)))
     }
 
-    async fn kept(mut self) -> Vec<u8> {
+    async fn into_bytes(mut self) -> Vec<u8> {
         (&mut self.0).await.unwrap_or_default()
     }
 }
 
-impl Drop for Reader {
+impl Drop for OutputReader {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// Reads everything, so that the command never blocks, and keeps the beginning.
-async fn beginning(mut pipe: impl AsyncRead + Unpin) -> Vec<u8> {
+async fn read_head(mut pipe: impl AsyncRead + Unpin) -> Vec<u8> {
     let mut head = Vec::new();
-    let mut buffer = vec![0; OUTPUT_MAX];
+    let mut buffer = vec![0; MAX_OUTPUT_BYTES];
     while let Ok(count) = pipe.read(&mut buffer).await {
         if count == 0 {
             break;
         }
 
-        let remaining = OUTPUT_MAX - head.len();
+        let remaining = MAX_OUTPUT_BYTES - head.len();
         head.extend_from_slice(&buffer[..count.min(remaining)]);
     }
 

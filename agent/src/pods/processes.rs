@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cgroup_parent_is_read_from_processes_of_known_pods_only() {
+    fn cgroup_parent_comes_from_known_pods_only() {
         let uids = BTreeSet::from(["1-a".to_string()]);
         let parent = |line| in_pod(7, line, &uids).map(|process| (process.cgroup_parent, process.is_shim));
         assert_eq!(parent("4:cpu,cpuacct:/pods/skein/pod1-a/web"), Some(("/pods/skein".into(), false)));

@@ -41,7 +41,7 @@ pub fn may_fail(pod: &Object) -> bool {
     let is_replicated =
         controllers.any(|owner| owner.replicating_kind().is_some() || owner.is(DaemonSet::KIND));
 
-    is_pending(pod) && !is_replicated && !containers::is(pod, containers::CONTAINER)
+    is_pending(pod) && !is_replicated && !containers::annotation_is_true(pod, containers::CONTAINER)
 }
 
 /// Checks what the pod's spec alone decides.
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_for_another_system_is_rejected_unless_it_has_run() {
+    fn other_os_is_rejected_unless_the_pod_has_run() {
         let mut pod = Object(json!({"spec": {"os": {"name": "windows"}}}));
         assert_eq!(check(&pod), Err(Rejection::Os("windows".into())));
 
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_pod_waits_if_it_would_be_replaced_endlessly() {
+    fn rejected_pod_waits_if_replaced_endlessly() {
         for (kind, fails) in
             [("Job", true), ("ReplicaSet", false), ("DaemonSet", false), ("StatefulSet", false)]
         {

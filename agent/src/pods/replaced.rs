@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_pod_gets_its_grace_period_and_holds_back_pods_with_its_name_or_claim() {
+    fn replaced_pod_blocks_its_name_and_claims() {
         let replaced = Replaced::default();
         let uid = PodUid::new("old").unwrap();
         replaced.add(&uid, pod("old", "db-0", "data"), Timestamp::UNIX_EPOCH);

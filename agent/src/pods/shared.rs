@@ -34,7 +34,7 @@ impl Shared {
     }
 
     /// What wakes this pod's task.
-    pub fn of(&self, uid: &PodUid) -> Arc<Notify> {
+    pub fn waker(&self, uid: &PodUid) -> Arc<Notify> {
         self.wakes().entry(uid.clone()).or_default().clone()
     }
 

@@ -17,7 +17,7 @@ use images::Digest;
 use runtime::ids::ContainerName;
 use runtime::spec::{ContainerSpec, MountSource, Resources, Security, TmpfsOptions};
 
-use super::environment::{environment, expanded};
+use super::environment::{environment, expand_variables};
 use super::fields::{first_container, non_empty};
 use super::volumes::mounts;
 pub use sandbox::{sandbox, sysctls};
@@ -72,7 +72,8 @@ pub fn container(
 
     // An empty list leaves the image's value in effect.
     let expand = |words: List<'_, &str>| {
-        (!words.is_empty()).then(|| words.map(|word| expanded(word, &spec.env)).collect::<Vec<String>>())
+        (!words.is_empty())
+            .then(|| words.map(|word| expand_variables(word, &spec.env)).collect::<Vec<String>>())
     };
     spec.command = expand(container.command());
     spec.args = expand(container.args());
@@ -102,10 +103,11 @@ pub fn container(
         spec.security.user = Some(user.into());
     }
 
-    spec.keeps_files = containers::is(pod, containers::CONTAINER);
-    spec.syncs_files = spec.keeps_files && !containers::is(pod, containers::REMOVE);
-    spec.awaits_viewer = containers::is(pod, containers::ATTACHED) && attempt == containers::run(pod);
-    spec.filled = filled(pod, container);
+    spec.keeps_files = containers::annotation_is_true(pod, containers::CONTAINER);
+    spec.syncs_files = spec.keeps_files && !containers::annotation_is_true(pod, containers::REMOVE);
+    spec.awaits_viewer =
+        containers::annotation_is_true(pod, containers::ATTACHED) && attempt == containers::current_run(pod);
+    spec.filled = prefilled_paths(pod, container);
     spec.tmpfs = tmpfs(pod, container)?;
     process::apply(pod, container, &mut spec)?;
 
@@ -116,7 +118,8 @@ pub fn container(
 /// OOM-kill single processes.
 fn is_from_docker(pod: &Object) -> bool {
     let labels = Pod::of(pod).metadata().labels();
-    containers::is(pod, containers::CONTAINER) || labels.get(docker_compat::stack::STACK).is_some()
+    containers::annotation_is_true(pod, containers::CONTAINER)
+        || labels.get(docker_compat::stack::STACK).is_some()
 }
 
 /// What the runtime needs to open the files of a stopped container. Volumes that are generated from other objects are
@@ -142,7 +145,7 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
 /// The options of the container's tmpfs mounts, by their paths.
 fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, TmpfsOptions>, SpecError> {
     let mut by_path = BTreeMap::<String, TmpfsOptions>::new();
-    let items = containers::said(pod, containers::TMPFS).unwrap_or("").split(',');
+    let items = containers::annotation(pod, containers::TMPFS).unwrap_or("").split(',');
     for (volume, option) in items.filter_map(|item| item.split_once(':')) {
         let Some(mount) = container.volume_mounts().find(|mount| mount.name() == volume) else { continue };
         let options = by_path.entry(mount.mount_path().into()).or_default();
@@ -159,8 +162,8 @@ fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, Tmpf
 }
 
 /// The paths of the volumes that are initialized with the image's files.
-fn filled(pod: &Object, container: Container<'_>) -> Vec<String> {
-    let names = containers::said(pod, containers::FILLED).unwrap_or("");
+fn prefilled_paths(pod: &Object, container: Container<'_>) -> Vec<String> {
+    let names = containers::annotation(pod, containers::FILLED).unwrap_or("");
     let mounts = container.volume_mounts().filter(|mount| names.split(',').any(|name| mount.name() == name));
     mounts.map(|mount| mount.mount_path().into()).collect()
 }
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oom_kill_ends_the_whole_container_only_in_kubernetes_pods() {
+    fn oom_kills_all_only_in_kubernetes_pods() {
         let kills_all = |metadata| {
             let pod = Object(json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}}));
             stopped_container(&pod).unwrap().resources.oom_kills_all

@@ -18,8 +18,8 @@ use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::fields::{first_container, is_sidecar, non_empty, reported};
-use super::plan::{self, init_policy, is_terminal, restarts};
+use super::fields::{first_container, is_sidecar, non_empty, reported_status};
+use super::plan::{self, init_policy, is_terminal, should_restart};
 use super::probes::Probes;
 use super::{lost, readiness_gates};
 pub use docker_style::has_not_run;
@@ -53,7 +53,7 @@ pub struct Observed<'a> {
     pub host_ip: &'a str,
     pub probes: &'a Probes,
     /// The exit of each container's previous attempt.
-    pub earlier: &'a BTreeMap<String, Exit>,
+    pub previous_exits: &'a BTreeMap<String, Exit>,
     /// The health of a running Docker-style container with a check.
     pub health: Option<&'a Health>,
     pub is_paused: bool,
@@ -156,7 +156,9 @@ fn failure_reason(pod: &Object) -> Option<&str> {
 
 /// Whether the pod's status shows all of these containers as terminated.
 pub fn shows_all_terminated(pod: &Object, containers: &[ContainerState]) -> bool {
-    containers.iter().all(|container| reported(pod, container.name.as_str()).state().terminated().exists())
+    containers
+        .iter()
+        .all(|container| reported_status(pod, container.name.as_str()).state().terminated().exists())
 }
 
 /// The runtime's state of the pod's first container.
@@ -166,7 +168,7 @@ pub fn first<'a>(pod: &Object, state: Option<&'a PodState>) -> Option<&'a Contai
 
 /// The pod's status entry for this attempt of a container.
 pub fn of_attempt<'a>(pod: &'a Object, state: &ContainerState) -> Option<Reported<'a>> {
-    Some(reported(pod, state.name.as_str()))
+    Some(reported_status(pod, state.name.as_str()))
         .filter(|status| status.container_id() == container_id(pod, state))
 }
 
@@ -178,7 +180,7 @@ pub fn image<'a>(pod: &'a Object, state: &'a ContainerState) -> Option<&'a str> 
 /// Whether a container must be restarted because a user restarted it or changed its image. A new image does not
 /// affect a container that has terminated permanently, or an init container that is running or has succeeded.
 pub fn is_replaced(pod: &Object, state: &ContainerState) -> bool {
-    if state.attempt < containers::run(pod) {
+    if state.attempt < containers::current_run(pod) {
         return true;
     }
 
@@ -202,7 +204,7 @@ fn container(
     observed: &Observed<'_>,
 ) -> Value {
     let name = spec.name();
-    let old = reported(pod, spec.name());
+    let old = reported_status(pod, spec.name());
     let found =
         observed.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
     let waiting = |reason: Reason| match (failure_reason(pod), observed.waiting.get(name)) {
@@ -219,7 +221,7 @@ fn container(
     });
 
     let mut edit = Reported::edit_json(&mut status);
-    if let Some(earlier) = observed.earlier.get(name) {
+    if let Some(earlier) = observed.previous_exits.get(name) {
         edit.last_state().set_json(terminated(earlier));
     } else if old.restart_count() == restart_count {
         // A previous agent may have reported how the previous attempt ended.
@@ -248,14 +250,15 @@ fn container(
     match &state.status {
         ContainerStatus::Creating => {}
         ContainerStatus::Running(started) => {
-            edit.state().set_json(json!({"running": {"startedAt": seconds(started.started_at)}}));
-            edit.ready().set(observed.probes.ready(name));
-            edit.started().set(observed.probes.started(name));
+            edit.state().set_json(json!({"running": {"startedAt": format_time(started.started_at)}}));
+            edit.ready().set(observed.probes.is_ready(name));
+            edit.started().set(observed.probes.is_started(name));
         }
         ContainerStatus::Exited(exit)
-            if (replaced || restarts(policy, exit.code) && !containers::is_last_try(pod, state.attempt))
+            if (replaced
+                || should_restart(policy, exit.code) && !containers::is_last_attempt(pod, state.attempt))
                 && !is_terminal(pod)
-                && containers::stopped(pod).is_none() =>
+                && containers::stop_grace_seconds(pod).is_none() =>
         {
             edit.last_state().set_json(terminated(exit));
             // A container that was lost with its shim or node restarts without a back-off.
@@ -273,7 +276,7 @@ fn container_id(pod: &Object, state: &ContainerState) -> String {
     plan::container_id(pod, state.name.as_str(), state.attempt)
 }
 
-fn seconds(time: runtime::clock::Timestamp) -> String {
+fn format_time(time: runtime::clock::Timestamp) -> String {
     Timestamp::from_second(time.seconds()).map(|time| time.to_string()).unwrap_or_default()
 }
 
@@ -281,7 +284,7 @@ fn seconds(time: runtime::clock::Timestamp) -> String {
 fn terminated(exit: &Exit) -> Value {
     let mut state = json!({"terminated": {
         "exitCode": exit.code, "reason": exit.reason.as_str(),
-        "startedAt": exit.started_at.map(seconds), "finishedAt": seconds(exit.finished_at),
+        "startedAt": exit.started_at.map(format_time), "finishedAt": format_time(exit.finished_at),
     }});
     let mut edit = api::typed::ContainerState::edit_json(&mut state);
     edit.terminated().signal().set_if_present(exit.signal.map(i64::from));
@@ -423,7 +426,7 @@ mod tests {
         )
     }
 
-    fn seen_with(pod: &Object, status: Option<ContainerStatus>) -> Value {
+    fn status_with(pod: &Object, status: Option<ContainerStatus>) -> Value {
         let containers: Vec<ContainerState> = status
             .into_iter()
             .map(|status| ContainerState {
@@ -445,7 +448,7 @@ mod tests {
                 waiting: &waiting,
                 pod_ip: Some("10.42.0.2".into()),
                 host_ip: "10.0.0.1",
-                earlier: &earlier,
+                previous_exits: &earlier,
                 probes: &probes,
                 health: None,
                 is_paused: false,
@@ -474,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_in_the_future_is_rewritten_only_by_a_trusted_clock() {
+    fn future_start_time_needs_a_trusted_clock() {
         let pod =
             Object(json!({"spec": {"containers": []}, "status": {"startTime": "2030-01-01T00:00:00Z"}}));
         let start_time = |is_clock_trusted| {
@@ -483,7 +486,7 @@ mod tests {
                 waiting: &BTreeMap::new(),
                 pod_ip: None,
                 host_ip: "10.0.0.1",
-                earlier: &BTreeMap::new(),
+                previous_exits: &BTreeMap::new(),
                 probes: &Probes::default(),
                 health: None,
                 is_paused: false,
@@ -508,7 +511,7 @@ mod tests {
             ("OnFailure", Some(exited(1)), "Running"),
             ("Never", Some(exited(1)), "Failed"),
         ] {
-            assert_eq!(seen_with(&pod(policy), status)["phase"], phase, "{policy}");
+            assert_eq!(status_with(&pod(policy), status)["phase"], phase, "{policy}");
         }
     }
 
@@ -525,18 +528,18 @@ mod tests {
         pod.0["status"] = json!({"phase": "Failed", "reason": "DeadlineExceeded"});
         assert!(!shows_all_terminated(&pod, &containers(running())));
 
-        pod.0["status"] = seen_with(&pod, Some(exited(137)));
+        pod.0["status"] = status_with(&pod, Some(exited(137)));
         assert_eq!(pod.text("/status/reason"), "DeadlineExceeded");
         assert!(shows_all_terminated(&pod, &containers(exited(137))) && shows_all_terminated(&pod, &[]));
     }
 
     #[test]
-    fn a_pod_that_fails_before_starting_reports_it_in_all_statuses() {
+    fn early_failure_appears_in_all_statuses() {
         let mut pod = pod("Always");
         pod.0["spec"]["initContainers"] = json!([{"name": "i", "image": "x"}]);
         pod.0["status"] = json!({"phase": "Failed", "reason": "DeadlineExceeded"});
 
-        let status = seen_with(&pod, None);
+        let status = status_with(&pod, None);
         for list in ["initContainerStatuses", "containerStatuses"] {
             assert_eq!(
                 status[list][0]["state"],
@@ -545,7 +548,7 @@ mod tests {
             );
         }
 
-        let running = seen_with(&pod, Some(running()));
+        let running = status_with(&pod, Some(running()));
         for status in [status, running] {
             let conditions = status["conditions"].as_array().unwrap();
             let ready = conditions.iter().find(|condition| condition["type"] == "Ready").unwrap();
@@ -558,7 +561,7 @@ mod tests {
         let mut pod = pod("Always");
         let reported = json!({"name": "a", "restartCount": 3, "containerID": "skein://u/a/3", "ready": true});
         pod.0["status"]["containerStatuses"] = json!([reported]);
-        let status = &seen_with(&pod, None)["containerStatuses"][0];
+        let status = &status_with(&pod, None)["containerStatuses"][0];
         assert_eq!((&status["restartCount"], &status["containerID"]), (&json!(3), &json!("skein://u/a/3")));
         assert_eq!(status["ready"], false);
 
@@ -566,7 +569,7 @@ mod tests {
         let before = json!({"terminated": {"exitCode": 3}});
         pod.0["status"]["containerStatuses"][0] =
             json!({"name": "a", "restartCount": 0, "lastState": before});
-        assert_eq!(seen_with(&pod, Some(running()))["containerStatuses"][0]["lastState"], before);
+        assert_eq!(status_with(&pod, Some(running()))["containerStatuses"][0]["lastState"], before);
     }
 
     #[test]
@@ -578,7 +581,7 @@ mod tests {
             ContainerState { name, attempt: 0, image, image_name: image_name.map(String::from), status }
         };
 
-        let by_older_agent = seen_with(&pod, Some(running()));
+        let by_older_agent = status_with(&pod, Some(running()));
         assert!(
             !is_replaced(&pod, &state(None, running())) && !is_replaced(&pod, &state(Some("x"), running()))
         );
@@ -594,7 +597,7 @@ mod tests {
         }
 
         assert!(!is_replaced(&pod, &state(Some("y"), running())));
-        let stopped = &seen_with(&pod, Some(exited(143)))["containerStatuses"][0];
+        let stopped = &status_with(&pod, Some(exited(143)))["containerStatuses"][0];
         assert_eq!(stopped["image"], "x");
         assert_eq!(stopped["state"]["waiting"]["reason"], "ContainerCreating");
 
@@ -604,14 +607,14 @@ mod tests {
 
     /// Reports the running pod twice, and returns the status and reason of its Ready condition.
     fn readiness(pod: &mut Object) -> String {
-        pod.0["status"] = seen_with(pod, Some(running()));
-        assert_eq!(seen_with(pod, Some(running())), pod.0["status"]);
+        pod.0["status"] = status_with(pod, Some(running()));
+        assert_eq!(status_with(pod, Some(running())), pod.0["status"]);
         let ready = Pod::of(pod).status().conditions().find(|found| found.type_() == "Ready").unwrap();
         format!("{} {}", ready.status().as_str(), ready.reason())
     }
 
     #[test]
-    fn a_pod_is_ready_only_while_its_gates_are_true() {
+    fn readiness_requires_all_gates() {
         let mut pod = pod("Always");
         pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
 
@@ -628,36 +631,36 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_was_ready_before_gates_had_an_effect_stays_ready() {
+    fn readiness_from_before_gates_is_kept() {
         let mut pod = pod("Always");
         assert_eq!(readiness(&mut pod), "True ");
 
         pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
         assert_eq!(readiness(&mut pod), "True ");
 
-        pod.0["status"] = seen_with(&pod, Some(exited(1)));
+        pod.0["status"] = status_with(&pod, Some(exited(1)));
         assert_eq!(readiness(&mut pod), "True ", "also after a restart");
     }
 
     #[test]
     fn the_same_facts_give_the_same_status() {
         let mut pod = pod("Always");
-        let first = seen_with(&pod, Some(running()));
+        let first = status_with(&pod, Some(running()));
         pod.0["status"] = first.clone();
-        assert_eq!(seen_with(&pod, Some(running())), first);
+        assert_eq!(status_with(&pod, Some(running())), first);
         assert_eq!(first["containerStatuses"][0]["ready"], true);
     }
 
     #[test]
-    fn a_crashed_container_shows_its_exit_and_its_back_off() {
-        let status = seen_with(&pod("Always"), Some(exited(3)));
+    fn crashed_container_shows_exit_and_back_off() {
+        let status = status_with(&pod("Always"), Some(exited(3)));
         let container = &status["containerStatuses"][0];
         assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
         assert_eq!(container["lastState"]["terminated"]["exitCode"], 3);
 
         let ContainerStatus::Exited(exit) = exited(137) else { unreachable!() };
         let lost = ContainerStatus::Exited(Exit { reason: ExitReason::ShimLost, ..exit });
-        let status = seen_with(&pod("Always"), Some(lost));
+        let status = status_with(&pod("Always"), Some(lost));
         assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "ContainerCreating");
     }
 }

@@ -40,28 +40,28 @@ const MAX_CLOCK_SKEW_S: i64 = 60;
 
 /// What distinguishes the tokens of one pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Wanted {
+struct TokenParams {
     audience: String,
     lifetime_s: i64,
 }
 
-impl Wanted {
-    fn of(projection: ServiceAccountTokenProjection<'_>) -> Wanted {
+impl TokenParams {
+    fn of(projection: ServiceAccountTokenProjection<'_>) -> TokenParams {
         let audience = non_empty(projection.audience()).unwrap_or(ISSUER).into();
-        Wanted { audience, lifetime_s: projection.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S) }
+        TokenParams { audience, lifetime_s: projection.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S) }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Held {
-    wanted: Wanted,
+struct IssuedToken {
+    wanted: TokenParams,
     token: String,
     account_uid: String,
     /// By this node's clock.
     issued_s: i64,
 }
 
-impl Held {
+impl IssuedToken {
     /// A token is refreshed after 80 % of its lifetime, or when its account is recreated or the clock is set back.
     fn is_fresh(&self, account_uid: &str, now_s: i64) -> bool {
         let max_age_s = (self.wanted.lifetime_s / 5 * 4).min(MAX_AGE_S);
@@ -82,7 +82,7 @@ impl Held {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 struct State {
-    held: Vec<Held>,
+    held: Vec<IssuedToken>,
     /// Why a token could not be issued.
     failure: Option<String>,
     /// Containers need not wait any longer.
@@ -93,7 +93,7 @@ struct State {
 pub struct PodTokens {
     state: watch::Receiver<State>,
     path: PathBuf,
-    saved: Vec<Held>,
+    saved: Vec<IssuedToken>,
     task: JoinHandle<()>,
 }
 
@@ -106,7 +106,7 @@ impl PodTokens {
         wake: Arc<Notify>,
     ) -> PodTokens {
         let path = host.runtime.document_path(uid).with_file_name("tokens.json");
-        let saved: Vec<Held> = std::fs::read(&path)
+        let saved: Vec<IssuedToken> = std::fs::read(&path)
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
@@ -143,20 +143,20 @@ pub struct TokenReader {
 
 impl TokenReader {
     /// Waits until every token exists, or could not be issued for a while.
-    pub async fn settled(&self) {
+    pub async fn wait_until_settled(&self) {
         let _ = self.state.clone().wait_for(|state| state.is_settled).await;
     }
 
     pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
         let state = self.state.borrow();
-        let wanted = Wanted::of(projection);
+        let wanted = TokenParams::of(projection);
         let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
         token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
     }
 }
 
 /// The tokens that a pod's volumes need.
-fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
+fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<TokenParams> {
     // Admission could not know the setting of an account that did not exist yet.
     let created = |object: &Object| object.meta().creation_timestamp().timestamp();
     let is_declined = account.is_some_and(|account| created(account) >= created(pod))
@@ -168,7 +168,7 @@ fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
     sources
         .map(|source| source.service_account_token())
         .filter(|token| token.exists())
-        .map(Wanted::of)
+        .map(TokenParams::of)
         .collect()
 }
 
@@ -251,7 +251,7 @@ async fn refresh(
     state.failure = None;
 
     // A token that the pod already has is kept fresh in any case.
-    let needed: BTreeSet<Wanted> =
+    let needed: BTreeSet<TokenParams> =
         state.held.iter().map(|held| held.wanted.clone()).chain(required.clone()).collect();
     for wanted in needed {
         let now_s = clock::agreed().as_second();
@@ -270,7 +270,12 @@ async fn refresh(
         match issue::issue(keyring, view, &spec).await {
             Ok(token) => {
                 state.held.retain(|held| held.wanted != wanted);
-                state.held.push(Held { wanted, token, account_uid: account_uid.into(), issued_s: now_s });
+                state.held.push(IssuedToken {
+                    wanted,
+                    token,
+                    account_uid: account_uid.into(),
+                    issued_s: now_s,
+                });
             }
             Err(error) => {
                 state.failure = Some(error.to_string());
@@ -292,10 +297,10 @@ mod tests {
     use crate::keyring::token_key::ALGORITHM;
 
     #[test]
-    fn a_token_is_refreshed_before_it_expires() {
+    fn token_is_refreshed_before_it_expires() {
         let is_fresh = |lifetime_s, account: &str, now_s| {
-            let wanted = Wanted { audience: String::new(), lifetime_s };
-            Held { wanted, token: String::new(), account_uid: "a".into(), issued_s: 0 }
+            let wanted = TokenParams { audience: String::new(), lifetime_s };
+            IssuedToken { wanted, token: String::new(), account_uid: "a".into(), issued_s: 0 }
                 .is_fresh(account, now_s)
         };
         assert!(is_fresh(600, "a", 479) && !is_fresh(600, "a", 480) && !is_fresh(600, "a", -1));
@@ -304,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_signed_by_a_wrong_clock_is_refreshed() {
+    fn token_signed_by_a_wrong_clock_is_refreshed() {
         const NOW_S: i64 = 1_800_000_000;
 
         let is_fresh = |signed_s: i64, lifetime_s: i64, warn_after_s: Option<i64>| {
@@ -317,8 +322,8 @@ mod tests {
             let parts =
                 [json!({"alg": ALGORITHM}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
 
-            let wanted = Wanted { audience: String::new(), lifetime_s: 3600 };
-            Held { wanted, token: parts.join("."), account_uid: "a".into(), issued_s: NOW_S }
+            let wanted = TokenParams { audience: String::new(), lifetime_s: 3600 };
+            IssuedToken { wanted, token: parts.join("."), account_uid: "a".into(), issued_s: NOW_S }
                 .is_fresh("a", NOW_S)
         };
 
@@ -335,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_that_is_created_after_its_pod_can_still_decline_the_token() {
+    fn later_account_can_still_decline_the_token() {
         let metadata = |second: u32| json!({"creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
         let mut pod = Object(json!({"metadata": metadata(1), "spec": {"containers": [{"name": "c"}]}}));
         service_accounts::admit(&mut pod, None, 0);

@@ -16,7 +16,7 @@ use runtime::ids::VolumeName;
 use runtime::spec::{HostPathKind, Mount, MountSource, NfsExport, Propagation, VolumeFile};
 use serde_json::{Value, json};
 
-use super::environment::{expanded, own_value};
+use super::environment::{downward_api_value, expand_variables};
 use super::fields::non_empty;
 use super::references::{self, DataKind, Reference};
 use super::spec::{PodContext, SpecError};
@@ -38,7 +38,7 @@ pub fn mounts(
         let name = mount.name();
         let volume = find(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
 
-        let sub_path = non_empty(mount.sub_path_expr()).map(|path| expanded(path, env));
+        let sub_path = non_empty(mount.sub_path_expr()).map(|path| expand_variables(path, env));
         if let Some(path) =
             sub_path.as_ref().filter(|path| path.starts_with('/') || path.split('/').any(|part| part == ".."))
         {
@@ -215,7 +215,7 @@ fn project(
     }
 
     let files = source.downward_api().items().map(|item| {
-        let value = own_value(pod, None, item.field_ref(), item.resource_field_ref(), context)?;
+        let value = downward_api_value(pod, None, item.field_ref(), item.resource_field_ref(), context)?;
         let file =
             VolumeFile { bytes: value.unwrap_or_default().into(), mode: mode(item.mode(), default_mode) };
         Ok((item.path().to_string(), file))
@@ -279,7 +279,7 @@ fn select(
 }
 
 /// The current files of a container's generated volumes. A volume that cannot be generated is left out.
-pub fn changing(
+pub fn generated_files(
     pod: &Object,
     container: Container<'_>,
     context: &PodContext<'_>,

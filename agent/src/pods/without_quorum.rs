@@ -33,7 +33,7 @@ impl Situation {
 
 /// Why a pod waits for a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Hold {
+pub enum WaitReason {
     #[error("it has ended, or this node has no record of it")]
     NotSetUp,
     #[error("it is stopped, finished or deleted, or is never restarted")]
@@ -53,49 +53,49 @@ pub enum Hold {
 }
 
 /// Checks whether a pod that has run on this node may run again without a quorum.
-pub fn check(view: &View, pod: &Object) -> Result<(), Hold> {
+pub fn check(view: &View, pod: &Object) -> Result<(), WaitReason> {
     let spec = Pod::of(pod).spec();
 
     if plan::is_terminal(pod)
-        || containers::stopped(pod).is_some()
+        || containers::stop_grace_seconds(pod).is_some()
         || spec.restart_policy() == RestartPolicy::Never
     {
-        return Err(Hold::NotRestarted);
+        return Err(WaitReason::NotRestarted);
     }
     if !belongs_to_its_node(pod) {
-        return Err(Hold::Replaceable);
+        return Err(WaitReason::Replaceable);
     }
     if pod.annotation(api::FENCING) == Some("true") || fencing::is_exclusive(view, pod) {
-        return Err(Hold::Exclusive);
+        return Err(WaitReason::Exclusive);
     }
 
     // Even a local volume can be restored on another node while this one is down.
     if !fields::claim_names(pod).is_empty() || spec.volumes().any(|volume| volume.nfs().exists()) {
-        return Err(Hold::Volume);
+        return Err(WaitReason::Volume);
     }
     if !keeps_its_addresses(pod) {
-        return Err(Hold::Address);
+        return Err(WaitReason::Address);
     }
     if spec.active_deadline_seconds().is_some() {
-        return Err(Hold::Deadline);
+        return Err(WaitReason::Deadline);
     }
 
     let node_key = keys::object(Node::KIND, "", spec.node_name());
     let node = view.get(node_key.as_bytes()).and_then(shared_object);
     if has_opted_out(pod) || node.is_some_and(|node| has_opted_out(&node)) {
-        return Err(Hold::OptedOut);
+        return Err(WaitReason::OptedOut);
     }
     Ok(())
 }
 
 fn belongs_to_its_node(pod: &Object) -> bool {
-    if containers::is(pod, containers::RESCHEDULE) {
+    if containers::annotation_is_true(pod, containers::RESCHEDULE) {
         return false;
     }
 
     match pod.meta().owner_references().find(|owner| owner.is_controller()) {
         Some(controller) => controller.is(DaemonSet::KIND),
-        None => containers::is(pod, containers::CONTAINER),
+        None => containers::annotation_is_true(pod, containers::CONTAINER),
     }
 }
 
@@ -128,14 +128,14 @@ mod tests {
         }))
     }
 
-    fn check_with(path: &[&str], value: Value) -> Result<(), Hold> {
+    fn check_with(path: &[&str], value: Value) -> Result<(), WaitReason> {
         let mut pod = container();
         pod.set(path, value);
 
         check(&Bed::new(&["host1"]).view(), &pod)
     }
 
-    fn check_annotated(name: &str, value: &str) -> Result<(), Hold> {
+    fn check_annotated(name: &str, value: &str) -> Result<(), WaitReason> {
         check_with(&["metadata", "annotations", name], json!(value))
     }
 
@@ -148,52 +148,52 @@ mod tests {
         };
 
         assert_eq!(owned_by("DaemonSet"), Ok(()));
-        assert_eq!(owned_by("ReplicaSet"), Err(Hold::Replaceable));
-        assert_eq!(owned_by("StatefulSet"), Err(Hold::Replaceable));
+        assert_eq!(owned_by("ReplicaSet"), Err(WaitReason::Replaceable));
+        assert_eq!(owned_by("StatefulSet"), Err(WaitReason::Replaceable));
         assert_eq!(check_annotated(containers::CONTAINER, "true"), Ok(()));
-        assert_eq!(check_annotated(containers::CONTAINER, "false"), Err(Hold::Replaceable));
-        assert_eq!(check_annotated(containers::RESCHEDULE, "true"), Err(Hold::Replaceable));
-        assert_eq!(check_annotated(api::FENCING, "true"), Err(Hold::Exclusive));
+        assert_eq!(check_annotated(containers::CONTAINER, "false"), Err(WaitReason::Replaceable));
+        assert_eq!(check_annotated(containers::RESCHEDULE, "true"), Err(WaitReason::Replaceable));
+        assert_eq!(check_annotated(api::FENCING, "true"), Err(WaitReason::Exclusive));
     }
 
     #[test]
-    fn a_pod_that_has_ended_or_may_be_past_its_deadline_waits() {
+    fn ended_pod_or_pod_with_a_deadline_waits() {
         let deleted = json!("2026-01-01T00:00:00Z");
 
-        assert_eq!(check_with(&["metadata", "deletionTimestamp"], deleted), Err(Hold::NotRestarted));
-        assert_eq!(check_with(&["status", "phase"], json!("Failed")), Err(Hold::NotRestarted));
-        assert_eq!(check_with(&["spec", "restartPolicy"], json!("Never")), Err(Hold::NotRestarted));
-        assert_eq!(check_annotated(containers::STOPPED, "10"), Err(Hold::NotRestarted));
-        assert_eq!(check_with(&["spec", "activeDeadlineSeconds"], json!(60)), Err(Hold::Deadline));
+        assert_eq!(check_with(&["metadata", "deletionTimestamp"], deleted), Err(WaitReason::NotRestarted));
+        assert_eq!(check_with(&["status", "phase"], json!("Failed")), Err(WaitReason::NotRestarted));
+        assert_eq!(check_with(&["spec", "restartPolicy"], json!("Never")), Err(WaitReason::NotRestarted));
+        assert_eq!(check_annotated(containers::STOPPED, "10"), Err(WaitReason::NotRestarted));
+        assert_eq!(check_with(&["spec", "activeDeadlineSeconds"], json!(60)), Err(WaitReason::Deadline));
     }
 
     #[test]
-    fn a_pod_waits_if_another_node_could_have_its_volume() {
+    fn pod_with_a_movable_volume_waits() {
         let mounting = |source: &str, fields: Value| {
             check_with(&["spec", "volumes"], json!([{"name": "v", source: fields}]))
         };
 
         assert_eq!(mounting("hostPath", json!({"path": "/srv"})), Ok(()));
-        assert_eq!(mounting("persistentVolumeClaim", json!({"claimName": "data"})), Err(Hold::Volume));
-        assert_eq!(mounting("nfs", json!({"server": "nas", "path": "/"})), Err(Hold::Volume));
+        assert_eq!(mounting("persistentVolumeClaim", json!({"claimName": "data"})), Err(WaitReason::Volume));
+        assert_eq!(mounting("nfs", json!({"server": "nas", "path": "/"})), Err(WaitReason::Volume));
     }
 
     #[test]
-    fn a_pod_with_an_unreported_or_fixed_address_waits() {
+    fn pod_with_an_unreported_or_fixed_address_waits() {
         let endpoint = sandbox::Endpoint { address: Some([10, 42, 0, 2].into()), ..Default::default() };
         let fixed = Sandbox { networks: Some(vec![endpoint]), ..Sandbox::default() };
 
-        assert_eq!(check_with(&["status", "podIP"], json!("")), Err(Hold::Address));
-        assert_eq!(check_annotated(sandbox::SANDBOX, &json!(fixed).to_string()), Err(Hold::Address));
+        assert_eq!(check_with(&["status", "podIP"], json!("")), Err(WaitReason::Address));
+        assert_eq!(check_annotated(sandbox::SANDBOX, &json!(fixed).to_string()), Err(WaitReason::Address));
     }
 
     #[test]
-    fn a_pod_or_its_node_can_opt_out() {
+    fn pod_or_its_node_can_opt_out() {
         let mut bed = Bed::new(&["host1"]);
         bed.change("Node", "host1", |node| node.set_annotation(START_WITHOUT_QUORUM, "false"));
 
-        assert_eq!(check(&bed.view(), &container()), Err(Hold::OptedOut));
-        assert_eq!(check_annotated(START_WITHOUT_QUORUM, "false"), Err(Hold::OptedOut));
+        assert_eq!(check(&bed.view(), &container()), Err(WaitReason::OptedOut));
+        assert_eq!(check_annotated(START_WITHOUT_QUORUM, "false"), Err(WaitReason::OptedOut));
     }
 
     #[test]

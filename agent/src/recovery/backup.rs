@@ -193,7 +193,7 @@ impl BackupDirectory {
     async fn add(&self, id: raft_store::ClusterId, view: View, now: i64) -> Result<PathBuf, String> {
         let backups = self.clone();
         let work = move || {
-            identity::make_private_directory(&backups.directory).map_err(|error| error.to_string())?;
+            identity::create_private_directory(&backups.directory).map_err(|error| error.to_string())?;
 
             // Skips the encoding if the disk lacks space even for a backup the size of the last one.
             let last = backups.list().last().and_then(|at| std::fs::metadata(backups.path(*at)).ok());

@@ -34,7 +34,7 @@ async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
     let others = cluster.roster.all().into_iter().map(|member| member.node_id());
     let mut all = BTreeMap::new();
     for id in others.filter(|id| *id != cluster.me()) {
-        if let Ok(Response::Marks(bytes)) = cluster.mesh.request(id, Request::Marks).await
+        if let Ok(Response::Checksums(bytes)) = cluster.mesh.request(id, Request::Checksums).await
             && let Ok(marks) = wire::decode::<Marks>(&bytes)
         {
             all.insert(id, marks);
@@ -51,7 +51,7 @@ async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
 /// This node's checksums, for the leader.
 pub async fn own(store: &Store) -> Response {
     match store.status().await {
-        Some(status) => Response::Marks(wire::encode(&status.marks)),
+        Some(status) => Response::Checksums(wire::encode(&status.marks)),
         None => Response::Refused("the store has stopped".into()),
     }
 }

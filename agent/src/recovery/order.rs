@@ -150,7 +150,7 @@ fn apply_order(
     }
 
     if leads && !stores.log().exists() {
-        stores.take_next()?;
+        stores.activate_next()?;
     }
 
     Ok(())
@@ -169,8 +169,8 @@ fn build_next_store(
 
     let old = Rescued::read(&mut FileDisk::open(&stores.log())?, &config(identity, identity.epoch))?;
     let changes = changes(&old.view(), identity, order, lost);
-    identity::make_private_directory(&next)?;
-    old.begin_anew(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
+    identity::create_private_directory(&next)?;
+    old.bootstrap_new_epoch(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
 
     Ok(())
 }

@@ -185,7 +185,7 @@ pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Res
     let best = cluster.roster.by_name(&verdict.best.name).map(|member| member.node_id());
     let order = Request::Recover { lost: lost.to_vec() };
     let response = match best {
-        Some(best) => cluster.mesh.request_for(best, order, timing::RECOVERY_ORDER.get()).await,
+        Some(best) => cluster.mesh.request_with_timeout(best, order, timing::RECOVERY_ORDER.get()).await,
         None => Ok(Response::Refused("the node is not a cluster member".into())),
     };
 
@@ -265,7 +265,7 @@ async fn claim_on_survivors(
             let name = other.name.clone();
             let mesh = cluster.mesh.clone();
             let id = cluster.roster.by_name(&name).map(|member| member.node_id());
-            let request = Request::Await { epoch, instead_of: instead_of.to_vec() };
+            let request = Request::ClaimEpoch { epoch, instead_of: instead_of.to_vec() };
             let response = clock::spawn(async move {
                 match id {
                     Some(id) => mesh.request(id, request).await.map_err(|error| error.to_string()),

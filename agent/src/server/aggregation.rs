@@ -25,7 +25,7 @@ use crate::access::User;
 use crate::identity::credential::Credential;
 use crate::objects::Objects;
 use crate::store::shared_object;
-use crate::webhooks::{Peer, Place, Trust};
+use crate::webhooks::{Destination, Peer, Trust};
 
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -42,7 +42,7 @@ const ESCAPED_IN_HEADER_NAME: &AsciiSet = &{
 
 /// A path below `/apis/GROUP/VERSION` that an APIService serves. Absent parts are empty.
 #[derive(Debug, Default, PartialEq)]
-pub struct Remote {
+pub struct AggregatedPath {
     pub group: String,
     pub version: String,
     pub namespace: String,
@@ -53,9 +53,9 @@ pub struct Remote {
     pub is_watch: bool,
 }
 
-impl Remote {
+impl AggregatedPath {
     /// `None` also for a path that the server might read differently.
-    fn parse(path: &str) -> Option<Remote> {
+    fn parse(path: &str) -> Option<AggregatedPath> {
         let parts: Vec<String> = path.strip_prefix("/apis/")?.split('/').map(unescape).collect();
         if parts.iter().any(|part| matches!(part.as_str(), "" | "." | "..") || part.contains('/')) {
             return None;
@@ -72,7 +72,7 @@ impl Remote {
 
         let [resource, name, subresource] =
             [0, 1, 2].map(|index| rest.get(index).cloned().unwrap_or_default());
-        Some(Remote {
+        Some(AggregatedPath {
             group: group.clone(),
             version: version.clone(),
             namespace,
@@ -85,14 +85,14 @@ impl Remote {
 }
 
 /// The route of a path that is forwarded.
-pub fn route(objects: &Objects, path: &str) -> Option<Remote> {
+pub fn route(objects: &Objects, path: &str) -> Option<AggregatedPath> {
     let view = objects.store.view();
     // Most clusters have no APIService, and then no path needs parsing.
     view.prefix(keys::prefix(APIService::KIND, None).as_bytes(), None).next()?;
-    Remote::parse(path).filter(|remote| find_service(objects, &view, remote).is_some())
+    AggregatedPath::parse(path).filter(|remote| find_service(objects, &view, remote).is_some())
 }
 
-fn find_service(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
+fn find_service(objects: &Objects, view: &View, remote: &AggregatedPath) -> Option<Arc<Object>> {
     let key = keys::object(APIService::KIND, "", &format!("{}.{}", remote.version, remote.group));
     let has_group = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
     shared_object(view.get(key.as_bytes())?)
@@ -112,17 +112,17 @@ fn is_forwarded(objects: &Objects, view: &View, service: &Object) -> bool {
 fn peer(service: &Object, credential: &Credential) -> Peer {
     let spec = APIService::of(service).spec();
     Peer {
-        place: Place::service(spec.service().namespace(), spec.service().name(), spec.service().port()),
+        place: Destination::service(spec.service().namespace(), spec.service().name(), spec.service().port()),
         trust: if spec.insecure_skip_tlsverify() { Trust::Any } else { Trust::of(spec.ca_bundle()) },
         credential: Some(credential.clone()),
     }
 }
 
-pub async fn answer(
+pub async fn handle(
     objects: &Objects,
     credential: &Credential,
     user: &User,
-    remote: &Remote,
+    remote: &AggregatedPath,
     mut request: Request<Incoming>,
 ) -> Reply {
     let view = objects.store.view();
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn ambiguous_paths_are_not_forwarded() {
         let parts = |path| {
-            Remote::parse(path)
+            AggregatedPath::parse(path)
                 .map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","))
         };
         assert_eq!(parts("/apis/a.test/v1").unwrap(), ",,,");

@@ -75,7 +75,7 @@ impl Authenticated {
 impl Certificates {
     /// Accepts the certificates that this CA (PEM) has signed.
     pub fn of(ca_certificate: &str) -> Result<Certificates, PkiError> {
-        let read_error = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
+        let read_error = |error: &dyn std::fmt::Display| PkiError::Parse(error.to_string());
         let mut roots = RootCertStore::empty();
         roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read_error(&error))?;
 

@@ -15,7 +15,7 @@ use super::write_options::{self, Write};
 use crate::objects::ownership::check_type;
 use crate::objects::{Objects, Written, decoded};
 
-pub async fn answer(
+pub async fn handle(
     objects: &Objects,
     resource: Resource,
     newer: &'static Kind,
@@ -28,7 +28,7 @@ pub async fn answer(
         || (deletes_all && resource.kind.verbs.contains(&"deletecollection"))
     {
         // Lists and watches convert each object as they send it.
-        return resources::answer(objects, resource, accept, request).await;
+        return resources::handle(objects, resource, accept, request).await;
     }
 
     let requested_kind = resource.kind;
@@ -51,12 +51,15 @@ pub async fn answer(
             (200, Written { object, warnings: Vec::new() })
         }
         (_, Method::GET) | (Some(_), Method::DELETE) => {
-            return resources::answer(objects, resource, accept, request).await;
+            return resources::handle(objects, resource, accept, request).await;
         }
         _ => return http::refuse(request, ApiError::MethodNotAllowed).await,
     };
 
-    Ok(http::with_warnings(http::json(code, &older::aged(written.object.0)), &written.warnings))
+    Ok(http::with_warnings(
+        http::json(code, &older::from_storage_version(written.object.0)),
+        &written.warnings,
+    ))
 }
 
 async fn create(
@@ -67,7 +70,7 @@ async fn create(
 ) -> Result<Written, ApiError> {
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
-    body.value = older::renewed(requested_kind, body.value, None)?;
+    body.value = older::to_storage_version(requested_kind, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
 }
@@ -79,9 +82,9 @@ async fn apply(
     name: &str,
     request: Request<Incoming>,
 ) -> Result<(u16, Written), ApiError> {
-    let mut config = write_options::configuration(request).await?;
+    let mut config = write_options::read_apply_body(request).await?;
     check_type(&requested_kind.api_version(), requested_kind.kind, &config.value)?;
-    config.value = older::renewed(requested_kind, config.value, None)?;
+    config.value = older::to_storage_version(requested_kind, config.value, None)?;
     let (written, is_new) = objects.apply(target(resource, name), config, force, options).await?;
     Ok((if is_new { 201 } else { 200 }, written))
 }
@@ -104,11 +107,11 @@ async fn update(
     let build_object = |current: &Object| {
         let mut value = body.value.clone();
         if let Some(format) = format {
-            value = older::aged(current.0.clone());
+            value = older::from_storage_version(current.0.clone());
             patch::apply(requested_kind, name, format, &body.value, &mut value)?;
         }
 
-        let value = older::renewed(requested_kind, value, Some(&current.0))?;
+        let value = older::to_storage_version(requested_kind, value, Some(&current.0))?;
         let document = body.with_value(value);
         let (object, decode_warnings) = decoded(resource.kind, document, options.field_validation)?;
         warnings = decode_warnings;

@@ -56,7 +56,7 @@ async fn newest_view(objects: &Objects) -> View {
     objects.store.view()
 }
 
-pub async fn answer(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
+pub async fn handle(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
     let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest_view(objects).await) };

@@ -27,7 +27,7 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::audit::Entry;
-use super::http::{self, Answer};
+use super::http::{self, HttpResponse};
 use super::path::{Query, unescape};
 use super::skein_api::new_containers::ContainerApi;
 use super::{ApiServer, User, request_span};
@@ -56,7 +56,7 @@ const UNSUPPORTED_PREFIXES: [&str; 10] = [
 /// An error, as a status code and a message.
 #[derive(Debug)]
 struct Failure(u16, String);
-type Outcome<T = Answer> = Result<T, Failure>;
+type Outcome<T = HttpResponse> = Result<T, Failure>;
 
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Failure {
@@ -203,7 +203,7 @@ pub(crate) async fn handle(
     sessions: Arc<Sessions>,
     user: Option<User>,
     request: Request<Incoming>,
-) -> Answer {
+) -> HttpResponse {
     let outcome = match (user, server) {
         (None, _) => Err(Failure(403, "only root may use this socket".into())),
         (_, Err(error)) => Err(error.into()),

@@ -17,7 +17,7 @@ use crate::objects::Objects;
 use crate::objects::delete::DeleteOptions;
 
 /// Handles a POST of an `Eviction` (policy/v1).
-pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
+pub async fn handle(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let query = Query::parse(request.uri().query());
     let media = http::content_type(&request);
     let eviction = Document::from_body(&media, &http::body(request).await?)?.value;

@@ -20,9 +20,9 @@ use tokio::sync::mpsc;
 use crate::clock::spawn;
 
 /// The type of every response.
-pub type Answer = Response<BoxBody<Bytes, io::Error>>;
+pub type HttpResponse = Response<BoxBody<Bytes, io::Error>>;
 /// A response, or an error that becomes a `Status` document.
-pub type Reply = Result<Answer, ApiError>;
+pub type Reply = Result<HttpResponse, ApiError>;
 
 /// Longest body of a write. Kubernetes' own limit is 3 MiB.
 pub const MAX_BODY_BYTES: usize = 3 << 20;
@@ -87,7 +87,7 @@ pub fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-fn with_content_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
+fn with_content_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> HttpResponse {
     let mut response = Response::new(body);
     *response.status_mut() =
         hyper::StatusCode::from_u16(code).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
@@ -96,7 +96,7 @@ fn with_content_type(code: u16, content_type: &'static str, body: BoxBody<Bytes,
 }
 
 /// A JSON document.
-pub fn json(code: u16, value: &Value) -> Answer {
+pub fn json(code: u16, value: &Value) -> HttpResponse {
     let mut text = Vec::with_capacity(1024);
     // A `Value` has string keys only, so serialising it cannot fail.
     let _ = serde_json::to_writer(&mut text, value);
@@ -111,13 +111,13 @@ pub fn reply(code: u16, body: &impl serde::Serialize) -> Reply {
 }
 
 /// The OpenAPI document of version 2 as kubectl reads it.
-pub fn openapi_v2(bytes: &'static [u8]) -> Answer {
+pub fn openapi_v2(bytes: &'static [u8]) -> HttpResponse {
     // As in Kubernetes: with the '@' of the requested type, the media type would be invalid.
     with_content_type(200, "application/com.github.proto-openapi.spec.v2.v1.0+protobuf", full(bytes))
 }
 
 /// An aggregated discovery document, whose content type says so.
-pub fn discovery(value: &Value) -> Answer {
+pub fn discovery(value: &Value) -> HttpResponse {
     with_content_type(
         200,
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
@@ -126,12 +126,12 @@ pub fn discovery(value: &Value) -> Answer {
 }
 
 /// Plain text.
-pub fn plain(code: u16, text: &str) -> Answer {
+pub fn plain(code: u16, text: &str) -> HttpResponse {
     with_content_type(code, "text/plain; charset=utf-8", full(text.to_string()))
 }
 
 /// The `Status` document of an error.
-pub fn status(error: &ApiError) -> Answer {
+pub fn status(error: &ApiError) -> HttpResponse {
     let mut response = json(error.code_and_reason().0, &error.to_status());
     if let ApiError::Unavailable(_) | ApiError::Starting = error {
         response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
@@ -144,17 +144,17 @@ pub fn status(error: &ApiError) -> Answer {
 }
 
 /// Tells the client why its request failed, so that it need not read the message.
-pub fn set_reason(response: &mut Answer, reason: Reason) {
+pub fn set_reason(response: &mut HttpResponse, reason: Reason) {
     response.headers_mut().insert(REASON_HEADER, HeaderValue::from_static(reason.name()));
 }
 
 /// A response with a complete body.
-pub fn text(code: u16, content_type: &'static str, text: Vec<u8>) -> Answer {
+pub fn text(code: u16, content_type: &'static str, text: Vec<u8>) -> HttpResponse {
     with_content_type(code, content_type, full(text))
 }
 
 /// A response with a streamed body.
-pub fn stream(content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
+pub fn stream(content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> HttpResponse {
     with_content_type(200, content_type, body)
 }
 
@@ -194,7 +194,7 @@ impl Body for Chunks {
 }
 
 /// Adds a `Warning` header for each text (RFC 9111 form that kubectl prints).
-pub fn with_warnings(mut response: Answer, warnings: &[String]) -> Answer {
+pub fn with_warnings(mut response: HttpResponse, warnings: &[String]) -> HttpResponse {
     for text in warnings {
         let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {

@@ -67,7 +67,7 @@ pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
 }
 
 /// Adds the groups that the identity would have if it had authenticated itself.
-pub fn completed(mut user: User) -> User {
+pub fn with_implied_groups(mut user: User) -> User {
     if user.groups.is_empty()
         && let Some((namespace, name)) = user.as_service_account()
     {
@@ -106,7 +106,7 @@ mod tests {
             ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
         assert_eq!(needed.collect::<Vec<_>>(), expected);
 
-        let groups = completed(take_from(&headers[..1]).unwrap().unwrap()).groups;
+        let groups = with_implied_groups(take_from(&headers[..1]).unwrap().unwrap()).groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED]);
     }
 

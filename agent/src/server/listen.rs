@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use ingress::clients::{Clients, Requests, Streams, UNREAD, are_limited};
+use ingress::clients::{Clients, Requests, StreamExecutor, UNREAD_TIMEOUT, are_limited};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -27,7 +27,7 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, info};
 
 use super::certificates::{Authenticated, Certificates};
-use super::http::Answer;
+use super::http::HttpResponse;
 use super::store_stream::protocol;
 use super::{ApiServer, User, request_span, serve_store_stream};
 use crate::clock::{self, spawn};
@@ -75,9 +75,9 @@ pub enum ListenError {
 }
 
 /// Handles one request. The user is `None` if unauthenticated.
-pub type Handler = Arc<dyn Fn(Option<User>, Request<Incoming>) -> Pending + Send + Sync>;
+pub type Handler = Arc<dyn Fn(Option<User>, Request<Incoming>) -> PendingResponse + Send + Sync>;
 /// A response in flight.
-pub type Pending = std::pin::Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub type PendingResponse = std::pin::Pin<Box<dyn Future<Output = HttpResponse> + Send>>;
 
 /// The configuration of a listener.
 #[derive(Clone)]
@@ -198,7 +198,7 @@ pub fn https(
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
 
-            let unread = (options.store_server.is_none() && are_limited()).then_some(UNREAD);
+            let unread = (options.store_server.is_none() && are_limited()).then_some(UNREAD_TIMEOUT);
             if let Some(unread) = unread {
                 let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread.as_millis() as u32));
             }
@@ -401,7 +401,7 @@ where
         async move { Ok::<_, Infallible>(in_flight.until_end_of(response.await)) }
     });
 
-    let mut builder = Builder::new(Streams { unread });
+    let mut builder = Builder::new(StreamExecutor { unread_timeout: unread });
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()

@@ -36,7 +36,7 @@ struct ListWriter {
 }
 
 /// Responds with a list: at once if it is short, and in chunks otherwise.
-pub async fn answer(form: Form, reader: PageReader) -> Reply {
+pub async fn respond(form: Form, reader: PageReader) -> Reply {
     let prefix = form.head(reader.model());
     let mut writer = ListWriter { form, reader, prefix };
 

@@ -32,7 +32,7 @@ pub fn freshness(query: &Query) -> Freshness {
     if query.is_true(PARAMETER) { Freshness::Any } else { Freshness::Linearizable }
 }
 
-pub async fn answer(access: &PodAccess, resource: &Resource, query: Query) -> Reply {
+pub async fn handle(access: &PodAccess, resource: &Resource, query: Query) -> Reply {
     let objects = &access.objects;
     if let Some(name) = &resource.name {
         let pod = objects.get(resources::target(resource, name), Freshness::Any).await?;

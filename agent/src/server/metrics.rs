@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::http::{self, Reply};
 use super::path::{Query, Resource};
 use super::resources;
-use crate::monitor::usage::{NodeUsage, Used};
+use crate::monitor::usage::{NodeUsage, ResourceUsage};
 use crate::monitor::{Monitor, Report};
 use crate::objects::list::{self, PageReader};
 use crate::objects::{Freshness, Objects};
@@ -26,14 +26,14 @@ pub async fn report(monitor: &Monitor, node: &str, report: Report, request: Requ
 pub async fn node_proxy(monitor: &Monitor, resource: &Resource, request: Request<Incoming>) -> Reply {
     let node = resource.name.as_deref().and_then(|name| name.split(':').next()).unwrap_or("");
     let path = request.uri().path().trim_end_matches('/').splitn(7, '/').nth(6);
-    match path.and_then(Report::at) {
+    match path.and_then(Report::from_path) {
         Some(requested) => report(monitor, node, requested, request).await,
         None => http::refuse(request, ApiError::NoSuchPath).await,
     }
 }
 
 /// Answers from the local state, so that usage is visible without a quorum.
-pub async fn answer(
+pub async fn handle(
     monitor: &Monitor,
     objects: &Objects,
     resource: Resource,
@@ -72,7 +72,7 @@ pub async fn answer(
 }
 
 fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
-    let usage = |used: Used| json!({"cpu": format!("{}n", used.nanocores), "memory": format!("{}Ki", used.memory_bytes >> 10)});
+    let usage = |used: ResourceUsage| json!({"cpu": format!("{}n", used.nanocores), "memory": format!("{}Ki", used.memory_bytes >> 10)});
     let time = duration::rfc3339(node.time);
     let mut item = Object(json!({
         "kind": kind.kind, "apiVersion": kind.api_version(), "timestamp": time, "window": format!("{}ms", node.window_ms),

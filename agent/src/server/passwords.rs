@@ -85,7 +85,11 @@ pub struct BadCredentials;
 
 impl Passwords {
     /// Authenticates a request by name and password. `None` if it has neither.
-    pub async fn user(&self, view: &View, headers: &HeaderMap) -> Result<Option<User>, BadCredentials> {
+    pub async fn authenticate(
+        &self,
+        view: &View,
+        headers: &HeaderMap,
+    ) -> Result<Option<User>, BadCredentials> {
         let Some((name, password)) = basic_credentials(headers) else { return Ok(None) };
         let stored = find_user(view, &name);
 
@@ -207,7 +211,7 @@ mod tests {
                 crate::testing::view(&[(keys::object(typed::User::KIND, "", "a"), user.to_string().into())]);
             let basic = base64::engine::general_purpose::STANDARD.encode(format!("a:{password}"));
             let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Basic {basic}").parse().unwrap())]);
-            Passwords::default().user(&view, &headers).await
+            Passwords::default().authenticate(&view, &headers).await
         };
 
         let user = log_in(&hash("secret").unwrap(), "secret").await.unwrap().unwrap();

@@ -21,10 +21,10 @@ pub enum Route {
     Issuer,
     IssuerKeys,
     /// `/skein/v1/...`, the rest of the path.
-    Own(String),
+    Skein(String),
     Resource(Resource),
     /// A path of an APIService.
-    Aggregated(super::aggregation::Remote),
+    Aggregated(super::aggregation::AggregatedPath),
     /// Usage in the metrics API.
     Metrics(Resource),
     /// One of the responding node's reports.
@@ -52,7 +52,7 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
     match parts.as_slice() {
         ["version"] => Ok(Route::Version),
         ["metrics" | "stats", ..] => {
-            Report::at(&parts.join("/")).map(Route::Report).ok_or(ApiError::NoSuchPath)
+            Report::from_path(&parts.join("/")).map(Route::Report).ok_or(ApiError::NoSuchPath)
         }
         ["api"] => Ok(Route::Core),
         ["apis"] => Ok(Route::Groups),
@@ -62,7 +62,7 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
         ["openapi", "v3", rest @ ..] => Ok(Route::OpenApi(rest.join("/"))),
         [".well-known", "openid-configuration"] => Ok(Route::Issuer),
         ["openid", "v1", "jwks"] => Ok(Route::IssuerKeys),
-        ["skein", "v1", rest @ ..] => Ok(Route::Own(rest.join("/"))),
+        ["skein", "v1", rest @ ..] => Ok(Route::Skein(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),
         ["api", version, rest @ ..] => parse_resource("", version, rest, kinds),

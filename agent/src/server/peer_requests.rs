@@ -23,7 +23,7 @@ use crate::members::gossip::GossipRequest;
 use crate::members::incarnations::Incarnations;
 use crate::members::probe::Pings;
 use crate::members::{duplicate_members, leader_requests, membership};
-use crate::mesh::wire::{self, Forwarded, Found, Request, Response, SessionMode, Settled};
+use crate::mesh::wire::{self, ForwardOutcome, Forwarded, ProbeResult, Request, Response, SessionMode};
 use crate::mesh::{Class, Incoming};
 use crate::network::{FabricHandle, draining};
 use crate::recovery::rebuild::admission::{self, RejoinRequest};
@@ -115,12 +115,12 @@ async fn handle(
         // counts as alive.
         Request::Probe { node } => match cluster.roster.get(NodeId(node)) {
             Some(member) => {
-                Response::Reached(peers.pings.find(&cluster.mesh, &member).await != Found::Nothing)
+                Response::Reached(peers.pings.find(&cluster.mesh, &member).await != ProbeResult::Nothing)
             }
             None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::Find { node } => match cluster.roster.get(NodeId(node)) {
-            Some(member) => Response::Found(peers.pings.find(&cluster.mesh, &member).await),
+            Some(member) => Response::ProbeResult(peers.pings.find(&cluster.mesh, &member).await),
             None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::Progress { node } => crate::members::fitness::answer(cluster, NodeId(node)).await,
@@ -142,13 +142,13 @@ async fn handle(
             None => Response::Refused("the store has stopped".into()),
         },
         Request::Recover { lost } => recovery::survey::handle_order(&peers.recovery, &lost).await,
-        Request::Await { epoch, instead_of } => {
+        Request::ClaimEpoch { epoch, instead_of } => {
             recovery::survey::accept_claim(&peers.recovery, from, epoch, &instead_of)
         }
         Request::NewEpoch { epoch, members } => {
             recovery::announcement::on_announcement(&peers.recovery, from, epoch, &members).await
         }
-        Request::Life { number, place } => {
+        Request::Incarnation { number, place } => {
             duplicate_members::handle(cluster, &peers.incarnations, from, number, &place)
         }
         Request::DataKeys => peers.keyring.handle_request(),
@@ -158,16 +158,16 @@ async fn handle(
             Response::PullProgress(peers.images.progress_of(&key).to_string().into_bytes())
         }
         Request::Signal { uid, container, signal } => {
-            skein_api::containers::here(&peers.runtime, &uid, &container, signal).await
+            skein_api::containers::signal_local(&peers.runtime, &uid, &container, signal).await
         }
         Request::Usage { uid, container } => {
             skein_api::containers::local_usage(&peers.runtime, &uid, &container).await
         }
         Request::Report(path) => peers.monitor.handle(&path).await,
-        Request::MachineUsage => Response::Usage(skein_api::machine_usage::here()),
-        Request::CheckNetwork { revision } => {
-            Response::Differences(skein_api::network::here(&cluster.store, &peers.fabric, revision).await)
-        }
+        Request::NodeUsage => Response::Usage(skein_api::machine_usage::local_usage()),
+        Request::CheckNetwork { revision } => Response::Differences(
+            skein_api::network::local_differences(&cluster.store, &peers.fabric, revision).await,
+        ),
         Request::Changes { uid, container } => commit::changes(&peers.runtime, &uid, &container).await,
         Request::Commit(bytes) => commit::commit(&peers.runtime, &peers.images, &bytes).await,
         Request::Examine { revision, newcomer } => Response::Findings(
@@ -185,8 +185,8 @@ async fn handle(
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,
         Request::BackupDirectory => return peers.backups.serve_directory(send, receive).await,
         Request::Clocks => crate::members::clock_check::answer(),
-        Request::Marks => consistency::own(&cluster.store).await,
-        Request::NetworkFollows { revision } => draining::answer(&peers.fabric, revision).await,
+        Request::Checksums => consistency::own(&cluster.store).await,
+        Request::WaitForNetwork { revision } => draining::respond_when_applied(&peers.fabric, revision).await,
         Request::Replace { signing_request, life, place, why } => {
             let rejoin = RejoinRequest { signing_request, life, place, why };
             admission::handle(&peers.keyring, &peers.incarnations, from, rejoin).await
@@ -200,7 +200,7 @@ async fn handle(
             return pod_streams::serve_log(&peers.runtime, source, &uid, &container, options, send).await;
         }
         Request::DeletedPods { namespace_uid, name } => {
-            let pods = pod_streams::deleted::here(&peers.runtime, &namespace_uid, &name);
+            let pods = pod_streams::deleted::list_local(&peers.runtime, &namespace_uid, &name);
             Response::Usage(serde_json::to_vec(&pods).unwrap_or_default())
         }
         Request::Exec { uid, container, args, stdin } => {
@@ -256,7 +256,7 @@ async fn serve_forwarded(
     mut send: SendStream,
     mut receive: RecvStream,
 ) {
-    let (settled, mut outcomes) = mpsc::unbounded_channel::<Settled>();
+    let (settled, mut outcomes) = mpsc::unbounded_channel::<ForwardOutcome>();
     let shared_cluster = cluster.clone();
     let reading = spawn(async move {
         while let Ok(Forwarded { id, command }) = wire::read_frame(&mut receive).await {
@@ -268,7 +268,7 @@ async fn serve_forwarded(
                     // An empty outcome does not decode, so the sender treats it as no response.
                     _ => Vec::new(),
                 };
-                let _ = settled.send(Settled { id, outcome });
+                let _ = settled.send(ForwardOutcome { id, outcome });
             });
         }
     });

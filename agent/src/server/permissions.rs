@@ -6,7 +6,7 @@ use api::selector::FieldSelector;
 use api::skein_v1::Endpoint;
 use hyper::Method;
 
-use super::aggregation::Remote;
+use super::aggregation::AggregatedPath;
 use super::path::{Query, Resource, Route};
 use crate::access::Attributes;
 use crate::monitor::Report;
@@ -32,7 +32,7 @@ fn with_users<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Att
 }
 
 /// What a request asks for.
-pub struct Asked {
+pub struct RequestInfo {
     method: Method,
     lower_case_method: String,
     path: String,
@@ -43,13 +43,13 @@ pub struct Asked {
     selected_name: String,
 }
 
-impl Asked {
-    pub fn new(method: &Method, path: &str, route: Option<&Route>, query: &Query) -> Asked {
+impl RequestInfo {
+    pub fn new(method: &Method, path: &str, route: Option<&Route>, query: &Query) -> RequestInfo {
         let selector = match (route, query.get("fieldSelector")) {
             (Some(Route::Resource(resource)), Some(text)) => FieldSelector::parse(resource.kind, text).ok(),
             _ => None,
         };
-        Asked {
+        RequestInfo {
             method: method.clone(),
             lower_case_method: method.as_str().to_lowercase(),
             path: if path.is_empty() { "/" } else { path }.into(),
@@ -59,7 +59,7 @@ impl Asked {
                 .any(|value| value != "0" && !value.eq_ignore_ascii_case("false")),
             selected_name: selector
                 .as_ref()
-                .and_then(|fields| fields.wants("metadata.name"))
+                .and_then(|fields| fields.required_value("metadata.name"))
                 .unwrap_or("")
                 .into(),
         }
@@ -79,7 +79,7 @@ impl Asked {
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
-            Some(Route::Own(rest)) => self.of_skein_route(rest),
+            Some(Route::Skein(rest)) => self.of_skein_route(rest),
             Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => vec![self.of_remote(remote)],
             None
             | Some(
@@ -100,7 +100,7 @@ impl Asked {
     }
 
     /// The verb and resource for metrics. They come from fixed tables, whatever the client sends.
-    pub fn labels(&self, route: Option<&Route>) -> [String; 2] {
+    pub fn metric_labels(&self, route: Option<&Route>) -> [String; 2] {
         match self.permissions(route).first().filter(|permission| permission.path.is_none()) {
             Some(permission) if matches!(route, Some(Route::Aggregated(_))) => {
                 [permission.verb.into(), "aggregated".into()]
@@ -143,7 +143,7 @@ impl Asked {
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
     }
 
-    fn of_remote<'a>(&'a self, remote: &'a Remote) -> Attributes<'a> {
+    fn of_remote<'a>(&'a self, remote: &'a AggregatedPath) -> Attributes<'a> {
         let verb = match (self.verb(), remote.name.is_empty()) {
             ("get", is_collection) if remote.is_watch || (is_collection && self.is_remote_watch) => "watch",
             ("get", true) => "list",
@@ -347,7 +347,8 @@ mod tests {
             let (method, uri) = request.split_once(' ').unwrap();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let route = path::parse(path, &api::Kind::by_path).unwrap();
-            let info = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
+            let info =
+                RequestInfo::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
 
             let found = info.permissions(Some(&route))[0];
             assert_eq!(

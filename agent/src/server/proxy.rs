@@ -52,7 +52,7 @@ impl ProxyTarget<'_> {
 }
 
 /// Any method, and everything below `/proxy`.
-pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request<Incoming>) -> Reply {
+pub async fn handle(objects: &Objects, resource: &Resource, mut request: Request<Incoming>) -> Reply {
     let name = resource.name.as_deref().unwrap_or("");
     let proxy_target = ProxyTarget::parse(name).ok_or_else(|| {
         ApiError::BadRequest(format!("\"{name}\" is not [SCHEME:]NAME[:PORT] with scheme http or https"))
@@ -78,7 +78,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     };
     let stream = connecting.map_err(|elapsed| unavailable(&elapsed))?.map_err(|error| unavailable(&error))?;
     let stream: Box<dyn Stream> = if proxy_target.tls {
-        Box::new(tls::over(stream, host).await.map_err(|error| unavailable(&error))?)
+        Box::new(tls::connect(stream, host).await.map_err(|error| unavailable(&error))?)
     } else {
         Box::new(stream)
     };

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use hyper::header::{AUTHORIZATION, HeaderMap};
-use images::registry::Key;
+use images::registry::Credential;
 use raft_store::View;
 
 use super::passwords::{self, Passwords, Permission};
@@ -15,10 +15,10 @@ impl Repositories for Passwords {
         passwords::allows(view, Some(&user), repository, Permission::Read)
     }
 
-    fn user<'a>(&'a self, view: &'a View, key: &'a Key) -> BoxFuture<'a, Option<User>> {
+    fn user<'a>(&'a self, view: &'a View, key: &'a Credential) -> BoxFuture<'a, Option<User>> {
         Box::pin(async move {
-            let headers = HeaderMap::from_iter([(AUTHORIZATION, key.basic().parse().ok()?)]);
-            Passwords::user(self, view, &headers).await.ok()?
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, key.basic_authorization().parse().ok()?)]);
+            Passwords::authenticate(self, view, &headers).await.ok()?
         })
     }
 }

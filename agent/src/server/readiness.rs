@@ -3,13 +3,18 @@
 use api::errors::Reason;
 use hyper::header::DATE;
 
-use super::http::{self, Answer};
+use super::http::{self, HttpResponse};
 use crate::cluster::Cluster;
 use crate::members::lifecycle::{Lifecycle, Stage};
 use crate::timing;
 
 /// `/livez` and `/healthz` report that the agent runs, and `/readyz` that its API can serve requests.
-pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle, path: &str, query: Option<&str>) -> Answer {
+pub async fn handle(
+    cluster: &Cluster,
+    lifecycle: &Lifecycle,
+    path: &str,
+    query: Option<&str>,
+) -> HttpResponse {
     let checks_clock = !query.is_some_and(|query| query.split('&').any(|pair| pair == "exclude=clock"));
     let problem = if path == "/readyz" { problem(cluster, lifecycle, checks_clock).await } else { None };
     let mut response = match problem {

@@ -20,13 +20,13 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode};
 use images::Digest;
-use images::distribution::{Call, Fault, ManifestName, Page, Verb, referrer};
+use images::distribution::{DistributionError, ManifestName, Page, RegistryRequest, Verb, referrer};
 use raft_store::View;
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::audit::{AuditLog, Entry};
-use super::http::{self, Answer};
+use super::http::{self, HttpResponse};
 use super::listen::{self, Handler, ListenerOptions};
 use super::passwords::{self, BadCredentials, Permission};
 use super::path::{Query, unescape};
@@ -49,7 +49,7 @@ const MANIFEST_TIMEOUT: Duration = Duration::from_secs(120);
 const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 const VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
-type Outcome = Result<Answer, Fault>;
+type Outcome = Result<HttpResponse, DistributionError>;
 
 /// What the registry's handlers use.
 pub struct Registry {
@@ -83,7 +83,7 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
     };
 
     let shared = registry.clone();
-    let handler: Handler = Arc::new(move |user, request| Box::pin(answer(shared.clone(), user, request)));
+    let handler: Handler = Arc::new(move |user, request| Box::pin(handle(shared.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
     let options = ListenerOptions::of_registry(handler, registry.images.cluster.store.clone());
     if let Err(error) = listen::https(listener, ca, &credential, options) {
@@ -92,14 +92,14 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
 }
 
 /// Handles one request. `certificate_user` is the user of the client's certificate.
-pub async fn answer(
+pub async fn handle(
     registry: Arc<Registry>,
     certificate_user: Option<User>,
     request: Request<Incoming>,
-) -> Answer {
+) -> HttpResponse {
     if registry.lifecycle.is_removed() {
         drain(request).await;
-        return error_response("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
+        return error_response("", &DistributionError::Unavailable(crate::members::removal::MESSAGE.into()));
     }
 
     let is_unconfirmed =
@@ -108,7 +108,7 @@ pub async fn answer(
     let view = newest_view(&registry.images).await;
     let user = match certificate_user {
         Some(user) => Ok(Some(passwords::with_registry_role(&view, user))),
-        None => registry.passwords.user(&view, request.headers()).await,
+        None => registry.passwords.authenticate(&view, request.headers()).await,
     };
 
     let path = request.uri().path().to_string();
@@ -126,12 +126,14 @@ pub async fn answer(
         Err(BadCredentials) => {
             entry.user = passwords::claimed_user(&view, request.headers());
             drain(request).await;
-            Err(Fault::Unauthorized)
+            Err(DistributionError::Unauthorized)
         }
     };
 
     let result = match result {
-        Err(Fault::Unauthorized) if is_unconfirmed => Err(Fault::Unavailable(listen::UNCONFIRMED.into())),
+        Err(DistributionError::Unauthorized) if is_unconfirmed => {
+            Err(DistributionError::Unavailable(listen::UNCONFIRMED.into()))
+        }
         result => result,
     };
     let mut response = result.unwrap_or_else(|fault| error_response(&path, &fault));
@@ -169,14 +171,14 @@ async fn drain(request: Request<Incoming>) {
     let _ = http::refuse(request, ApiError::Unauthorized).await;
 }
 
-fn error_response(path: &str, fault: &Fault) -> Answer {
+fn error_response(path: &str, fault: &DistributionError) -> HttpResponse {
     let mut response = http::json(fault.status().as_u16(), &fault.body());
     let headers = response.headers_mut();
     match fault {
-        Fault::Unauthorized => {
+        DistributionError::Unauthorized => {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"skein\""));
         }
-        Fault::Gap(size) => {
+        DistributionError::WrongOffset(size) => {
             headers.insert(LOCATION, header(path));
             blobs::put_range(headers, *size);
         }
@@ -194,19 +196,20 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 
     let query = Query::parse(request.uri().query());
-    let call = Call::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
+    let call =
+        RegistryRequest::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
     let call = match call {
         Ok(call) => call,
         Err(fault) => {
             drain(request).await;
             // An anonymous client learns only how to log in.
-            return Err(if context.user.is_none() { Fault::Unauthorized } else { fault });
+            return Err(if context.user.is_none() { DistributionError::Unauthorized } else { fault });
         }
     };
 
     // A push ends with its manifest, so uploads of layers are not logged.
-    if let Call::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
-    | Call::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
+    if let RegistryRequest::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
+    | RegistryRequest::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
     {
         let verb = if matches!(verb, Verb::Put) { "push" } else { "delete" };
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
@@ -218,25 +221,27 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 
     match call {
-        Call::Ping => Ok(http::json(200, &json!({}))),
-        Call::Repositories(page) => Ok(context.repositories(&page)),
-        Call::Tags { repository, page } => context.tags(&repository, &page),
-        Call::Referrers { repository, digest, artifact_type } => {
+        RegistryRequest::Ping => Ok(http::json(200, &json!({}))),
+        RegistryRequest::Repositories(page) => Ok(context.repositories(&page)),
+        RegistryRequest::Tags { repository, page } => context.tags(&repository, &page),
+        RegistryRequest::Referrers { repository, digest, artifact_type } => {
             context.referrers(&repository, &digest, artifact_type.as_deref()).await
         }
-        Call::Manifest { verb: Verb::Put, repository, name } => {
+        RegistryRequest::Manifest { verb: Verb::Put, repository, name } => {
             context.put_manifest(&repository, &name, request).await
         }
-        Call::Manifest { verb: Verb::Delete, repository, name } => {
+        RegistryRequest::Manifest { verb: Verb::Delete, repository, name } => {
             context.images.delete_manifest(&repository, &name).await?;
             Ok(empty(StatusCode::ACCEPTED))
         }
-        Call::Manifest { verb, repository, name } => context.get_manifest(verb, &repository, &name).await,
+        RegistryRequest::Manifest { verb, repository, name } => {
+            context.get_manifest(verb, &repository, &name).await
+        }
         call => context.blobs(call, request).await,
     }
 }
 
-fn empty(status: StatusCode) -> Answer {
+fn empty(status: StatusCode) -> HttpResponse {
     let mut response = Response::new(http::full(""));
     *response.status_mut() = status;
     response
@@ -248,37 +253,39 @@ fn header(text: &str) -> HeaderValue {
 }
 
 impl RegistryRequest<'_> {
-    fn authorize_call(&self, call: &Call) -> Result<(), Fault> {
+    fn authorize_call(&self, call: &RegistryRequest) -> Result<(), DistributionError> {
         let (repository, permission) = match call {
-            Call::Ping | Call::Repositories(_) => {
-                return if self.user.is_some() { Ok(()) } else { Err(Fault::Unauthorized) };
+            RegistryRequest::Ping | RegistryRequest::Repositories(_) => {
+                return if self.user.is_some() { Ok(()) } else { Err(DistributionError::Unauthorized) };
             }
-            Call::Tags { repository, .. }
-            | Call::Referrers { repository, .. }
-            | Call::Manifest { verb: Verb::Get | Verb::Head, repository, .. }
-            | Call::Blob { verb: Verb::Get | Verb::Head, repository, .. } => (repository, Permission::Read),
-            Call::Manifest { repository, .. }
-            | Call::Blob { repository, .. }
-            | Call::BeginUpload { repository, .. }
-            | Call::UploadStatus { repository, .. }
-            | Call::Append { repository, .. }
-            | Call::Finish { repository, .. }
-            | Call::Cancel { repository, .. } => (repository, Permission::Write),
+            RegistryRequest::Tags { repository, .. }
+            | RegistryRequest::Referrers { repository, .. }
+            | RegistryRequest::Manifest { verb: Verb::Get | Verb::Head, repository, .. }
+            | RegistryRequest::Blob { verb: Verb::Get | Verb::Head, repository, .. } => {
+                (repository, Permission::Read)
+            }
+            RegistryRequest::Manifest { repository, .. }
+            | RegistryRequest::Blob { repository, .. }
+            | RegistryRequest::BeginUpload { repository, .. }
+            | RegistryRequest::UploadStatus { repository, .. }
+            | RegistryRequest::Append { repository, .. }
+            | RegistryRequest::Finish { repository, .. }
+            | RegistryRequest::Cancel { repository, .. } => (repository, Permission::Write),
         };
 
         self.authorize(repository, permission)
     }
 
-    fn authorize(&self, repository: &str, permission: Permission) -> Result<(), Fault> {
+    fn authorize(&self, repository: &str, permission: Permission) -> Result<(), DistributionError> {
         if passwords::allows(&self.view, self.user.as_ref(), repository, permission) {
             return Ok(());
         }
 
-        let Some(user) = &self.user else { return Err(Fault::Unauthorized) };
+        let Some(user) = &self.user else { return Err(DistributionError::Unauthorized) };
         let what = if permission == Permission::Read { "read" } else { "write to" };
         let name = &user.name;
 
-        Err(Fault::Denied(format!(
+        Err(DistributionError::Denied(format!(
             "{name} may not {what} {repository}: {name}'s own repositories are under {name}/, and others must be shared with 'skein repository share'"
         )))
     }
@@ -287,7 +294,7 @@ impl RegistryRequest<'_> {
     async fn skein_route(&self, rest: &str, request: Request<Incoming>) -> Outcome {
         let Some(user) = &self.user else {
             drain(request).await;
-            return Err(Fault::Unauthorized);
+            return Err(DistributionError::Unauthorized);
         };
 
         let result = match Endpoint::parse(request.method(), rest) {
@@ -303,20 +310,19 @@ impl RegistryRequest<'_> {
         Ok(result.unwrap_or_else(|error| http::status(&error)))
     }
 
-    fn repositories(&self, page: &Page) -> Answer {
+    fn repositories(&self, page: &Page) -> HttpResponse {
         let may_read = |name: &str| self.authorize(name, Permission::Read).is_ok();
         let (names, has_more) =
-            self.images.catalog.ask(&self.view, |index| index.repositories(page, may_read));
+            self.images.catalog.query(&self.view, |index| index.repositories(page, may_read));
         let next = next_page("/v2/_catalog", page, &names, has_more);
         paged(&json!({"repositories": names}), next)
     }
 
     fn tags(&self, repository: &str, page: &Page) -> Outcome {
-        let found = self
-            .images
-            .catalog
-            .ask(&self.view, |index| index.has(repository).then(|| index.tags(repository, page)));
-        let (tags, has_more) = found.ok_or_else(|| Fault::NoRepository(repository.into()))?;
+        let found = self.images.catalog.query(&self.view, |index| {
+            index.has_repository(repository).then(|| index.tags(repository, page))
+        });
+        let (tags, has_more) = found.ok_or_else(|| DistributionError::NoRepository(repository.into()))?;
         let next = next_page(&format!("/v2/{repository}/tags/list"), page, &tags, has_more);
 
         Ok(paged(&json!({"name": repository, "tags": tags}), next))
@@ -324,7 +330,7 @@ impl RegistryRequest<'_> {
 
     async fn get_manifest(&self, verb: Verb, repository: &str, name: &ManifestName) -> Outcome {
         let found = self.images.manifest(&self.view, repository, name).await?;
-        let (digest, bytes) = found.ok_or_else(|| Fault::NoManifest {
+        let (digest, bytes) = found.ok_or_else(|| DistributionError::NoManifest {
             repository: repository.into(),
             reference: match name {
                 ManifestName::Tag(tag) => tag.clone(),
@@ -356,9 +362,10 @@ impl RegistryRequest<'_> {
         let media_type = http::content_type(&request);
         let body = Limited::new(request.into_body(), MAX_MANIFEST_BYTES).collect();
         let limit = if self.images.cluster.config.limits_clients { MANIFEST_TIMEOUT } else { Duration::MAX };
-        let body = tokio::time::timeout(limit, body).await.map_err(|_| Fault::Size)?;
-        let bytes = body.map_err(|_| Fault::TooLong(MAX_MANIFEST_BYTES as u64))?.to_bytes();
-        let (digest, subject) = self.images.take_manifest(repository, name, &media_type, &bytes).await?;
+        let body = tokio::time::timeout(limit, body).await.map_err(|_| DistributionError::SizeMismatch)?;
+        let bytes =
+            body.map_err(|_| DistributionError::ManifestTooLarge(MAX_MANIFEST_BYTES as u64))?.to_bytes();
+        let (digest, subject) = self.images.put_manifest(repository, name, &media_type, &bytes).await?;
 
         let mut response = empty(StatusCode::CREATED);
         let headers = response.headers_mut();
@@ -374,7 +381,7 @@ impl RegistryRequest<'_> {
 
     async fn referrers(&self, repository: &str, subject: &Digest, artifact_type: Option<&str>) -> Outcome {
         let images = self.images;
-        let referrers = images.catalog.ask(&self.view, |index| index.referrers(repository, subject));
+        let referrers = images.catalog.query(&self.view, |index| index.referrers(repository, subject));
         let mut found: Vec<Value> = Vec::new();
         for digest in referrers.into_keys() {
             let name = ManifestName::Digest(digest);
@@ -396,7 +403,7 @@ impl RegistryRequest<'_> {
     }
 }
 
-fn paged(body: &Value, next: Option<String>) -> Answer {
+fn paged(body: &Value, next: Option<String>) -> HttpResponse {
     let mut response = http::json(200, body);
     if let Some(next) = next {
         response.headers_mut().insert(LINK, header(&format!("<{next}>; rel=\"next\"")));

@@ -4,7 +4,7 @@ use hyper::Request;
 use tracing::{Instrument, Span, debug, debug_span, field};
 
 use super::User;
-use super::http::Answer;
+use super::http::HttpResponse;
 use crate::clock;
 
 pub fn new<B>(request: &Request<B>) -> Span {
@@ -22,7 +22,7 @@ pub fn record_user(user: &User) {
 }
 
 /// Runs a handler in its span, and logs its status. The body of a stream is sent after that.
-pub async fn run(span: Span, handler: impl Future<Output = Answer>) -> Answer {
+pub async fn run(span: Span, handler: impl Future<Output = HttpResponse>) -> HttpResponse {
     let began = clock::monotonic();
     let response = handler.instrument(span.clone()).await;
 

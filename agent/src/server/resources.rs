@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
 
-use super::http::{self, Accept, Answer, Reply};
+use super::http::{self, Accept, HttpResponse, Reply};
 use super::lists::{self, Form, partial};
 use super::path::{Query, Resource};
 use super::write_options::{self, Write};
@@ -23,7 +23,7 @@ use crate::objects::verbatim::{self, Verbatim};
 use crate::objects::{Freshness, Objects, Part, Target, Written};
 
 /// Handles a request on a collection, an object, its status or its scale.
-pub async fn answer(
+pub async fn handle(
     objects: &Objects,
     resource: Resource,
     accept: Accept,
@@ -39,7 +39,7 @@ pub async fn answer(
         (None, Method::GET) if query.is_true("watch") => {
             let selection = selection(objects, &resource, &query).await?;
             let stale_warning = stale_warning(objects, &query).await?;
-            let events = watch::answer(objects, selection, accept, &query).await?;
+            let events = watch::handle(objects, selection, accept, &query).await?;
             Ok(http::with_warnings(events, stale_warning.as_slice()))
         }
         (None, Method::GET) => {
@@ -55,7 +55,7 @@ pub async fn answer(
             let name = resource.name.clone().unwrap_or_default();
             selection.fields = field_selector(&resource, &format!("metadata.name={name}"))?;
             let stale_warning = stale_warning(objects, &query).await?;
-            let events = watch::answer(objects, selection, accept, &query).await?;
+            let events = watch::handle(objects, selection, accept, &query).await?;
             Ok(http::with_warnings(events, stale_warning.as_slice()))
         }
         (Some(name), Method::GET) => {
@@ -111,7 +111,7 @@ fn exact_revision(query: &Query) -> Result<Option<u64>, ApiError> {
         (Some("Exact"), None | Some(0)) => {
             let cause =
                 api::Cause::forbidden("resourceVersionMatch", "Exact needs a resourceVersion above 0");
-            write_options::refuse("ListOptions", vec![cause]).map(|()| None)
+            write_options::check_causes("ListOptions", vec![cause]).map(|()| None)
         }
         (Some("Exact"), revision) => Ok(revision),
         _ => Ok(None),
@@ -131,7 +131,7 @@ pub(super) async fn selection(
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let fields = field_selector(resource, query.get("fieldSelector").unwrap_or(""))?;
     let model = objects.model(resource.kind).await?;
-    let opener = objects.opener(resource.kind).await?;
+    let opener = objects.cipher(resource.kind).await?;
     Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
 }
 
@@ -161,7 +161,7 @@ async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept,
         Form::Whole
     };
 
-    lists::answer(form, reader).await
+    lists::respond(form, reader).await
 }
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {
@@ -214,7 +214,7 @@ async fn create(objects: &Objects, resource: &Resource, request: Request<Incomin
     Ok(written_response(201, written))
 }
 
-fn written_response(code: u16, written: Written) -> Answer {
+fn written_response(code: u16, written: Written) -> HttpResponse {
     http::with_warnings(http::json(code, &written.object.0), &written.warnings)
 }
 
@@ -259,7 +259,7 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
 }
 
 async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
-    let config = write_options::configuration(request).await?;
+    let config = write_options::read_apply_body(request).await?;
     if write.options.part == Part::Scale {
         check_type("autoscaling/v1", "Scale", &config.value)?;
         return scale(write, resource, name, |_| Ok(config.value.clone())).await;

@@ -24,7 +24,7 @@ const RULES_REVIEW: GroupKind<'static> = authorization("SelfSubjectRulesReview")
 const SELF_ACCESS_REVIEW: GroupKind<'static> = authorization("SelfSubjectAccessReview");
 
 /// Answers a review with its status. `namespace` is that of the path.
-pub async fn answer(
+pub async fn handle(
     kind: &'static Kind,
     namespace: &str,
     caller: &Caller,

@@ -43,7 +43,7 @@ use crate::server::ApiServer;
 use new_containers::{ContainerApi, Options};
 
 /// Handles one request; `route` is the path below `/skein/v1/`.
-pub async fn answer(
+pub async fn handle(
     server: &ApiServer,
     caller: &Arc<Caller>,
     route: &str,
@@ -111,7 +111,7 @@ async fn dispatch(
             http::refuse(request, already_member(cluster)).await
         }
 
-        Endpoint::ClusterStatus => status::answer(cluster, &server.lifecycle).await,
+        Endpoint::ClusterStatus => status::handle(cluster, &server.lifecycle).await,
         Endpoint::History => http::reply(200, &history::entries(&cluster.store.view())),
         Endpoint::Failover => {
             http::reply(200, &failover::check(&server.images, &query.all("node").collect()).await?)
@@ -139,7 +139,7 @@ async fn dispatch(
         Endpoint::Unlock => maintenance::unlock(&server.keyring, request).await,
         Endpoint::Recover => maintenance::recover(&server.recovery, request).await,
 
-        Endpoint::NodeUsage(name) => machine_usage::answer(cluster, name).await,
+        Endpoint::NodeUsage(name) => machine_usage::handle(cluster, name).await,
         Endpoint::LastCopies(name) => nodes::last_copies(&server.images, name).await,
         Endpoint::CopyImages(name) => nodes::copy_images(&server.images, name).await,
         Endpoint::RemoveNode(name) => {
@@ -256,9 +256,9 @@ async fn dispatch(
             docker::disconnect(context(namespace), pod, read_json(request).await?).await
         }
         Endpoint::PruneContainers(namespace) => docker::prune_containers(context(namespace), &query).await,
-        Endpoint::AllContainerEvents => containers::events::answer(&server.events, None, &query),
+        Endpoint::AllContainerEvents => containers::events::handle(&server.events, None, &query),
         Endpoint::ContainerEvents(namespace) => {
-            containers::events::answer(&server.events, Some(namespace), &query)
+            containers::events::handle(&server.events, Some(namespace), &query)
         }
 
         Endpoint::Exec(namespace, pod) => pod_streams::exec(access, namespace, pod, request).await,

@@ -19,7 +19,7 @@ use tracing::debug;
 use crate::mesh::wire::FrameError;
 use crate::store::{Store, TransactError};
 use crate::timing;
-use protocol::{Answer, Ask, ENTRIES, Held, KEYS, Question, Read, Reply};
+use protocol::{Answer, ENTRIES, KEYS, KeylessEntry, Operation, Read, Reply, StoreRequest};
 
 /// Requests in flight on one connection. No more are read until some have completed.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -57,7 +57,7 @@ struct Ready {
 
 enum Completion {
     Answer(Answer),
-    Look(Ask),
+    DeferredRead(Operation),
 }
 
 struct Connection<S> {
@@ -188,7 +188,7 @@ impl<S> Connection<S> {
             self.request_bytes -= request_bytes;
             let answer = match completion {
                 Completion::Answer(answer) => answer,
-                Completion::Look(operation) => read_from_view(&self.store.view(), &operation),
+                Completion::DeferredRead(operation) => read_from_view(&self.store.view(), &operation),
             };
             protocol::put_frame(&Reply { id, answer }, &mut self.output);
         }
@@ -204,7 +204,7 @@ impl<S> Connection<S> {
                 break true;
             }
 
-            let Some((request, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
+            let Some((request, length)) = protocol::take_frame::<StoreRequest>(&self.input[used..])? else {
                 break false;
             };
 
@@ -220,7 +220,7 @@ impl<S> Connection<S> {
         Ok(more && !self.input.is_empty())
     }
 
-    fn begin(&mut self, Question { id, ask: operation }: Question, request_bytes: usize) {
+    fn begin(&mut self, StoreRequest { id, operation }: StoreRequest, request_bytes: usize) {
         if !uses_only_stream_keys(&operation) {
             let text =
                 format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
@@ -240,7 +240,7 @@ impl<S> Connection<S> {
 
         self.in_flight.push(Box::pin(async move {
             let completion = match operation {
-                Ask::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
+                Operation::Transact(transaction) => Completion::Answer(transact(&store, transaction).await),
                 operation => read(&store, operation).await,
             };
             Ready { id, request_bytes, completion }
@@ -258,22 +258,22 @@ async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Ve
     in_flight.ready_chunks(all).next().await
 }
 
-fn uses_only_stream_keys(operation: &Ask) -> bool {
+fn uses_only_stream_keys(operation: &Operation) -> bool {
     let is_allowed = |key: &Key| key.0.starts_with(KEYS);
     match operation {
-        Ask::Transact(Transaction { compares, ops }) => {
+        Operation::Transact(Transaction { compares, ops }) => {
             compares.iter().all(|compare| is_allowed(&compare.key))
                 && ops.iter().all(|op| is_allowed(op.key()))
         }
-        Ask::Get { key, .. } => is_allowed(key),
-        Ask::Range { start, end, .. } => is_allowed(start) && is_allowed(end),
+        Operation::Get { key, .. } => is_allowed(key),
+        Operation::Range { start, end, .. } => is_allowed(start) && is_allowed(end),
     }
 }
 
-fn read_of(operation: &Ask) -> Option<Read> {
+fn read_of(operation: &Operation) -> Option<Read> {
     match operation {
-        Ask::Transact(_) => None,
-        Ask::Get { read, .. } | Ask::Range { read, .. } => Some(*read),
+        Operation::Transact(_) => None,
+        Operation::Get { read, .. } | Operation::Range { read, .. } => Some(*read),
     }
 }
 
@@ -291,7 +291,7 @@ async fn transact(store: &Store, transaction: Transaction) -> Answer {
     }
 }
 
-async fn read(store: &Store, operation: Ask) -> Completion {
+async fn read(store: &Store, operation: Operation) -> Completion {
     let view = match read_of(&operation) {
         Some(Read::AtLeast(revision)) => store.at_least(revision).await,
         Some(Read::Local) => store.local().await,
@@ -299,7 +299,7 @@ async fn read(store: &Store, operation: Ask) -> Completion {
     };
 
     match view {
-        Some(_) => Completion::Look(operation),
+        Some(_) => Completion::DeferredRead(operation),
         None => Completion::Answer(Answer::NoLeader(
             "timed out after 3 s waiting for up-to-date state; see 'skein cluster status'".into(),
         )),
@@ -310,10 +310,10 @@ fn size(entry: &Entry) -> usize {
     entry.key().len() + entry.value().len()
 }
 
-fn read_from_view(view: &View, operation: &Ask) -> Answer {
+fn read_from_view(view: &View, operation: &Operation) -> Answer {
     let revision = view.revision();
     match operation {
-        Ask::Range { start, end, limit, .. } => {
+        Operation::Range { start, end, limit, .. } => {
             let max_entries = ENTRIES.min(*limit as usize);
             let mut found = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
@@ -331,8 +331,10 @@ fn read_from_view(view: &View, operation: &Ask) -> Answer {
             let more = found.next().is_some();
             Answer::Entries { revision, entries, more }
         }
-        Ask::Get { key, .. } => Answer::Entry { revision, entry: view.get(&key.0).cloned().map(Held) },
-        Ask::Transact(_) => Answer::Refused("not a read request".into()),
+        Operation::Get { key, .. } => {
+            Answer::Entry { revision, entry: view.get(&key.0).cloned().map(KeylessEntry) }
+        }
+        Operation::Transact(_) => Answer::Refused("not a read request".into()),
     }
 }
 

@@ -14,7 +14,7 @@ use hyper::{Method, Request};
 use jiff::SignedDuration;
 use serde_json::json;
 
-use super::http::{self, Answer, Reply};
+use super::http::{self, HttpResponse, Reply};
 use super::path::Resource;
 use super::resources;
 use crate::access::tokens::Tokens;
@@ -192,7 +192,7 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
 }
 
 /// `/.well-known/openid-configuration`.
-pub fn issuer() -> Answer {
+pub fn issuer() -> HttpResponse {
     let document = json!({
         "issuer": ISSUER, "jwks_uri": format!("{ISSUER}/openid/v1/jwks"), "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": [ALGORITHM],

@@ -45,7 +45,7 @@ struct Watch {
 }
 
 /// Opens a watch.
-pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, query: &Query) -> Reply {
+pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, query: &Query) -> Reply {
     let from = query.number("resourceVersion")?;
     let initial = query.is_true("sendInitialEvents");
     let view = match from {
@@ -99,7 +99,7 @@ impl EventSender {
 
         match timeout_at(self.deadline, self.sender.send(chunk.into())).await {
             Ok(Ok(())) => Ok(()),
-            _ => Err(WatchEnd::Client),
+            _ => Err(WatchEnd::Disconnected),
         }
     }
 }
@@ -125,7 +125,7 @@ async fn run(
         error => error,
     };
 
-    if let Err(WatchEnd::History(floor)) = ended {
+    if let Err(WatchEnd::Compacted(floor)) = ended {
         let mut last =
             if watch.bookmarks && is_list_complete { watch.bookmark(seen, false) } else { Vec::new() };
         last.extend(event_line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
@@ -153,9 +153,9 @@ fn event_line(kind: &str, object: Value) -> Vec<u8> {
 /// Why a watch ends early.
 enum WatchEnd {
     /// The client disconnected, or read nothing until the deadline.
-    Client,
+    Disconnected,
     /// The history begins after what the client has seen.
-    History(Revision),
+    Compacted(Revision),
     /// A conversion webhook failed.
     Failed(ApiError),
 }
@@ -176,7 +176,7 @@ fn size(change: &Change) -> usize {
 
 impl From<Compacted> for WatchEnd {
     fn from(compacted: Compacted) -> WatchEnd {
-        WatchEnd::History(compacted.floor)
+        WatchEnd::Compacted(compacted.floor)
     }
 }
 
@@ -265,7 +265,7 @@ impl Watch {
                 changed = timeout_at(bookmark.min(out.deadline), views.changed()) => if let Ok(Err(_)) = changed {
                     return Ok(());
                 },
-                () = out.sender.closed() => return Err(WatchEnd::Client),
+                () = out.sender.closed() => return Err(WatchEnd::Disconnected),
             }
         }
     }
@@ -273,7 +273,7 @@ impl Watch {
     async fn renew_keys(&mut self, view: &View) {
         if self.selection.opener.is_outdated(view)
             && let Some(objects) = &self.objects
-            && let Ok(newer) = objects.opener(self.selection.model.kind).await
+            && let Ok(newer) = objects.cipher(self.selection.model.kind).await
         {
             self.selection.opener = newer;
         }

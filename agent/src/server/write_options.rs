@@ -57,7 +57,7 @@ impl Write {
             Method::PUT => "UpdateOptions",
             _ => "PatchOptions",
         };
-        refuse(kind, causes)?;
+        check_causes(kind, causes)?;
 
         let part = match resource.subresource.as_deref() {
             Some("status") => Part::Status,
@@ -78,7 +78,7 @@ impl Write {
 }
 
 /// The body of an apply, which is JSON or YAML.
-pub async fn configuration(request: Request<Incoming>) -> Result<Document, ApiError> {
+pub async fn read_apply_body(request: Request<Incoming>) -> Result<Document, ApiError> {
     let bytes = http::body(request).await?;
     Document::from_json(&bytes).or_else(|_| Document::from_body("application/yaml", &bytes))
 }
@@ -89,7 +89,7 @@ pub fn is_dry_deletion(query: &Query, options: &serde_json::Value) -> Result<boo
     let mut causes = Vec::new();
     let dry_run =
         is_dry_run(query.all("dryRun").filter(|value| !value.is_empty()).chain(listed), &mut causes);
-    refuse("DeleteOptions", causes).map(|()| dry_run)
+    check_causes("DeleteOptions", causes).map(|()| dry_run)
 }
 
 fn is_dry_run<'a>(values: impl Iterator<Item = &'a str>, causes: &mut Vec<Cause>) -> bool {
@@ -129,7 +129,7 @@ fn manager_of(agent: &str) -> String {
     if name.is_empty() { "unknown".into() } else { name }
 }
 
-pub fn refuse(kind: &str, causes: Vec<Cause>) -> Result<(), ApiError> {
+pub fn check_causes(kind: &str, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use tracing::{Instrument, debug_span, info};
 
 use super::host_network::{self, Origin};
 use super::wiring::start;
-use super::{RunError, SetupResponse, membership, own_name, restore};
+use super::{RunError, SetupResponse, base_response, node_name, restore};
 use crate::backups::disaster::{self, FetchedBackup};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -54,7 +54,7 @@ impl NewCluster {
 
 /// Generates a new cluster with a new CA, without saving it.
 fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> Result<NewCluster, RunError> {
-    let name = own_name(config, name)?;
+    let name = node_name(config, name)?;
     let (address, local_address) = members::advertised::addresses(config, config.own_address()?);
     let mut id = [0u8; 16];
     clock::fill_random(&mut id);
@@ -86,7 +86,7 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         block: 0,
         no_voter: false,
         seal_key: pki::hex(&seal_key.public()),
-        versions: roster::own_versions(),
+        versions: roster::supported_versions(),
     };
 
     let identity = Identity {
@@ -159,12 +159,12 @@ async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     tokio::time::timeout(timing::LEADER_REQUEST, raised).await.map_err(|_| RunError::NoLeader)?;
 
     let transaction = encryption::replace_setting(&cluster.store.view(), &Setting::encrypted());
-    cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::First)
+    cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::InitialObjects)
 }
 
 /// Where the data keys of a restored state come from.
 #[derive(Clone, Copy)]
-pub(super) enum Keys<'a> {
+pub(super) enum KeySource<'a> {
     /// Its own keyring. Without a recovery key, they are lost.
     Recovery(Option<&'a SealKey>),
     Repository(&'a FetchedBackup),
@@ -174,11 +174,12 @@ pub(super) async fn restore_from_repository(
     config: &Config,
     request: ClusterRestore,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
-    let name = own_name(config, request.name.clone())?;
+    let name = node_name(config, request.name.clone())?;
     let state = Upload(config.data.join("uploads").join(clock::uuid()));
     let span = debug_span!("restore", backup = request.backup);
     let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
-    let (server, response) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
+    let (server, response) =
+        restore_cluster(config, &state, Some(name), KeySource::Repository(&fetched)).await?;
     Ok((server, SetupResponse { backup: fetched.id().into(), ..response }))
 }
 
@@ -186,7 +187,7 @@ pub(super) async fn restore_cluster(
     config: &Config,
     upload: &Upload,
     name: Option<String>,
-    keys: Keys<'_>,
+    keys: KeySource<'_>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let backup = restore::Backup::read(&upload.0)?;
     let mut warnings = host_network::check(backup.network(), Origin::Cluster).await?;
@@ -201,7 +202,7 @@ pub(super) async fn restore_cluster(
 
     let mut new = generate(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
-    if let Keys::Repository(fetched) = keys {
+    if let KeySource::Repository(fetched) = keys {
         warnings.extend(fetched.restore_images(&config.data).await?);
         warnings.extend(fetched.warnings());
         new.secrets.import_data_keys(&fetched.keys, keyring::fresh());
@@ -210,7 +211,7 @@ pub(super) async fn restore_cluster(
     }
 
     let restored = backup.restore(&config.data, &new.identity, changes.build())?;
-    if let Keys::Recovery(Some(key)) = keys {
+    if let KeySource::Recovery(Some(key)) = keys {
         let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old = ring.open_by_recovery(&restored.cluster, key)?;
         new.secrets.import_data_keys(&old, keyring::fresh());
@@ -241,7 +242,7 @@ pub(super) async fn restore_cluster(
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
 
     response.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
-    response.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
+    response.secrets_kept = Some(!matches!(keys, KeySource::Recovery(None)));
     response.warnings = warnings;
     response.from = restored.cluster;
     response.objects = Some(restored.objects);
@@ -255,13 +256,13 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
         return Err(RunError::InvalidResponse("the keyring was not written to the store".into()));
     }
 
-    crate::access::credentials::begin(&cluster.store).await;
+    crate::access::credentials::revoke_legacy_in_new_cluster(&cluster.store).await;
     let token = members::join::create_token(cluster, false)
         .await
         .map_err(|error| RunError::InvalidResponse(error.to_string()))?;
     let recovery_key = keyring::recovery_text(recovery_key).to_string();
 
-    Ok(SetupResponse { token: token.to_string(), recovery_key, ..membership(cluster) })
+    Ok(SetupResponse { token: token.to_string(), recovery_key, ..base_response(cluster) })
 }
 
 /// Writes the first member, the network settings and the default namespaces.
@@ -277,7 +278,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         .put(members::timeout_factor::KEY, timing::factor().to_string())
         .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);
-    cluster.store.transact(transaction, None).await.map_err(RunError::First)?;
+    cluster.store.transact(transaction, None).await.map_err(RunError::InitialObjects)?;
 
     let kind = Namespace::KIND;
     for name in crate::objects::namespace::DEFAULTS {
@@ -285,7 +286,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         crate::objects::admission::prepare_create(kind, "", &mut object, clock::wall(), &clock::uuid());
         api::defaults::apply(kind.type_name, &mut object.0);
         let plan = TransactionBuilder::new().put(&keys::object(kind, "", name), object.to_vec());
-        cluster.store.transact(plan.build(), None).await.map_err(RunError::First)?;
+        cluster.store.transact(plan.build(), None).await.map_err(RunError::InitialObjects)?;
     }
 
     info!(at = %duration::rfc3339(clock::wall()), "cluster created");

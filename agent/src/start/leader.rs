@@ -35,7 +35,7 @@ pub async fn run(
                 () = reach::run(cluster, &pings) => {}
                 () = clock_check::lead(cluster) => {}
                 () = announcement::announce(cluster) => {}
-                () = images::copies::repair::keep(&images) => {}
+                () = images::copies::repair::run_on_leader(&images) => {}
                 () = history::run(cluster, epoch) => {}
                 () = autoscaler::run(&monitor, &images.objects) => {}
                 () = consistency::run(cluster) => {}

@@ -30,7 +30,7 @@ pub enum ResetError {
     #[error(
         "the agent is running, so nothing was removed; stop the agent first ('systemctl stop skein' under systemd)"
     )]
-    AgentRuns,
+    AgentRunning,
     #[error(
         "containers are running from other directories, so nothing was removed; use the agent's own: --data {} --run {}", data.display(), run.display()
     )]
@@ -116,7 +116,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
 fn check_directories(config: &Config) -> Result<(), ResetError> {
     let log = Stores::in_data_dir(&config.data).log();
     if log.is_dir() && matches!(FileDisk::open(&log), Err(FileDiskError::InUse { .. })) {
-        return Err(ResetError::AgentRuns);
+        return Err(ResetError::AgentRunning);
     }
 
     match processes::other_directories(&config.data, &config.run) {
@@ -190,7 +190,7 @@ async fn lock_out_agent(config: &Config) -> Result<Option<File>, ResetError> {
 
     match listen::claim(&config.socket()).await {
         Ok(claim) => Ok(Some(claim)),
-        Err(ListenError::Another(_)) => Err(ResetError::AgentRuns),
+        Err(ListenError::Another(_)) => Err(ResetError::AgentRunning),
         Err(error) => Err(ResetError::Claim(error)),
     }
 }

@@ -85,8 +85,8 @@ impl Backup {
 
         let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(0), clock::random_u64());
         let stores = Stores::in_data_dir(data);
-        stores.make()?;
-        self.state.begin_anew(FileDisk::open(&stores.log())?, config, &changes)?;
+        stores.create()?;
+        self.state.bootstrap_new_epoch(FileDisk::open(&stores.log())?, config, &changes)?;
         identity::write_durably(&data.join("member").join(identity::STORE_SEEN), b"")?;
 
         let objects = view.prefix(b"o/", None).count();
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_member_inherits_neither_the_address_range_nor_the_cordon_of_its_name() {
+    fn first_member_inherits_no_pod_range_or_cordon() {
         let member = |block: u16| -> Member {
             let text = json!({"name": "host1", "id": 7, "key": "", "address": "10.0.0.1:7443", "api_port": 6443, "block": block});
             serde_json::from_value(text).unwrap()

@@ -15,11 +15,11 @@ const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Connects to the other nodes at once. Otherwise they would keep using their connections to the previous
 /// process until those time out.
-pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
+pub(super) async fn connect_to_peers(store: Store, mesh: Mesh, known: Vec<Member>) {
     let me = mesh.me();
     let others = known.iter().map(Member::node_id).filter(|id| *id != me);
     for id in others {
-        mesh.greet(id, Class::Control);
+        mesh.preconnect(id, Class::Control);
     }
 
     // The voters are known once the log on disk has been applied.
@@ -34,7 +34,7 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     drop(view);
 
     for id in voters.into_iter().filter(|id| *id != me) {
-        mesh.greet(id, Class::Raft);
+        mesh.preconnect(id, Class::Raft);
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn release_memory(store: Store) {
 }
 
 /// Opens this boot's session, closes the previous one, and saves the new ID.
-pub(super) async fn keep_session(store: Store, path: std::path::PathBuf) {
+pub(super) async fn open_session(store: Store, path: std::path::PathBuf) {
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let previous = text.trim().parse().ok().map(raft_store::SessionId);
     while let Err(error) = store.begin_session(previous).await {

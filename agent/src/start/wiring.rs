@@ -50,7 +50,7 @@ use crate::store::{self, OpenMode, Store};
 use crate::{controllers, disks, ingress, network, node, pods, server, volume_moves, volumes};
 
 use super::store_tasks::{
-    follow_members, greet, keep_connections, keep_session, raft_sender, release_memory,
+    connect_to_peers, follow_members, keep_connections, open_session, raft_sender, release_memory,
 };
 use super::{RunError, leader};
 
@@ -84,7 +84,7 @@ pub(super) async fn start(
         }
     };
 
-    spawn(keep_session(store.clone(), Stores::in_data_dir(&config.data).session()));
+    spawn(open_session(store.clone(), Stores::in_data_dir(&config.data).session()));
     follow_members(store.clone(), roster.clone(), mesh.clone(), config.data.clone());
     spawn(keep_connections(store.clone(), mesh.clone()));
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
@@ -124,7 +124,7 @@ pub(super) async fn start(
         avoided: paths.avoided.clone(),
         removed: lifecycle.removed.subscribe(),
         tunnels: network::encryption::start(&cluster),
-        pods: attached(&runtime, &addresses, config).await,
+        pods: attached_pods(&runtime, &addresses, config).await,
     };
 
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
@@ -311,7 +311,7 @@ fn open_store(
     boot: u64,
 ) -> Result<Store, RunError> {
     let stores = Stores::in_data_dir(&config.data);
-    stores.make()?;
+    stores.create()?;
 
     let me = identity.member.node_id();
     let replica = ReplicaConfig::new(me, identity.store_id(identity.epoch), clock::random_u64());
@@ -321,7 +321,7 @@ fn open_store(
     }
 
     let is_alone = identity.known.iter().all(|member| member.node_id() == me);
-    if let Some((there, last)) = identity::store_is_older(&config.data)
+    if let Some((there, last)) = identity::detect_store_rollback(&config.data)
         && !is_alone
     {
         return Err(store::StoreError::Older { there, last, mark: stores.boot() }.into());
@@ -337,7 +337,7 @@ fn open_store(
     let store = Store::new(me, running, mesh.clone());
     let sink = store.clone();
     mesh.set_raft_sink(Box::new(move |from, bytes| sink.input(Input::Message { from, bytes })));
-    spawn(greet(store.clone(), mesh.clone(), identity.known.clone()));
+    spawn(connect_to_peers(store.clone(), mesh.clone(), identity.known.clone()));
 
     Ok(store)
 }
@@ -355,7 +355,7 @@ pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::E
 }
 
 /// The pods that an earlier agent attached.
-async fn attached(runtime: &Runtime, addresses: &Addresses, config: &Config) -> Vec<LocalPod> {
+async fn attached_pods(runtime: &Runtime, addresses: &Addresses, config: &Config) -> Vec<LocalPod> {
     let known = runtime.pods().await;
     let local = known.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).flat_map(|pod| {
         let uid = pod.spec.uid.as_str();

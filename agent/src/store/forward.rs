@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::retry::Attempt;
 use crate::clock::spawn;
-use crate::mesh::wire::{self, Forwarded, Request, Settled};
+use crate::mesh::wire::{self, ForwardOutcome, Forwarded, Request};
 use crate::mesh::{Class, Mesh};
 
 /// The maximum number of commands in one write.
@@ -105,7 +105,7 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
                 bytes.clear();
             }
             settled = outcomes.recv() => {
-                let Some(Settled { id, outcome }) = settled else { break };
+                let Some(ForwardOutcome { id, outcome }) = settled else { break };
                 if let Some(reply) = waiting.remove(&id) {
                     let _ = reply.send(wire::decode::<Outcome>(&outcome).map_or(Attempt::NoAnswer, Attempt::Answered));
                 }
@@ -116,8 +116,8 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
     reading.abort();
 }
 
-async fn read(mut receive: RecvStream, settled: mpsc::UnboundedSender<Settled>) {
-    while let Ok(outcome) = wire::read_frame::<Settled>(&mut receive).await {
+async fn read(mut receive: RecvStream, settled: mpsc::UnboundedSender<ForwardOutcome>) {
+    while let Ok(outcome) = wire::read_frame::<ForwardOutcome>(&mut receive).await {
         if settled.send(outcome).is_err() {
             return;
         }

@@ -41,7 +41,9 @@ impl Job for SendVolume {
         let scratch = if free >= MIN_SCRATCH_BYTES { &self.data } else { &self.run };
         let root = File::open(&self.path).map_err(|error| unreadable(&self.path, &error));
 
-        child::with_long_timeout(|| tree::serve(Channel::new(Stream, Stream), root, scratch, tree::SETTLE));
+        child::with_long_timeout(|| {
+            tree::serve(Channel::new(Stream, Stream), root, scratch, tree::SETTLE_TIME)
+        });
         Ok(())
     }
 }

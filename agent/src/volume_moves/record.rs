@@ -19,8 +19,8 @@ use crate::objects::write_error;
 use crate::store::{TransactError, TransactionBuilder, shared_object};
 
 /// How long clients can still read the result of a closed move.
-const KEPT: Duration = Duration::from_secs(600);
-const RETRY: Duration = Duration::from_millis(100);
+const RESULT_TTL: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
     shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
@@ -35,7 +35,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let key = moves::key(&record.id);
     let value = serde_json::to_vec(record).unwrap_or_default();
     let mut plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
-    plan = if record.is_closed { plan.put_for(&key, value, KEPT) } else { plan.put(&key, value) };
+    plan = if record.is_closed { plan.put_for(&key, value, RESULT_TTL) } else { plan.put(&key, value) };
 
     // Once a move has ended, its volumes may belong to the next one.
     let is_new_phase = moves::get(view, &record.id).is_none_or(|before| before.phase != record.phase);
@@ -53,7 +53,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         }
 
         let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
-        reports.extend(claim.and_then(|claim| report(view, record, &claim)));
+        reports.extend(claim.and_then(|claim| phase_event(view, record, &claim)));
     }
 
     // The caller is interrupted as soon as the change is visible, which must not lose the events.
@@ -98,11 +98,11 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
             }
         }
 
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn report(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
+fn phase_event(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
     let VolumeMove { from, to, reason, .. } = record;
     let normal = |name, text: String| Some(Report::normal(PersistentVolumeClaim::KIND, claim, name, &text));
     match (record.phase, record.origin.is_some()) {

@@ -8,7 +8,7 @@ use api::errors::ApiError;
 use api::skein_v1::{MovedVolume, VolumeMove};
 use api::typed::{PersistentVolume, Pod};
 use control::directory::DIRECTORY_FINALIZER;
-use control::moves::{self, STOP_MARGIN_MS, STOPPED_PATIENCE_MS};
+use control::moves::{self, STOP_MARGIN_MS, STOPPED_NODE_TIMEOUT_MS};
 use quinn::{RecvStream, SendStream};
 use raft_store::{NodeId, View};
 use runtime::state::ContainerStatus;
@@ -25,7 +25,7 @@ use crate::volumes;
 use crate::volumes::jobs::Prepare;
 
 /// The interval between checks whether the pods have stopped.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Answers `Request::CopyVolume`.
 pub async fn serve(
@@ -116,12 +116,12 @@ pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String
         }
 
         match delete_users(mover, &view, record, false).await {
-            Err(reason) if waited_ms > STOPPED_PATIENCE_MS => return Err(reason),
+            Err(reason) if waited_ms > STOPPED_NODE_TIMEOUT_MS => return Err(reason),
             Ok(0) if record.abandons_source || !is_in_use(mover, record).await => return Ok(()),
             _ if waited_ms > longest_grace_ms.saturating_add(STOP_MARGIN_MS) => {
                 return Err(format!("the pods on {} did not stop in time", record.from));
             }
-            _ => tokio::time::sleep(POLL).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

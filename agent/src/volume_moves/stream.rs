@@ -54,7 +54,7 @@ pub struct Download {
 impl Download {
     pub async fn start(path: &Path, send: SendStream, receive: RecvStream) -> Result<Download, CopyError> {
         let started = volumes::start_job(ReceiveVolume(path.into())).await;
-        let (helper, mut stream) = started.map_err(|error| on_target(path, &error))?;
+        let (helper, mut stream) = started.map_err(|error| target_error(path, &error))?;
 
         let relay = clock::spawn(async move {
             let (output, input) = stream.split();
@@ -72,7 +72,7 @@ impl Download {
         let _ = self.helper.send(&command).await;
 
         loop {
-            match self.helper.receive().await.map_err(|error| on_target(&self.path, &error))? {
+            match self.helper.receive().await.map_err(|error| target_error(&self.path, &error))? {
                 Event::Progress { bytes, files } => {
                     progress.bytes.fetch_add(bytes, Relaxed);
                     progress.files.fetch_add(files, Relaxed);
@@ -91,6 +91,6 @@ impl Drop for Download {
     }
 }
 
-pub fn on_target(path: &Path, error: &io::Error) -> CopyError {
+pub fn target_error(path: &Path, error: &io::Error) -> CopyError {
     CopyError::Failed(format!("{} on the target: {error}", path.display()))
 }

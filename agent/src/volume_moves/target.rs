@@ -13,9 +13,9 @@ use runtime::helper::Job;
 use tracing::{debug, info, warn};
 
 use super::jobs::{Command, Survey};
-use super::stream::{Download, on_target};
+use super::stream::{Download, target_error};
 use super::tree::{CopyError, Progress};
-use super::{Filling, Mover, record, source};
+use super::{FillRequest, Mover, record, source};
 use crate::clock;
 use crate::mesh::Class;
 use crate::mesh::wire::Request;
@@ -26,11 +26,11 @@ use crate::{images, volumes};
 const SHORT_PASS_MS: u64 = 1_000;
 const MAX_LIVE_PASSES: u32 = 5;
 /// The pause before a broken stream is opened again.
-const RECONNECT: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// How long the copy waits for each image of the pods.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause between passes while the pods may not be stopped.
-const BLOCKED: Duration = Duration::from_secs(2);
+const BLOCKED_DELAY: Duration = Duration::from_secs(2);
 
 /// What the target keeps from one phase to the next.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Target {
         }
     }
 
-    fn wait_for(&self, what: &str) {
+    fn set_waiting_reason(&self, what: &str) {
         *self.waiting.lock() = what.into();
     }
 
@@ -81,16 +81,16 @@ impl Target {
         }
 
         if current.phase == MovePhase::Copying {
-            self.wait_for("fetching the pods' images");
+            self.set_waiting_reason("fetching the pods' images");
             fetch_images(mover, &current).await;
-            self.wait_for("");
+            self.set_waiting_reason("");
         }
 
         let (result, phase) = match (current.phase, &current.origin) {
             (MovePhase::Copying, None) => (self.copy_live(mover, &current).await, MovePhase::Stopping),
             (MovePhase::Copying, Some(_)) => (self.fill(mover, &current).await, MovePhase::Stopping),
             (_, None) => (self.pass(mover, &current, true).await, MovePhase::Moved),
-            (_, Some(_)) => (each_directory(&current, SyncFileSystem).await, MovePhase::Moved),
+            (_, Some(_)) => (for_each_directory(&current, SyncFileSystem).await, MovePhase::Moved),
         };
 
         if result.is_err() || phase == MovePhase::Moved {
@@ -104,7 +104,7 @@ impl Target {
 
                 // If the disk is full, the store may need this space to record the failure.
                 if (current.origin.is_none() || current.phase == MovePhase::Copying)
-                    && let Err(error) = each_directory(&current, Remove).await
+                    && let Err(error) = for_each_directory(&current, Remove).await
                 {
                     debug!(id = current.id, %error, "cannot remove the partial copy of a failed move");
                 }
@@ -118,11 +118,11 @@ impl Target {
     async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
         let fill =
             mover.fill.get().ok_or_else(|| CopyError::Failed("this agent cannot restore volumes".into()))?;
-        each_directory(record, Remove).await?;
-        each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
+        for_each_directory(record, Remove).await?;
+        for_each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
 
         for MovedVolume { claim, to_path, .. } in &record.volumes {
-            let filling = Filling {
+            let filling = FillRequest {
                 origin: record.origin.clone().unwrap_or_default(),
                 claim: claim.clone(),
                 directory: to_path.into(),
@@ -146,14 +146,14 @@ impl Target {
             // Without pods, nothing changes and nobody waits.
             if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
                 let Err(reason) = source::delete_users(mover, &view, record, true).await else { break };
-                self.wait_for(&reason);
-                tokio::time::sleep(BLOCKED).await;
+                self.set_waiting_reason(&reason);
+                tokio::time::sleep(BLOCKED_DELAY).await;
             }
 
             previous_ms = took_ms;
         }
 
-        self.wait_for("");
+        self.set_waiting_reason("");
         Ok(())
     }
 
@@ -186,13 +186,13 @@ impl Target {
             let since = if was_progress_made { now } else { lost_since.unwrap_or(now) };
             let reason = format!("the connection from {} to {} is lost: {reason}", record.to, record.from);
 
-            if now - since > moves::patience_ms(record.phase) {
+            if now - since > moves::node_timeout_ms(record.phase) {
                 return Err(CopyError::Failed(reason));
             }
 
             lost_since = Some(since);
-            self.wait_for(&reason);
-            tokio::time::sleep(RECONNECT).await;
+            self.set_waiting_reason(&reason);
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -237,19 +237,19 @@ impl Target {
 
         self.progress.total_bytes.store(total_bytes, Relaxed);
         self.progress.total_files.store(total_files, Relaxed);
-        self.wait_for("");
+        self.set_waiting_reason("");
         Ok(downloads)
     }
 }
 
 /// Runs a job on each new directory.
-async fn each_directory<J: Job<Output = ()>>(
+async fn for_each_directory<J: Job<Output = ()>>(
     record: &VolumeMove,
     job: fn(PathBuf) -> J,
 ) -> Result<(), CopyError> {
     for moved in &record.volumes {
         let path = Path::new(&moved.to_path);
-        volumes::run_job(job(path.into())).await.map_err(|error| on_target(path, &error))?;
+        volumes::run_job(job(path.into())).await.map_err(|error| target_error(path, &error))?;
     }
     Ok(())
 }
@@ -262,7 +262,7 @@ async fn fetch_images(mover: &Mover, record: &VolumeMove) {
         let containers = spec.containers().chain(spec.init_containers());
         for image in containers.filter_map(|container| images::find(&view, container.image())) {
             let images = mover.images.clone();
-            let unpacking = clock::spawn(async move { images.ensure(&image).await });
+            let unpacking = clock::spawn(async move { images.ensure_unpacked(&image).await });
             let _ = tokio::time::timeout(IMAGE_TIMEOUT, unpacking).await;
         }
     }
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passes_are_repeated_only_while_they_are_long_and_get_shorter() {
+    fn passes_repeat_while_long_and_shrinking() {
         assert!(!has_converged(1, u64::MAX, 60_000) && !has_converged(2, 60_000, 5_000));
         assert!(has_converged(1, u64::MAX, 300) && has_converged(3, 5_000, 4_500));
         assert!(has_converged(MAX_LIVE_PASSES, 60_000, 5_000));

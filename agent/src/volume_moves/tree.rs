@@ -28,18 +28,18 @@ use twox_hash::XxHash3_128;
 
 use crate::mesh::wire;
 pub use receive::{Progress, Receiver};
-pub use send::{SETTLE, serve};
+pub use send::{SETTLE_TIME, serve};
 
 /// The unit in which large files are compared.
-const BLOCK: u64 = 64 << 10;
+const BLOCK_BYTES: u64 = 64 << 10;
 /// The bytes that one `Compare` covers at most.
-const WINDOW: u64 = 512 * BLOCK;
+const WINDOW_BYTES: u64 = 512 * BLOCK_BYTES;
 /// The bytes that follow one `Data` at most.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Each level takes a descriptor and a stack frame.
 const MAX_DEPTH: usize = 256;
 /// Assigned by each node's own policy, and so neither copied nor removed.
-const LABEL: &str = "security.selinux";
+const SELINUX_LABEL: &str = "security.selinux";
 
 /// A message of the stream. Variants may only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -152,60 +152,60 @@ pub struct Channel {
     output: BufWriter<Box<dyn Write + Send>>,
 }
 
-fn lost(error: io::Error) -> CopyError {
+fn stream_lost(error: io::Error) -> CopyError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => CopyError::Lost("the stream has ended".into()),
         _ => CopyError::Lost(error.to_string()),
     }
 }
 
-fn unexpected() -> CopyError {
+fn invalid_message() -> CopyError {
     CopyError::Failed("the other node sent an invalid message".into())
 }
 
 impl Channel {
     pub fn new(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Channel {
         Channel {
-            input: BufReader::with_capacity(CHUNK / 4, Box::new(input)),
-            output: BufWriter::with_capacity(CHUNK / 4, Box::new(output)),
+            input: BufReader::with_capacity(CHUNK_BYTES / 4, Box::new(input)),
+            output: BufWriter::with_capacity(CHUNK_BYTES / 4, Box::new(output)),
         }
     }
 
     fn send(&mut self, message: &Message) -> Result<(), CopyError> {
         let mut frame = Vec::new();
         wire::put_frame(message, &mut frame);
-        self.output.write_all(&frame).map_err(lost)
+        self.output.write_all(&frame).map_err(stream_lost)
     }
 
     fn send_now(&mut self, message: &Message) -> Result<(), CopyError> {
         self.send(message)?;
-        self.output.flush().map_err(lost)
+        self.output.flush().map_err(stream_lost)
     }
 
     fn receive(&mut self) -> Result<Message, CopyError> {
         let mut length = [0; 4];
-        self.input.read_exact(&mut length).map_err(lost)?;
+        self.input.read_exact(&mut length).map_err(stream_lost)?;
 
         let length = u32::from_be_bytes(length) as usize;
-        if length > wire::FRAME_LIMIT {
-            return Err(unexpected());
+        if length > wire::MAX_FRAME_BYTES {
+            return Err(invalid_message());
         }
 
         let mut bytes = vec![0; length];
-        self.input.read_exact(&mut bytes).map_err(lost)?;
+        self.input.read_exact(&mut bytes).map_err(stream_lost)?;
 
-        match wire::decode(&bytes).map_err(|_| unexpected())? {
+        match wire::decode(&bytes).map_err(|_| invalid_message())? {
             Message::Failed(reason) => Err(CopyError::Failed(reason)),
             message => Ok(message),
         }
     }
 }
 
-fn kind(mode: u32) -> SFlag {
+fn file_type(mode: u32) -> SFlag {
     SFlag::from_bits_truncate(mode) & SFlag::S_IFMT
 }
 
-fn status(directory: &File, name: &[u8]) -> nix::Result<FileStat> {
+fn stat_at(directory: &File, name: &[u8]) -> nix::Result<FileStat> {
     fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)
 }
 
@@ -230,7 +230,7 @@ fn path_in(directory: &File, name: &[u8]) -> PathBuf {
 }
 
 /// A directory's entries, sorted. One that has been removed has none.
-fn names(directory: &File) -> nix::Result<Vec<Box<[u8]>>> {
+fn list_names(directory: &File) -> nix::Result<Vec<Box<[u8]>>> {
     let flags = OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let mut names = Vec::new();
     let Some(mut listing) = if_present(Dir::openat(directory, ".", flags, Mode::empty()))? else {
@@ -251,7 +251,7 @@ fn names(directory: &File) -> nix::Result<Vec<Box<[u8]>>> {
 }
 
 /// NUL sorts before every other byte, so these paths sort in the order of a walk.
-fn joined(parent: &[u8], name: &[u8]) -> Vec<u8> {
+fn join_path(parent: &[u8], name: &[u8]) -> Vec<u8> {
     if parent.is_empty() { name.to_vec() } else { [parent, &[0], name].concat() }
 }
 
@@ -264,7 +264,7 @@ fn check_depth(depth: usize) -> Result<(), CopyError> {
 }
 
 fn is_copied(xattr: &OsString) -> bool {
-    xattr != LABEL
+    xattr != SELINUX_LABEL
 }
 
 /// A file system without extended attributes has none.
@@ -297,9 +297,9 @@ fn read_at<'a>(file: &File, buffer: &'a mut [u8], offset: u64) -> io::Result<&'a
 }
 
 /// The hash of each block in a range. That of a hole is zero.
-fn hashes(file: &File, offset: u64, end: u64, buffer: &mut [u8]) -> io::Result<Vec<u128>> {
+fn block_hashes(file: &File, offset: u64, end: u64, buffer: &mut [u8]) -> io::Result<Vec<u128>> {
     let hash = |start: u64| {
-        let length = BLOCK.min(end - start);
+        let length = BLOCK_BYTES.min(end - start);
         Ok(if next_data(file, start)? < start + length {
             XxHash3_128::oneshot(read_at(file, &mut buffer[..length as usize], start)?)
         } else {
@@ -307,7 +307,7 @@ fn hashes(file: &File, offset: u64, end: u64, buffer: &mut [u8]) -> io::Result<V
         })
     };
 
-    (offset..end).step_by(BLOCK as usize).map(hash).collect()
+    (offset..end).step_by(BLOCK_BYTES as usize).map(hash).collect()
 }
 
 /// Walks a tree. It shares nothing with the passes, so equal digests confirm their result.
@@ -321,13 +321,13 @@ fn survey(root: &File) -> Result<Summary, CopyError> {
 fn survey_below(directory: &File, path: &[u8], depth: usize, summary: &mut Summary) -> Result<(), CopyError> {
     check_depth(depth)?;
 
-    for name in names(directory)? {
-        let path = joined(path, &name);
+    for name in list_names(directory)? {
+        let path = join_path(path, &name);
         let mut visit = || {
-            let Some(stat) = if_present(status(directory, &name))? else { return Ok(()) };
+            let Some(stat) = if_present(stat_at(directory, &name))? else { return Ok(()) };
             summary.add(&path, &stat);
 
-            if kind(stat.st_mode) == SFlag::S_IFDIR
+            if file_type(stat.st_mode) == SFlag::S_IFDIR
                 && let Some(child) = if_present(open(directory, &name, OFlag::O_DIRECTORY))?
             {
                 survey_below(&child, &path, depth + 1, summary)?;
@@ -344,14 +344,14 @@ fn survey_below(directory: &File, path: &[u8], depth: usize, summary: &mut Summa
 
 impl Summary {
     fn add(&mut self, path: &[u8], stat: &FileStat) {
-        let is_directory = kind(stat.st_mode) == SFlag::S_IFDIR;
+        let is_directory = file_type(stat.st_mode) == SFlag::S_IFDIR;
         let size = if is_directory { 0 } else { stat.st_size.unsigned_abs() };
 
         // Some file systems store no fractions of a second.
         let fields = (path, stat.st_mode, stat.st_uid, stat.st_gid, stat.st_mtime, stat.st_rdev, size);
         self.digest = XxHash3_128::oneshot(&wire::encode(&(self.digest, fields)));
 
-        let links = if is_directory { 1 } else { links(stat).max(1) };
+        let links = if is_directory { 1 } else { link_count(stat).max(1) };
         let allocated = stat.st_blocks.unsigned_abs() * 512;
         self.files += u64::from(!is_directory);
         self.bytes += size.min(allocated) / links;
@@ -360,6 +360,6 @@ impl Summary {
 }
 
 #[allow(clippy::useless_conversion, reason = "the field has 32 bits on arm64")]
-fn links(stat: &FileStat) -> u64 {
+fn link_count(stat: &FileStat) -> u64 {
     stat.st_nlink.into()
 }

@@ -71,7 +71,7 @@ impl Job for Remove {
 
     fn run(self) -> io::Result<()> {
         // In this order, a concurrent relocation leaves nothing behind.
-        let paths = [self.0.clone(), privacy::jobs::relocated(&self.0)];
+        let paths = [self.0.clone(), privacy::jobs::relocated_path(&self.0)];
 
         for path in &paths {
             if let Some(point) = runtime::mount_points_below(path)?.first() {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_created_once_and_a_lost_one_is_not_recreated() {
+    fn lost_directory_is_not_recreated() {
         let base = std::env::temp_dir().join(format!("skein-volumes-{}", std::process::id()));
         let path = base.join("pvc-1_default_data");
         let prepare = |is_new, group| Prepare { path: path.clone(), is_new, group }.run();

@@ -59,7 +59,7 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
 
             let metadata = file.metadata()?;
             if !metadata.is_symlink() && (scope == Scope::All || metadata.gid() != group) {
-                has_changed |= change(&file, &metadata, group)?;
+                has_changed |= assign_file(&file, &metadata, group)?;
             }
 
             if metadata.is_dir() {
@@ -71,28 +71,31 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
     if has_changed {
         child::with_long_timeout(|| rustix::fs::syncfs(&root))?;
     }
-    if change(&root, &metadata, group)? {
+    if assign_file(&root, &metadata, group)? {
         durable::sync(path)?;
     }
     Ok(())
 }
 
-fn bits(file: &Metadata) -> u32 {
+fn group_bits(file: &Metadata) -> u32 {
     if file.is_dir() { DIRECTORY_BITS } else { FILE_BITS }
 }
 
 fn is_assigned(file: &Metadata, group: u32) -> bool {
-    file.gid() == group && file.mode() & bits(file) == bits(file)
+    file.gid() == group && file.mode() & group_bits(file) == group_bits(file)
 }
 
 /// Returns whether the file needed a change.
-fn change(file: &File, metadata: &Metadata, group: u32) -> io::Result<bool> {
+fn assign_file(file: &File, metadata: &Metadata, group: u32) -> io::Result<bool> {
     if is_assigned(metadata, group) {
         return Ok(false);
     }
 
     chown(descriptor_path(file), None, Some(group))?;
-    fs::set_permissions(descriptor_path(file), Permissions::from_mode(metadata.mode() | bits(metadata)))?;
+    fs::set_permissions(
+        descriptor_path(file),
+        Permissions::from_mode(metadata.mode() | group_bits(metadata)),
+    )?;
     Ok(true)
 }
 
@@ -118,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_tree_is_changed_as_the_policy_says_and_nothing_behind_a_symlink() {
+    fn assign_follows_the_policy_but_no_symlinks() {
         let base = std::env::temp_dir().join(format!("skein-ownership-{}", std::process::id()));
         let volume = base.join("volume");
         let file = base.join("volume/a/b/file");

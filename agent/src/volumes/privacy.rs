@@ -37,8 +37,8 @@ pub const DATA_DIRECTORIES: [&str; 11] = [
 ];
 
 /// An older agent, to which a node can still be rolled back, would remove only the symlink of a relocated volume.
-const RELOCATION: Version = Version(6);
-const RETRY: Duration = Duration::from_secs(30);
+const RELOCATION_VERSION: Version = Version(6);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Runs when the agent starts.
 pub fn restrict_data_directories(data: &Path) {
@@ -65,7 +65,7 @@ pub(super) async fn run(cluster: &Cluster) {
     loop {
         let view = changes.view();
         let volumes = Volumes::of(&view, cluster.name());
-        let may_relocate = view.version() >= RELOCATION;
+        let may_relocate = view.version() >= RELOCATION_VERSION;
         drop(view);
 
         protected.retain(|path| volumes.private.contains(path) || *path == default_parent);
@@ -95,7 +95,7 @@ pub(super) async fn run(cluster: &Cluster) {
 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if !volumes.private.is_subset(&protected) => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !volumes.private.is_subset(&protected) => {}
         }
     }
 }

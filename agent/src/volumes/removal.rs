@@ -20,7 +20,7 @@ use crate::objects::{Freshness, Objects};
 use crate::store::shared_object;
 
 /// Delay before a failed removal is retried.
-const RETRY: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 const MAX_HELPERS: usize = 8;
 
 /// Runs until the process ends.
@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &Cluster, objects: &Objects) {
             if in_progress.insert(volume.name().to_owned()) {
                 removals.push(async move {
                     if !remove(cluster, objects, helpers, volume.name()).await {
-                        tokio::time::sleep(RETRY).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                     volume
                 });

@@ -31,7 +31,7 @@ fn avoided_nodes() -> BTreeSet<String> {
 }
 
 #[derive(Debug, Clone)]
-pub enum Place {
+pub enum Destination {
     Service { namespace: String, name: String, port: u16 },
     Host { name: String, port: u16 },
 }
@@ -47,22 +47,22 @@ pub enum Unreachable {
     Endpoints(String),
 }
 
-impl Place {
-    pub fn service(namespace: &str, name: &str, port: Option<i64>) -> Place {
+impl Destination {
+    pub fn service(namespace: &str, name: &str, port: Option<i64>) -> Destination {
         let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(443);
-        Place::Service { namespace: namespace.into(), name: name.into(), port }
+        Destination::Service { namespace: namespace.into(), name: name.into(), port }
     }
 
     /// The name that the server's certificate must have.
     pub fn server_name(&self) -> String {
         match self {
-            Place::Service { namespace, name, .. } => format!("{name}.{namespace}.svc"),
-            Place::Host { name, .. } => name.clone(),
+            Destination::Service { namespace, name, .. } => format!("{name}.{namespace}.svc"),
+            Destination::Host { name, .. } => name.clone(),
         }
     }
 
     pub fn authority(&self) -> String {
-        let (Place::Service { port, .. } | Place::Host { port, .. }) = self;
+        let (Destination::Service { port, .. } | Destination::Host { port, .. }) = self;
         match self.server_name() {
             name if name.contains(':') => format!("[{name}]:{port}"),
             name => format!("{name}:{port}"),
@@ -76,8 +76,8 @@ impl Place {
 
     fn addresses_avoiding(&self, view: &View, nodes: &BTreeSet<String>) -> Result<Vec<Address>, Unreachable> {
         let (namespace, name, port) = match self {
-            Place::Host { name, port } => return Ok(vec![(name.clone(), *port)]),
-            Place::Service { namespace, name, port } => (namespace, name, *port),
+            Destination::Host { name, port } => return Ok(vec![(name.clone(), *port)]),
+            Destination::Service { namespace, name, port } => (namespace, name, *port),
         };
         let id = format!("{namespace}/{name}");
 
@@ -151,7 +151,7 @@ mod tests {
         });
         bed.create("EndpointSlice", slice);
 
-        let place = Place::service("default", "hook", None);
+        let place = Destination::service("default", "hook", None);
         let addresses = |avoided: &[&str]| {
             let avoided = avoided.iter().map(|name| name.to_string()).collect();
             place.addresses_avoiding(&bed.view(), &avoided).unwrap()

@@ -17,7 +17,7 @@ use crate::clock;
 /// More requests to one webhook wait, so that a dead one cannot use up the file descriptors.
 const MAX_CONCURRENT: usize = 64;
 const MAX_IDLE: usize = 64;
-const IDLE_MS: u64 = 60_000;
+const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 pub type Sender = SendRequest<Full<Bytes>>;
 /// The address, the name that was verified and how, and whether a client certificate was offered.
@@ -35,7 +35,7 @@ fn idle() -> MutexGuard<'static, Vec<IdleConnection>> {
 
     let mut idle = IDLE.lock();
     let now = clock::millis();
-    idle.retain(|connection| !connection.sender.is_closed() && connection.since_ms + IDLE_MS > now);
+    idle.retain(|connection| !connection.sender.is_closed() && connection.since_ms + IDLE_TIMEOUT_MS > now);
     idle
 }
 
@@ -54,7 +54,7 @@ pub fn put(key: Key, sender: Sender) {
 }
 
 /// Waits until another request to this URL may start.
-pub async fn turn(url: String) -> Option<OwnedSemaphorePermit> {
+pub async fn acquire_permit(url: String) -> Option<OwnedSemaphorePermit> {
     static SEMAPHORES: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
 
     let semaphore = {

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_self_signed_authority_serves_only_its_own_name_and_only_from_its_bundle() {
+    fn self_signed_certificate_needs_its_name_and_bundle() {
         let [served, other] = [(); 2].map(|()| {
             let mut params = rcgen::CertificateParams::new(["a.b.svc".to_string()]).unwrap();
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     /// Loads a context whose cluster is in a second file, and whose CA is in a third.
-    fn loaded(authority: &str, cluster: Value, user: Value) -> Result<Context, String> {
+    fn load_context(authority: &str, cluster: Value, user: Value) -> Result<Context, String> {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = json!({"name": "c", "cluster": cluster});
         cluster["cluster"]["certificate-authority"] = json!("ca.crt");
@@ -255,7 +255,7 @@ mod tests {
         let nodes =
             json!([{"name": KUBECONFIG_EXTENSION, "extension": {"servers": ["https://[2001:db8::1]:6443"]}}]);
         let cluster = json!({"server": "https://one.example", "extensions": nodes});
-        let context = loaded("0123abcd", cluster, json!({"token": "secret\n"})).unwrap();
+        let context = load_context("0123abcd", cluster, json!({"token": "secret\n"})).unwrap();
         assert_eq!(context.servers, ["one.example:443", "[2001:db8::1]:6443"]);
         assert!(!format!("{:?}", context.authorization).contains("secret"));
         assert_eq!(context.authorization.unwrap(), "Bearer secret");
@@ -280,7 +280,7 @@ mod tests {
             ("0123abcd", &json!({"server": "http://one.example"}), &token, "use https://HOST:PORT"),
             ("0123abcd", &json!({"server": "https://one.example/path"}), &token, "use https://HOST:PORT"),
         ] {
-            let error = loaded(authority, cluster.clone(), user.clone()).unwrap_err();
+            let error = load_context(authority, cluster.clone(), user.clone()).unwrap_err();
             assert!(error.starts_with("context \"x\" of ") && error.contains(expected), "{error}");
         }
     }

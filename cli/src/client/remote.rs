@@ -23,17 +23,17 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Context;
-use super::{Body, ClientError, build, full, reasons, start};
+use super::{Body, ClientError, full, reasons, request_builder, spawn};
 
 /// How long one node is tried alone before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The timeout for connecting to a node and checking its readiness. One without a quorum responds after 3 seconds.
-const SELECTION: Duration = Duration::from_secs(6);
+const SELECTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// How often a node is checked while its response is pending.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long those checks may fail. Giving up on a write leaves its outcome unknown, so it waits longer.
-const READ_SILENCE: Duration = Duration::from_secs(3);
-const WRITE_SILENCE: Duration = Duration::from_secs(10);
+const READ_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+const WRITE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The seconds before the first TCP keep-alive, and the number of probes, a second apart, that end a silent stream.
 const KEEP_ALIVE: u32 = 5;
 const READ_ATTEMPTS: usize = 3;
@@ -41,7 +41,7 @@ const MAX_IDLE: usize = 8;
 
 /// A connection to the server with this index.
 #[derive(Debug)]
-struct Link {
+struct Connection {
     server: usize,
     sender: SendRequest<Body>,
 }
@@ -55,13 +55,13 @@ enum Health {
     Removed(String),
 }
 
-impl Link {
+impl Connection {
     /// Requests a health endpoint.
     async fn health(&mut self, path: &str) -> Result<Health, String> {
-        let request = build(Method::GET, path).body(full("")).map_err(text)?;
-        let (head, body) = self.sender.send_request(request).await.map_err(text)?.into_parts();
-        let body = Limited::new(body, 1 << 16).collect().await.map_err(text)?.to_bytes();
-        self.sender.ready().await.map_err(text)?;
+        let request = request_builder(Method::GET, path).body(full("")).map_err(error_text)?;
+        let (head, body) = self.sender.send_request(request).await.map_err(error_text)?.into_parts();
+        let body = Limited::new(body, 1 << 16).collect().await.map_err(error_text)?.to_bytes();
+        self.sender.ready().await.map_err(error_text)?;
 
         if head.status.is_success() {
             return Ok(Health::Healthy);
@@ -75,7 +75,7 @@ impl Link {
     }
 }
 
-fn text(error: impl ToString) -> String {
+fn error_text(error: impl ToString) -> String {
     error.to_string()
 }
 
@@ -86,7 +86,7 @@ pub struct Remote {
     current: AtomicUsize,
     /// Whether it has served the last request.
     is_working: AtomicBool,
-    idle: Arc<Mutex<Vec<Link>>>,
+    idle: Arc<Mutex<Vec<Connection>>>,
 }
 
 impl Remote {
@@ -109,11 +109,12 @@ impl Remote {
             && !request.headers().contains_key(UPGRADE)
             && request.body().size_hint().exact() == Some(0);
         if !is_read {
-            return self.exchange(self.select().await?, request, WRITE_SILENCE).await;
+            return self.exchange(self.select().await?, request, WRITE_SILENCE_TIMEOUT).await;
         }
 
         let head = request.into_parts().0;
-        let read = |link| self.exchange(link, Request::from_parts(head.clone(), full("")), READ_SILENCE);
+        let read =
+            |link| self.exchange(link, Request::from_parts(head.clone(), full("")), READ_SILENCE_TIMEOUT);
         if let Some(link) = self.reuse().await
             && let Ok(response) = read(link).await
             && response.status() != StatusCode::SERVICE_UNAVAILABLE
@@ -131,7 +132,7 @@ impl Remote {
     }
 
     /// A connection to the current server without a readiness check, if that server is working.
-    async fn reuse(&self) -> Option<Link> {
+    async fn reuse(&self) -> Option<Connection> {
         if !self.is_working.load(Relaxed) {
             return None;
         }
@@ -143,14 +144,14 @@ impl Remote {
         }
     }
 
-    fn take_idle(&self, server: usize) -> Option<Link> {
+    fn take_idle(&self, server: usize) -> Option<Connection> {
         let mut idle = self.idle.lock();
         idle.retain(|link| link.server == server && link.sender.is_ready());
         idle.pop()
     }
 
     /// The first node that is ready. Failing that, a member that is not: some requests need no quorum.
-    async fn select(&self) -> Result<Link, ClientError> {
+    async fn select(&self) -> Result<Connection, ClientError> {
         let servers = &self.context.servers;
         let first = self.current.load(Relaxed);
 
@@ -162,7 +163,7 @@ impl Remote {
             if let Some(server) = untried.next() {
                 probes.push(async move {
                     let silent = |_| Err("no response".into());
-                    (server, timeout(SELECTION, self.probe(server)).await.unwrap_or_else(silent))
+                    (server, timeout(SELECTION_TIMEOUT, self.probe(server)).await.unwrap_or_else(silent))
                 });
             }
 
@@ -189,7 +190,7 @@ impl Remote {
         Ok(link)
     }
 
-    async fn probe(&self, server: usize) -> Result<(Link, Health), String> {
+    async fn probe(&self, server: usize) -> Result<(Connection, Health), String> {
         // An idle connection may have been closed, or dropped by a NAT gateway.
         if server == self.current.load(Relaxed)
             && let Some(mut link) = self.take_idle(server)
@@ -203,9 +204,9 @@ impl Remote {
         Ok((link, readiness))
     }
 
-    async fn connect(&self, server: usize) -> Result<Link, String> {
+    async fn connect(&self, server: usize) -> Result<Connection, String> {
         let Context { servers, server_name, tls, .. } = &self.context;
-        let stream = TcpStream::connect(servers[server].as_str()).await.map_err(text)?;
+        let stream = TcpStream::connect(servers[server].as_str()).await.map_err(error_text)?;
 
         // If an option is rejected, its default stays.
         let _ = stream.set_nodelay(true);
@@ -215,25 +216,25 @@ impl Remote {
         let _ = setsockopt(&stream, sockopt::TcpKeepCount, &KEEP_ALIVE);
 
         let stream =
-            TlsConnector::from(tls.clone()).connect(server_name.clone(), stream).await.map_err(text)?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-        start(async move {
+            TlsConnector::from(tls.clone()).connect(server_name.clone(), stream).await.map_err(error_text)?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(error_text)?;
+        spawn(async move {
             let _ = connection.with_upgrades().await;
         });
 
-        Ok(Link { server, sender })
+        Ok(Connection { server, sender })
     }
 
     /// Sends a request once, and waits for its response for as long as the node is alive.
     async fn exchange(
         &self,
-        mut link: Link,
+        mut link: Connection,
         request: Request<Body>,
         silence: Duration,
     ) -> Result<Response<Incoming>, ClientError> {
         let server = link.server;
         let response = tokio::select! {
-            response = link.sender.send_request(request) => response.map_err(text),
+            response = link.sender.send_request(request) => response.map_err(error_text),
             () = self.until_silent(server, silence) => Err("the node stopped responding".into()),
         };
         self.is_working.store(response.is_ok(), Relaxed);
@@ -245,16 +246,16 @@ impl Remote {
 
         // After a 401, only a new connection presents the certificate again.
         if !matches!(response.status(), StatusCode::SWITCHING_PROTOCOLS | StatusCode::UNAUTHORIZED) {
-            self.keep(link);
+            self.return_to_pool(link);
         }
 
         Ok(response)
     }
 
     /// Keeps a connection for reuse once its response has been read.
-    fn keep(&self, mut link: Link) {
+    fn return_to_pool(&self, mut link: Connection) {
         let idle = self.idle.clone();
-        start(async move {
+        spawn(async move {
             if link.sender.ready().await.is_ok() {
                 let mut idle = idle.lock();
                 idle.truncate(MAX_IDLE - 1);
@@ -265,7 +266,7 @@ impl Remote {
 
     /// Returns once a node has answered no check for this long. TCP alone would miss a frozen agent.
     async fn until_silent(&self, server: usize, silence: Duration) {
-        let mut checked: Option<Link> = None;
+        let mut checked: Option<Connection> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
 

@@ -13,7 +13,7 @@ use nix::sys::stat::{Mode, umask};
 use crate::commands::CommandError;
 
 /// The crate that logs two lines for every DNS query.
-const TALKATIVE: &str = "hickory_server";
+const DNS_CRATE: &str = "hickory_server";
 
 /// Writes pass through one thread, so further workers would only add memory.
 const MAX_WORKERS: usize = 16;
@@ -181,10 +181,10 @@ impl Agent {
 /// excludes warnings.
 fn filter(requested: &str) -> String {
     let is_stricter = requested.split(',').any(|part| ["error", "off"].contains(&part.trim()));
-    if is_stricter || requested.contains(TALKATIVE) {
+    if is_stricter || requested.contains(DNS_CRATE) {
         requested.to_owned()
     } else {
-        format!("{TALKATIVE}=warn,{requested}")
+        format!("{DNS_CRATE}=warn,{requested}")
     }
 }
 
@@ -193,7 +193,7 @@ mod tests {
     use super::filter;
 
     #[test]
-    fn dns_queries_are_logged_only_on_request_and_verbosity_never_increases() {
+    fn dns_queries_are_logged_only_on_request() {
         assert_eq!(filter("info"), "hickory_server=warn,info");
         assert_eq!(filter("error"), "error");
         assert_eq!(filter("off"), "off");

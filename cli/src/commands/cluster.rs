@@ -38,7 +38,7 @@ pub use node::Node;
 pub type ClusterStatus = skein_v1::ClusterStatus<ImageHealth>;
 pub type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
 
-const NEXT: &str = "Next steps, on any node:
+const NEXT_STEPS: &str = "Next steps, on any node:
 
   skein cluster status             show the nodes; with three or more, any one can fail
   skein run -d -p 8080:80 nginx    run a container
@@ -96,7 +96,7 @@ impl Init {
         print_created(&client.post(&Endpoint::Init.path(), &request).await?);
 
         doctor::after_joining(client).await;
-        println!("{NEXT}");
+        println!("{NEXT_STEPS}");
         Ok(())
     }
 }
@@ -162,7 +162,7 @@ impl Join {
             std::io::stdin().read_to_string(&mut token)?;
         }
 
-        let address = member_at(&self.address)?.to_string();
+        let address = resolve_mesh_address(&self.address)?.to_string();
         let advertise_address = self.advertise_address;
         if advertise_address.is_some() {
             require_new_agent(client, "--advertise-address").await?;
@@ -177,14 +177,14 @@ impl Join {
 
         println!("Joined cluster {cluster} as \"{name}\".");
         doctor::after_joining(client).await;
-        println!("\n{NEXT}");
+        println!("\n{NEXT_STEPS}");
 
         Ok(())
     }
 }
 
 /// Resolves a node's mesh address. A URL names the API, so only its host is used.
-pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
+pub fn resolve_mesh_address(text: &str) -> Result<SocketAddr, CommandError> {
     let url = text.parse::<hyper::Uri>().ok().filter(|url| url.scheme().is_some());
     let authority = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
 
@@ -404,7 +404,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     print_notes(&status);
 
     println!();
-    output::print(&members(&status, None));
+    output::print(&member_table(&status, None));
     Ok(())
 }
 
@@ -468,7 +468,7 @@ fn print_notes(status: &ClusterStatus) {
     }
 
     for recovery in &status.recoveries {
-        println!("Recovered: {}", recovery::audit(recovery));
+        println!("Recovered: {}", recovery::format_recovery(recovery));
     }
 
     if status.eviction_paused {
@@ -479,7 +479,7 @@ fn print_notes(status: &ClusterStatus) {
 }
 
 /// The table of members. With the list of Nodes, it also shows the build that each one runs.
-fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
+fn member_table(status: &ClusterStatus, nodes: Option<&Value>) -> String {
     let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
     if nodes.is_some() {
         headers.extend(["VERSION", "COMMIT"].map(String::from));

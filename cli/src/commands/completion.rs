@@ -68,12 +68,12 @@ impl Completion {
 }
 
 /// Exits the process if a shell requests completions. Must run before any thread exists, because it changes the environment.
-pub fn answer_a_tab() {
+pub fn complete_if_requested() {
     let command = || {
         let wants_flags =
             std::env::args_os().last().is_some_and(|word| word.as_encoded_bytes().starts_with(b"-"));
         let before = Arg::new("namespace").short('n').long("namespace");
-        with_names(Skein::command().arg(before).disable_help_flag(!wants_flags), "", wants_flags)
+        with_completers(Skein::command().arg(before).disable_help_flag(!wants_flags), "", wants_flags)
     };
     CompleteEnv::with_factory(command).var(VARIABLE).complete();
 }
@@ -89,7 +89,7 @@ enum Candidates {
 }
 
 /// Selects the candidates by parent command, command and argument ID.
-fn meaning(group: &str, verb: &str, id: &str) -> Option<Candidates> {
+fn candidates_for(group: &str, verb: &str, id: &str) -> Option<Candidates> {
     use Candidates::{Fields, Names, Objects};
 
     Some(match (group, verb, id) {
@@ -122,15 +122,15 @@ fn meaning(group: &str, verb: &str, id: &str) -> Option<Candidates> {
 }
 
 /// Flags are hidden until a `-` is typed, because they would crowd out the names.
-fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
+fn with_completers(command: Command, group: &str, wants_flags: bool) -> Command {
     let verb = command.get_name().to_string();
     let command = command.mut_args(|arg| {
         let arg = if wants_flags || arg.is_positional() { arg } else { arg.hide(true) };
-        match meaning(group, &verb, arg.get_id().as_str()) {
+        match candidates_for(group, &verb, arg.get_id().as_str()) {
             Some(meaning) => arg.add(ArgValueCompleter::new(move |prefix: &OsStr| {
                 let prefix = prefix.to_string_lossy();
                 let words =
-                    PartialLine::read().map(|typed| typed.offers(meaning, &prefix)).unwrap_or_default();
+                    PartialLine::read().map(|typed| typed.complete(meaning, &prefix)).unwrap_or_default();
                 words
                     .into_iter()
                     .filter(|word| word.starts_with(&*prefix))
@@ -142,7 +142,7 @@ fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
         }
     });
 
-    command.mut_subcommands(|subcommand| with_names(subcommand, &verb, wants_flags))
+    command.mut_subcommands(|subcommand| with_completers(subcommand, &verb, wants_flags))
 }
 
 /// The command line typed so far.
@@ -183,10 +183,10 @@ impl PartialLine {
         Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
     }
 
-    fn offers(&self, candidates: Candidates, prefix: &str) -> Vec<String> {
+    fn complete(&self, candidates: Candidates, prefix: &str) -> Vec<String> {
         // An image's name also has slashes.
         let is_kind = |word: &&str| match candidates {
-            Candidates::Names(_) => Kind::by_user_word(word).is_some(),
+            Candidates::Names(_) => Kind::by_resource_name(word).is_some(),
             _ => self.kind(word).is_some(),
         };
         let before_slash = prefix.split_once('/').map(|(word, _)| word).filter(is_kind);
@@ -216,21 +216,21 @@ impl PartialLine {
     }
 
     fn kind(&self, word: &str) -> Option<&'static Kind> {
-        Kind::by_user_word(word).or_else(|| self.discovered().matching(word).first().copied())
+        Kind::by_resource_name(word).or_else(|| self.discovered().matching(word).first().copied())
     }
 
     fn kinds(&self) -> Vec<String> {
-        let custom = self.discovered().custom().map(|kind| self.discovered().word_for(kind));
-        let custom = custom.filter(|word| Kind::by_user_word(word).is_none());
+        let custom = self.discovered().custom().map(|kind| self.discovered().shortest_name(kind));
+        let custom = custom.filter(|word| Kind::by_resource_name(word).is_none());
         KINDS.iter().map(|kind| kind.plural.to_string()).chain(custom).collect()
     }
 
     fn fields(&self, path: &str) -> Vec<String> {
         let custom = || {
             let (kind, word, fields) = explain::custom::split(self.discovered(), path)?;
-            Some(Document::new(kind, self.get(&Document::path(kind), JSON)?).below(word, fields))
+            Some(Document::new(kind, self.get(&Document::path(kind), JSON)?).child_paths(word, fields))
         };
-        (!explain::is_built_in(path)).then(custom).flatten().unwrap_or_else(|| explain::below(path))
+        (!explain::is_built_in(path)).then(custom).flatten().unwrap_or_else(|| explain::child_paths(path))
     }
 
     fn names(&self, kinds: &[&str]) -> Vec<String> {
@@ -246,8 +246,10 @@ impl PartialLine {
     }
 
     fn get(&self, path: &str, accept: &str) -> Option<Value> {
-        let request =
-            client::build(Method::GET, path).header("accept", accept).body(client::full("")).ok()?;
+        let request = client::request_builder(Method::GET, path)
+            .header("accept", accept)
+            .body(client::full(""))
+            .ok()?;
         let body = async { self.client.send(request).await.ok()?.into_body().collect().await.ok() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let body = runtime.block_on(async { tokio::time::timeout(TIMEOUT, body).await }).ok()??;

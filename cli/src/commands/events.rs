@@ -118,11 +118,11 @@ impl Docker {
                 Some(_) if format.is_some_and(|text| text.replace(' ', "") == "{{json.}}") => {
                     event.to_string()
                 }
-                Some(template) => template.fill(&with_go_names(event))?,
+                Some(template) => template.render(&with_go_names(event))?,
             };
 
             output::print(&format!("{text}\n"));
-            if output::has_ended() {
+            if output::is_closed() {
                 return Ok(());
             }
         }

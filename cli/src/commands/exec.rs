@@ -13,12 +13,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{CommandError, Scope, pods};
-use crate::client::{Client, ClientError, escape, start};
+use crate::client::{Client, ClientError, escape, spawn};
 use crate::output;
-use crate::terminal::Raw;
+use crate::terminal::RawMode;
 
 /// Ctrl-P Ctrl-Q
-const LEAVE: [u8; 2] = [0x10, 0x11];
+const DETACH_KEYS: [u8; 2] = [0x10, 0x11];
 
 #[derive(Debug, Args)]
 pub struct Exec {
@@ -122,7 +122,7 @@ impl Exec {
 impl Attach {
     pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
         // As in Docker, attaching uses the stdin and TTY settings that the container was created with.
-        if let Ok(pod) = pods::found(client, &self.options.scope.namespace, &self.pod).await
+        if let Ok(pod) = pods::find_pod(client, &self.options.scope.namespace, &self.pod).await
             && pods::is_container(&pod)
         {
             let container = &pod["spec"]["containers"][0];
@@ -145,7 +145,7 @@ pub async fn attach_to(
     let tty = pod["spec"]["containers"][0]["tty"] == true && std::io::stdin().is_terminal();
     let Streams { stdin, stdout, stderr, .. } = streams;
     let options = StreamOptions { scope, container: None, stdin, tty, stdout, stderr };
-    options.carry(client, Mode::Attach, [text("/metadata/name"), text("/spec/containers/0/name")], "").await
+    options.relay(client, Mode::Attach, [text("/metadata/name"), text("/spec/containers/0/name")], "").await
 }
 
 /// Input to a container's TTY requires a local terminal.
@@ -173,7 +173,7 @@ impl StreamOptions {
         extra_query: &str,
     ) -> Result<ExitCode, CommandError> {
         check_terminal(self.tty && self.stdin)?;
-        let pod = pods::named(client, &self.scope.namespace, pod).await?;
+        let pod = pods::resolve_name(client, &self.scope.namespace, pod).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
 
@@ -184,11 +184,11 @@ impl StreamOptions {
             }
         }
 
-        Ok(self.carry(client, mode, [&pod, &container], extra_query).await?.unwrap_or(ExitCode::SUCCESS))
+        Ok(self.relay(client, mode, [&pod, &container], extra_query).await?.unwrap_or(ExitCode::SUCCESS))
     }
 
     /// Relays I/O until the process exits or the user detaches.
-    async fn carry(
+    async fn relay(
         &self,
         client: &Client,
         mode: Mode,
@@ -208,7 +208,7 @@ impl StreamOptions {
         let (frames, mut to_send) = mpsc::channel(4);
 
         let (detach, detached) = oneshot::channel();
-        start(async move {
+        spawn(async move {
             while let Some(next) = to_send.recv().await {
                 let Outgoing::Frame(frame) = next else {
                     let _ = detach.send(());
@@ -224,13 +224,13 @@ impl StreamOptions {
         });
 
         // The terminal mode is restored on drop.
-        let _raw = (self.tty && self.stdin).then(Raw::begin).transpose()?;
+        let _raw = (self.tty && self.stdin).then(RawMode::enable).transpose()?;
 
         if self.tty {
-            start(follow_size(frames.clone()));
+            spawn(forward_resizes(frames.clone()));
         }
         if self.stdin {
-            start(pass_input(frames, self.tty && mode == Mode::Attach));
+            spawn(forward_input(frames, self.tty && mode == Mode::Attach));
         }
 
         tokio::select! {
@@ -274,7 +274,7 @@ enum Outgoing {
 }
 
 /// Forwards standard input, up to Ctrl-P Ctrl-Q if `may_detach` is set.
-async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
+async fn forward_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
     let mut keys = Vec::new();
     let mut input = tokio::io::stdin();
     let mut buffer = vec![0u8; 16 << 10];
@@ -282,13 +282,13 @@ async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
         && count > 0
     {
         keys.extend_from_slice(&buffer[..count]);
-        if may_detach && let Some(typed) = keys.strip_suffix(&LEAVE) {
+        if may_detach && let Some(typed) = keys.strip_suffix(&DETACH_KEYS) {
             let _ = frames.send(Outgoing::Frame(ExecFrame::Stdin(typed.to_vec()))).await;
             let _ = frames.send(Outgoing::Detach).await;
             return;
         }
 
-        if may_detach && keys == LEAVE[..1] {
+        if may_detach && keys == DETACH_KEYS[..1] {
             continue;
         }
         if frames.send(Outgoing::Frame(ExecFrame::Stdin(std::mem::take(&mut keys)))).await.is_err() {
@@ -299,7 +299,7 @@ async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
     let _ = frames.send(Outgoing::Frame(ExecFrame::StdinEnd)).await;
 }
 
-async fn follow_size(frames: mpsc::Sender<Outgoing>) {
+async fn forward_resizes(frames: mpsc::Sender<Outgoing>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while let Ok((width, height)) = runtime::terminal_size(std::io::stdin()) {
         if frames.send(Outgoing::Frame(ExecFrame::Resize { width, height })).await.is_err() {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_has_a_hint_and_hints_name_only_real_commands() {
+    fn hints_name_only_real_commands() {
         for (words, _) in TABLE {
             for more in ["", " web", " --all web"] {
                 let message = match parsed(&format!("skein {words}{more}")) {

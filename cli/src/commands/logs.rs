@@ -13,15 +13,15 @@ use tokio::sync::mpsc;
 use super::durations::seconds;
 use super::kubernetes::resources;
 use super::{CommandError, Scope, pods};
-use crate::client::{Client, ClientError, escape, start};
+use crate::client::{Client, ClientError, escape, spawn};
 use crate::output;
 use source::{Chunk, Source};
 
 /// How often to poll for the container's exit, and the interval.
-const ENDING: u32 = 50;
-const PAUSE: Duration = Duration::from_millis(100);
+const EXIT_POLLS: u32 = 50;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The default number of lines per pod when several pods are shown.
-const FEW: i64 = 10;
+const DEFAULT_SELECTOR_TAIL: i64 = 10;
 
 #[derive(Debug, Args)]
 pub struct Logs {
@@ -107,7 +107,7 @@ impl Logs {
         }
 
         let client = &client.with_local_fallback();
-        match (self.existing(client).await, &self.pod) {
+        match (self.print_existing(client).await, &self.pod) {
             // For Docker, -n is the number of lines.
             (
                 Err(CommandError::Client(ClientError::Api {
@@ -135,49 +135,50 @@ impl Logs {
         }
     }
 
-    async fn existing(&self, client: &Client) -> Result<(), CommandError> {
+    async fn print_existing(&self, client: &Client) -> Result<(), CommandError> {
         if self.selector.is_some() || self.all_containers || self.prefix {
-            return self.several(client).await;
+            return self.print_several(client).await;
         }
 
-        let pod = pods::named(client, &self.scope.namespace, self.pod.as_deref().unwrap_or("")).await?;
+        let pod =
+            pods::resolve_name(client, &self.scope.namespace, self.pod.as_deref().unwrap_or("")).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
         let pod_path = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
         let container_id =
-            if self.follow { pods::running(client, &pod_path, &container).await } else { None };
+            if self.follow { pods::running_container_id(client, &pod_path, &container).await } else { None };
 
         // A user may be allowed to read a pod's log, but not the pod.
         let named = || serde_json::json!({"metadata": {"name": pod}});
         let object = Object(client.get(&pod_path).await.unwrap_or_else(|_| named()));
         let mut source = Source::open(self, client, &object, &container, self.tail).await?;
         while let Some(chunk) = source.next().await
-            && !output::has_ended()
+            && !output::is_closed()
         {
             chunk.print();
         }
 
         // For a running container, the pod's status below gives a more precise result.
         let checks_pod = container_id.is_some() && matches!(source, Source::Merged { .. });
-        if source.was_interrupted() && !checks_pod && !output::has_ended() {
+        if source.was_interrupted() && !checks_pod && !output::is_closed() {
             return Err(interrupted("the log stream"));
         }
 
         let container_id = container_id.filter(|_| self.until.is_none());
-        if container_id.is_some() && !output::has_ended() {
+        if container_id.is_some() && !output::is_closed() {
             client.wait_for_agent().await?;
         }
 
         // The log ends when the container does, which its pod reports a moment later.
-        for _ in 0..ENDING {
+        for _ in 0..EXIT_POLLS {
             if container_id.is_none()
-                || output::has_ended()
-                || pods::running(client, &pod_path, &container).await != container_id
+                || output::is_closed()
+                || pods::running_container_id(client, &pod_path, &container).await != container_id
             {
                 return Ok(());
             }
 
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
 
         Err(CommandError::Failed(format!(
@@ -215,7 +216,7 @@ impl Logs {
     }
 
     /// Prints the logs of several containers sequentially or, when following, interleaved as lines arrive.
-    async fn several(&self, client: &Client) -> Result<(), CommandError> {
+    async fn print_several(&self, client: &Client) -> Result<(), CommandError> {
         let namespace = &self.scope.namespace;
         let kind = resources::kind("pods")?;
         let pods = match (&self.selector, &self.pod) {
@@ -230,12 +231,12 @@ impl Logs {
                 found
             }
             (None, pod) => {
-                let name = pods::named(client, namespace, pod.as_deref().unwrap_or("")).await?;
+                let name = pods::resolve_name(client, namespace, pod.as_deref().unwrap_or("")).await?;
                 vec![client.get(&resources::path(kind, namespace, &name)).await?]
             }
         };
 
-        let tail = self.tail.or(self.selector.is_some().then_some(FEW));
+        let tail = self.tail.or(self.selector.is_some().then_some(DEFAULT_SELECTOR_TAIL));
         let (lines, receiver) = mpsc::channel(16);
 
         let mut failure = None;
@@ -246,7 +247,7 @@ impl Logs {
                 let prefix = if self.prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
                 let label = format!("{name}/{container}");
                 match Source::open(self, client, &Object(pod.clone()), &container, tail).await {
-                    Ok(body) if self.follow => start(pass(body, label, prefix, lines.clone())),
+                    Ok(body) if self.follow => spawn(forward_lines(body, label, prefix, lines.clone())),
                     Ok(body) => outcome = outcome.and(print_lines(body, label, prefix).await),
                     // A container that has not started does not prevent reading the others.
                     Err(error) => {
@@ -271,7 +272,7 @@ impl Logs {
 }
 
 /// Complete lines of a log, or the name of a log that was cut off.
-type Piece = Result<Chunk, String>;
+type LogMessage = Result<Chunk, String>;
 
 fn interrupted(what: &str) -> CommandError {
     CommandError::Failed(format!(
@@ -281,15 +282,15 @@ fn interrupted(what: &str) -> CommandError {
 
 async fn print_lines(body: Source, label: String, prefix: String) -> Result<(), CommandError> {
     let (lines, receiver) = mpsc::channel(16);
-    start(pass(body, label, prefix, lines));
+    spawn(forward_lines(body, label, prefix, lines));
     print_all(receiver).await
 }
 
 /// Prints until all logs have ended, and then fails if one of them was cut off.
-async fn print_all(mut receiver: mpsc::Receiver<Piece>) -> Result<(), CommandError> {
+async fn print_all(mut receiver: mpsc::Receiver<LogMessage>) -> Result<(), CommandError> {
     let mut outcome = Ok(());
     while let Some(message) = receiver.recv().await
-        && !output::has_ended()
+        && !output::is_closed()
     {
         match message {
             Ok(lines) => lines.print(),
@@ -304,7 +305,7 @@ async fn print_all(mut receiver: mpsc::Receiver<Piece>) -> Result<(), CommandErr
 }
 
 /// Forwards complete lines, so that several logs can be interleaved.
-async fn pass(mut source: Source, label: String, prefix: String, lines: mpsc::Sender<Piece>) {
+async fn forward_lines(mut source: Source, label: String, prefix: String, lines: mpsc::Sender<LogMessage>) {
     let mut partial_lines = [Vec::new(), Vec::new()];
     while let Some(Chunk { is_stderr, bytes }) = source.next().await {
         let partial = &mut partial_lines[usize::from(is_stderr)];

@@ -9,29 +9,29 @@ use super::kubernetes::{lookup, resources};
 use crate::client::{Client, ClientError, escape};
 
 /// Kinds whose pods can be selected by the workload's name alone.
-const MAKE_PODS: [&str; 4] = ["deployment", "statefulset", "daemonset", "job"];
+const WORKLOAD_KINDS: [&str; 4] = ["deployment", "statefulset", "daemonset", "job"];
 
 /// Resolves `POD`, a container ID prefix, an unambiguous name such as `web`, or `pod/POD`. For
 /// `deployment/web`, `job/fill` or `service/web`, it selects one of the pods.
-pub async fn named(client: &Client, namespace: &str, word: &str) -> Result<String, CommandError> {
+pub async fn resolve_name(client: &Client, namespace: &str, word: &str) -> Result<String, CommandError> {
     if word.contains('/') {
-        return of_kind(client, namespace, word).await;
+        return resolve_in_kind(client, namespace, word).await;
     }
 
-    let missing = match found(client, namespace, word).await {
+    let missing = match find_pod(client, namespace, word).await {
         Ok(pod) => return Ok(pod["metadata"]["name"].as_str().unwrap_or("").into()),
         Err(error) => error,
     };
-    let kinds = MAKE_PODS.iter().map(|kind| resources::kind(kind)).collect::<Result<Vec<_>, _>>()?;
+    let kinds = WORKLOAD_KINDS.iter().map(|kind| resources::kind(kind)).collect::<Result<Vec<_>, _>>()?;
 
     match lookup::kinds_with_name(client, namespace, word, &kinds).await?.as_slice() {
         [] => Err(missing),
-        [only] => of_kind(client, namespace, &format!("{}/{word}", only.singular)).await,
+        [only] => resolve_in_kind(client, namespace, &format!("{}/{word}", only.singular)).await,
         several => Err(lookup::ambiguous(word, several)),
     }
 }
 
-async fn of_kind(client: &Client, namespace: &str, word: &str) -> Result<String, CommandError> {
+async fn resolve_in_kind(client: &Client, namespace: &str, word: &str) -> Result<String, CommandError> {
     let Some((kind, name)) = word.split_once('/') else { return Ok(word.into()) };
     let kind = resources::kind(kind)?;
     if kind.kind == "Pod" {
@@ -39,8 +39,8 @@ async fn of_kind(client: &Client, namespace: &str, word: &str) -> Result<String,
     }
 
     let object = client.get(&resources::path(kind, namespace, name)).await?;
-    let pods = of(client, namespace, word, &object).await?;
-    let name = told_most(&pods).and_then(|pod| pod["metadata"]["name"].as_str());
+    let pods = selected_by(client, namespace, word, &object).await?;
+    let name = most_relevant(&pods).and_then(|pod| pod["metadata"]["name"].as_str());
     let name = name.ok_or_else(|| CommandError::NotFound(format!("{word} has no pods")))?;
 
     if pods.len() > 1 {
@@ -51,7 +51,7 @@ async fn of_kind(client: &Client, namespace: &str, word: &str) -> Result<String,
 }
 
 /// The pods that an object selects.
-pub async fn of(
+pub async fn selected_by(
     client: &Client,
     namespace: &str,
     word: &str,
@@ -75,7 +75,7 @@ pub async fn of(
 }
 
 /// Why a pod cannot run, unless it is simply still starting.
-pub fn trouble(pod: &Value) -> Option<String> {
+pub fn startup_problem(pod: &Value) -> Option<String> {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let mut unscheduled =
         conditions.filter(|condition| condition["type"] == "PodScheduled" && condition["status"] == "False");
@@ -111,7 +111,7 @@ pub fn is_container(pod: &Value) -> bool {
 }
 
 /// Finds a container's pod by name, or else by ID prefix.
-pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value, CommandError> {
+pub async fn find_pod(client: &Client, namespace: &str, word: &str) -> Result<Value, CommandError> {
     let kind = resources::kind("pods")?;
     let name =
         api::containers::names::of_object(word.trim_start_matches('/')).unwrap_or_else(|_| word.into());
@@ -141,7 +141,7 @@ pub async fn container(
     }
 
     let pod = client.get(&resources::path(resources::kind("pods")?, namespace, pod)).await?;
-    let (name, note) = usual_container(&pod);
+    let (name, note) = default_container(&pod);
     if let Some(note) = note {
         eprintln!("{note}");
     }
@@ -155,7 +155,7 @@ pub fn containers(pod: &Value, requested: Option<&str>, all: bool) -> Vec<String
         return vec![name.into()];
     }
     if !all {
-        return vec![usual_container(pod).0];
+        return vec![default_container(pod).0];
     }
 
     let lists = ["initContainers", "containers"].iter().filter_map(|list| pod["spec"][list].as_array());
@@ -163,7 +163,7 @@ pub fn containers(pod: &Value, requested: Option<&str>, all: bool) -> Vec<String
 }
 
 /// The ID of a container's running attempt. `path` is the path of its pod.
-pub async fn running(client: &Client, path: &str, container: &str) -> Option<String> {
+pub async fn running_container_id(client: &Client, path: &str, container: &str) -> Option<String> {
     let pod = client.get(path).await.ok()?;
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     let mut all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
@@ -186,7 +186,7 @@ pub async fn has_terminal(
 
 /// The container named by the pod's annotation, or else the first. Includes kubectl's note if the choice was
 /// a guess.
-fn usual_container(pod: &Value) -> (String, Option<String>) {
+fn default_container(pod: &Value) -> (String, Option<String>) {
     let names = |list: &str| {
         let all = pod["spec"][list].as_array().into_iter().flatten();
         all.filter_map(|container| container["name"].as_str()).collect::<Vec<&str>>()
@@ -209,7 +209,7 @@ fn usual_container(pod: &Value) -> (String, Option<String>) {
 
 /// The pod whose output the user most likely wants: running before terminated before not started. Ties go to
 /// the newest, so that a Job's last attempt is shown.
-fn told_most(pods: &[Value]) -> Option<&Value> {
+fn most_relevant(pods: &[Value]) -> Option<&Value> {
     let rank = |pod: &Value| match pod["status"]["phase"].as_str() {
         Some("Running") => 2,
         Some("Succeeded" | "Failed") => 1,
@@ -230,11 +230,11 @@ mod tests {
     #[test]
     fn the_default_container_is_the_annotated_one_or_the_first() {
         let mut pod = json!({"spec": {"containers": [{"name": "a"}], "initContainers": []}});
-        assert_eq!(usual_container(&pod), ("a".into(), None));
+        assert_eq!(default_container(&pod), ("a".into(), None));
 
         pod["spec"]["containers"] = json!([{"name": "a"}, {"name": "b"}]);
         pod["spec"]["initContainers"] = json!([{"name": "i"}]);
-        let (name, note) = usual_container(&pod);
+        let (name, note) = default_container(&pod);
         assert_eq!(
             (name.as_str(), note.unwrap()),
             ("a", "Defaulted container \"a\" out of: a, b, i (init)".into())
@@ -243,10 +243,10 @@ mod tests {
         let annotation =
             |name: &str| json!({"annotations": {"kubectl.kubernetes.io/default-container": name}});
         pod["metadata"] = annotation("b");
-        assert_eq!(usual_container(&pod), ("b".into(), None));
+        assert_eq!(default_container(&pod), ("b".into(), None));
 
         pod["metadata"] = annotation("none");
-        assert_eq!(usual_container(&pod).0, "a");
+        assert_eq!(default_container(&pod).0, "a");
     }
 
     #[test]
@@ -262,12 +262,12 @@ mod tests {
             pod("waiting", "Pending", 9),
         ];
 
-        let shown = |pods: &[Value]| told_most(pods).unwrap()["metadata"]["name"].clone();
+        let shown = |pods: &[Value]| most_relevant(pods).unwrap()["metadata"]["name"].clone();
         assert_eq!(shown(&pods), "last");
         assert_eq!(shown(&pods[3..]), "waiting");
 
         pods.insert(1, pod("runs", "Running", 0));
         assert_eq!(shown(&pods), "runs");
-        assert_eq!(told_most(&[]), None);
+        assert_eq!(most_relevant(&[]), None);
     }
 }

@@ -22,7 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of rows that are measured concurrently.
-const AT_ONCE: usize = 128;
+const MAX_CONCURRENT_ROWS: usize = 128;
 
 #[derive(Debug, Args)]
 pub struct Top {
@@ -65,12 +65,12 @@ struct Row {
     /// The routes whose usage adds up to this row.
     paths: Vec<String>,
     /// A node's capacity.
-    whole: Option<Usage>,
+    capacity: Option<Usage>,
 }
 
 impl Top {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let kind = self.words.first().and_then(|word| Kind::by_user_word(word));
+        let kind = self.words.first().and_then(|word| Kind::by_resource_name(word));
         match (kind.filter(|kind| ["Node", "Pod"].contains(&kind.kind)), self.words.as_slice()) {
             (Some(kind), [_, names @ ..]) => self.show(client, kind, names).await,
             (_, [name]) => {
@@ -87,10 +87,10 @@ impl Top {
         let (headers, rows): (Vec<String>, Vec<Row>) = if kind.namespaced {
             let mut headers = self.names("NAMESPACE", if self.containers { "POD" } else { "NAME" }, "NAME");
             headers.extend(["CPU(cores)", "MEMORY(bytes)"].map(String::from));
-            (headers, objects.iter().flat_map(|pod| self.of_pod(pod)).collect())
+            (headers, objects.iter().flat_map(|pod| self.pod_rows(pod)).collect())
         } else {
             let headers = ["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"];
-            (headers.map(String::from).into(), objects.iter().map(of_node).collect())
+            (headers.map(String::from).into(), objects.iter().map(node_row).collect())
         };
 
         if rows.is_empty() {
@@ -99,7 +99,7 @@ impl Top {
         }
 
         let measured = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));
-        let mut measured: Vec<_> = measured.buffered(AT_ONCE).collect().await;
+        let mut measured: Vec<_> = measured.buffered(MAX_CONCURRENT_ROWS).collect().await;
         measured.sort_by_key(|(used, _)| {
             Reverse(used.zip(self.sort_by).map(|(used, figure)| match figure {
                 Figure::Cpu => used.cpu_millis,
@@ -144,7 +144,7 @@ impl Top {
         names.into_iter().flatten().map(String::from).collect()
     }
 
-    fn of_pod(&self, pod: &Value) -> Vec<Row> {
+    fn pod_rows(&self, pod: &Value) -> Vec<Row> {
         let [namespace, name] =
             ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""));
         let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
@@ -158,7 +158,7 @@ impl Top {
         let row = |group: &[&str]| Row {
             names: self.names(namespace, name, &group.concat()),
             paths: group.iter().map(path).collect(),
-            whole: None,
+            capacity: None,
         };
 
         running.chunk_by(|_, _| !self.containers).map(row).collect()
@@ -170,13 +170,13 @@ pub fn capacity(node: &Value, resource: &str) -> Quantity {
     Quantity::parse(node["status"]["capacity"][resource].as_str().unwrap_or("")).unwrap_or(Quantity(0))
 }
 
-fn of_node(node: &Value) -> Row {
+fn node_row(node: &Value) -> Row {
     let name = node["metadata"]["name"].as_str().unwrap_or("");
     let total = Usage {
         cpu_millis: capacity(node, "cpu").millis().unsigned_abs(),
         memory_bytes: capacity(node, "memory").units().unsigned_abs(),
     };
-    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], whole: Some(total) }
+    Row { names: vec![name.into()], paths: vec![Endpoint::NodeUsage(name).path()], capacity: Some(total) }
 }
 
 /// `None` if the node does not respond.
@@ -211,9 +211,9 @@ fn cells(row: Row, used: Option<Usage>) -> Vec<String> {
     let (cpu, memory) = used.map(|used| (used.cpu_millis, used.memory_bytes)).unzip();
     let mut cells = row.names;
     cells.push(cell(cpu, "m"));
-    cells.extend(row.whole.map(|total| percent(cpu, total.cpu_millis)));
+    cells.extend(row.capacity.map(|total| percent(cpu, total.cpu_millis)));
     cells.push(cell(memory.map(|bytes| bytes.div_ceil(1 << 20)), "Mi"));
-    cells.extend(row.whole.map(|total| percent(memory, total.memory_bytes)));
+    cells.extend(row.capacity.map(|total| percent(memory, total.memory_bytes)));
 
     cells
 }

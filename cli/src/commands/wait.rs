@@ -63,7 +63,7 @@ impl Expectation {
     }
 
     /// `None` if the condition is met; otherwise the observed state.
-    fn missing(&self, object: Option<&Value>) -> Option<String> {
+    fn unmet_reason(&self, object: Option<&Value>) -> Option<String> {
         let object = match (self, object) {
             (Expectation::Deleted, object) => return object.map(|_| "the resource still exists".into()),
             (_, None) => return Some("the resource does not exist".into()),
@@ -83,7 +83,7 @@ impl Expectation {
 
                 let text = |field: &str| found[field].as_str().unwrap_or("");
                 let has_status = text("status").eq_ignore_ascii_case(status);
-                let problem = pods::trouble(object).unwrap_or_else(|| text("message").into());
+                let problem = pods::startup_problem(object).unwrap_or_else(|| text("message").into());
 
                 (!has_status)
                     .then(|| format!("{name} is {}: {problem}", text("status")).trim_end_matches(": ").into())
@@ -108,12 +108,12 @@ impl Wait {
         let wait_for_all = async {
             for (kind, name) in &targets {
                 while let Some(missing) =
-                    expectation.missing(look(client, kind, namespace, name).await?.as_ref())
+                    expectation.unmet_reason(get_if_exists(client, kind, namespace, name).await?.as_ref())
                 {
                     state = format!("{}: {missing}", resources::title(kind, name));
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                println!("{} {}", resources::title(kind, name), expectation.done());
+                println!("{} {}", resources::title(kind, name), expectation.success_message());
             }
 
             Ok(())
@@ -147,7 +147,7 @@ impl Wait {
 }
 
 impl Expectation {
-    fn done(&self) -> &'static str {
+    fn success_message(&self) -> &'static str {
         match self {
             Expectation::Created => "created",
             Expectation::Deleted => "deleted",
@@ -156,7 +156,7 @@ impl Expectation {
     }
 }
 
-async fn look(
+async fn get_if_exists(
     client: &Client,
     kind: &Kind,
     namespace: &str,
@@ -178,7 +178,8 @@ mod tests {
     #[test]
     fn an_expectation_is_reported_until_it_is_met() {
         let pod = json!({"status": {"phase": "Pending", "conditions": [{"type": "Ready", "status": "False", "message": "not yet"}]}});
-        let missing = |text: &str| Expectation::parse(text).unwrap().missing(Some(&pod)).unwrap_or_default();
+        let missing =
+            |text: &str| Expectation::parse(text).unwrap().unmet_reason(Some(&pod)).unwrap_or_default();
         assert_eq!(missing("condition=ready"), "ready is False: not yet");
         assert_eq!(missing("condition=Ready=false"), "");
         assert_eq!(missing("condition=Other"), "the resource has no condition Other yet");
@@ -188,7 +189,7 @@ mod tests {
         assert_eq!(missing("jsonpath=.status.phase"), "");
         assert_eq!((missing("delete"), missing("create")), ("the resource still exists".into(), "".into()));
         assert_eq!(
-            Expectation::parse("create").unwrap().missing(None).unwrap(),
+            Expectation::parse("create").unwrap().unmet_reason(None).unwrap(),
             "the resource does not exist"
         );
         assert!(Expectation::parse("Ready").unwrap_err().contains("condition=Ready"));

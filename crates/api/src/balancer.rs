@@ -37,7 +37,7 @@ pub fn ranges(pool: &Object) -> impl Iterator<Item = Range> {
 }
 
 /// The address assigned to a Service, and the node that holds it.
-pub fn given(service: &Object) -> Option<(Ipv4Addr, &str)> {
+pub fn assigned_address(service: &Object) -> Option<(Ipv4Addr, &str)> {
     let holder = service.annotation(HOLDER)?;
     Some((service.text("/status/loadBalancer/ingress/0/ip").parse().ok()?, holder))
 }

@@ -52,11 +52,13 @@ pub fn is_same_template(first: &Value, second: &Value) -> bool {
         template
     };
 
-    first == second || (usual_changes(first).eq(usual_changes(second)) && complete(first) == complete(second))
+    first == second
+        || (distinguishing_values(first).eq(distinguishing_values(second))
+            && complete(first) == complete(second))
 }
 
 /// The images and annotations, which have only one spelling and quickly tell most revisions of a template apart.
-fn usual_changes(template: &Value) -> impl Iterator<Item = &Value> {
+fn distinguishing_values(template: &Value) -> impl Iterator<Item = &Value> {
     let containers = template["spec"]["containers"].as_array().into_iter().flatten();
     let annotations = template["metadata"]["annotations"].as_object().into_iter().flat_map(Map::values);
     containers.map(|container| &container["image"]).chain(annotations)
@@ -117,7 +119,7 @@ fn rewrite(type_name: &str, value: &mut Value) {
 
 /// Whether Kubernetes cannot tell the field's absence from its empty value.
 fn is_inline(field: &Field) -> bool {
-    !field.required && field.number.is_some_and(|number| !number.zero_counts)
+    !field.required && field.number.is_some_and(|number| !number.is_zero_explicit)
 }
 
 /// Whether the value means the same as the field's absence.

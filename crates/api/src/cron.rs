@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 pub const SINCE: &str = "skein.dev/schedule-since";
 
 /// A schedule with no occurrence within this time is treated as never due.
-const HORIZON: i64 = 5 * 366 * 86_400;
+const HORIZON_SECONDS: i64 = 5 * 366 * 86_400;
 
 /// The values that one field may have.
 struct Field {
@@ -20,20 +20,25 @@ struct Field {
     low: u32,
     high: u32,
     /// Names of the values, starting at the lowest.
-    words: &'static [&'static str],
+    value_names: &'static [&'static str],
 }
 
 const FIELDS: [Field; 5] = [
-    Field { name: "minute", low: 0, high: 59, words: &[] },
-    Field { name: "hour", low: 0, high: 23, words: &[] },
-    Field { name: "day of month", low: 1, high: 31, words: &[] },
+    Field { name: "minute", low: 0, high: 59, value_names: &[] },
+    Field { name: "hour", low: 0, high: 23, value_names: &[] },
+    Field { name: "day of month", low: 1, high: 31, value_names: &[] },
     Field {
         name: "month",
         low: 1,
         high: 12,
-        words: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
+        value_names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
     },
-    Field { name: "day of week", low: 0, high: 6, words: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] },
+    Field {
+        name: "day of week",
+        low: 0,
+        high: 6,
+        value_names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"],
+    },
 ];
 
 const NAMED: [(&str, &str); 7] = [
@@ -48,7 +53,7 @@ const NAMED: [(&str, &str); 7] = [
 
 /// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Misread {
+pub enum ParseScheduleError {
     #[error(
         "expected 5 fields (minute, hour, day of month, month, day of week) or a name such as @hourly, found {0}"
     )]
@@ -85,18 +90,18 @@ pub fn zone(name: &str) -> Option<TimeZone> {
 }
 
 impl Schedule {
-    pub fn parse(text: &str) -> Result<Schedule, Misread> {
+    pub fn parse(text: &str) -> Result<Schedule, ParseScheduleError> {
         let text = text.trim();
         if let Some(interval) = text.strip_prefix("@every ") {
             let interval = interval.trim().parse::<SignedDuration>().ok().filter(SignedDuration::is_positive);
-            let interval = interval.ok_or_else(|| Misread::Name(text.into()))?;
+            let interval = interval.ok_or_else(|| ParseScheduleError::Name(text.into()))?;
             return Ok(Schedule::Every(interval.as_secs().max(60)));
         }
 
         let named = NAMED.iter().find(|(name, _)| *name == text);
         match named {
             Some((_, fields)) => Calendar::parse(fields),
-            None if text.starts_with('@') => Err(Misread::Name(text.into())),
+            None if text.starts_with('@') => Err(ParseScheduleError::Name(text.into())),
             None => Calendar::parse(text),
         }
         .map(Schedule::Calendar)
@@ -137,13 +142,14 @@ impl Schedule {
 }
 
 impl Calendar {
-    fn parse(text: &str) -> Result<Calendar, Misread> {
+    fn parse(text: &str) -> Result<Calendar, ParseScheduleError> {
         let texts: Vec<&str> = text.split_whitespace().collect();
-        let texts: [&str; 5] = texts.try_into().map_err(|texts: Vec<&str>| Misread::Count(texts.len()))?;
+        let texts: [&str; 5] =
+            texts.try_into().map_err(|texts: Vec<&str>| ParseScheduleError::Count(texts.len()))?;
 
         let mut sets = [0; 5];
         for ((set, field), text) in sets.iter_mut().zip(&FIELDS).zip(texts) {
-            *set = field.parse(text).ok_or_else(|| Misread::Value {
+            *set = field.parse(text).ok_or_else(|| ParseScheduleError::Value {
                 field: field.name,
                 text: text.into(),
                 low: field.low,
@@ -160,7 +166,7 @@ impl Calendar {
 
     fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let mut second = (after.as_second().div_euclid(60) + 1) * 60;
-        let end = second + HORIZON;
+        let end = second + HORIZON_SECONDS;
         while second < end {
             let at = Timestamp::from_second(second).ok()?;
             let local = zone.to_datetime(at);
@@ -223,7 +229,7 @@ impl Field {
     }
 
     fn value(&self, text: &str) -> Option<u32> {
-        let word = self.words.iter().zip(self.low..).find(|(word, _)| word.eq_ignore_ascii_case(text));
+        let word = self.value_names.iter().zip(self.low..).find(|(word, _)| word.eq_ignore_ascii_case(text));
         word.map(|(_, value)| value).or_else(|| number(text))
     }
 }
@@ -242,7 +248,7 @@ mod tests {
     }
 
     /// The next times in a time zone, as local times.
-    fn coming(schedule: &str, name: &str, after: &str, count: usize) -> Vec<String> {
+    fn next_times(schedule: &str, name: &str, after: &str, count: usize) -> Vec<String> {
         let schedule = Schedule::parse(schedule).unwrap();
         let zone = zone(name).unwrap();
         let first = schedule.next(time(after), &zone);
@@ -265,7 +271,7 @@ mod tests {
             ("@every 90m", ["Fri 01-01 01:30", "Fri 01-01 03:00"]),
             ("0 0 31 feb *", ["", ""]),
         ] {
-            let found = coming(schedule, "UTC", after, 2);
+            let found = next_times(schedule, "UTC", after, 2);
             for (found, expected) in found.iter().zip(expected).filter(|(_, expected)| !expected.is_empty()) {
                 assert_eq!(*found, format!("{expected} +0000"), "{schedule}");
             }
@@ -276,20 +282,23 @@ mod tests {
     #[test]
     fn either_day_field_matches_unless_one_is_a_wildcard() {
         let after = "2027-01-01T00:00:00Z";
-        assert_eq!(coming("0 0 13 * 5", "UTC", after, 2), ["Fri 01-08 00:00 +0000", "Wed 01-13 00:00 +0000"]);
-        assert_eq!(coming("0 0 * * 5", "UTC", after, 1), ["Fri 01-08 00:00 +0000"]);
-        assert_eq!(coming("0 0 13 * *", "UTC", after, 1), ["Wed 01-13 00:00 +0000"]);
+        assert_eq!(
+            next_times("0 0 13 * 5", "UTC", after, 2),
+            ["Fri 01-08 00:00 +0000", "Wed 01-13 00:00 +0000"]
+        );
+        assert_eq!(next_times("0 0 * * 5", "UTC", after, 1), ["Fri 01-08 00:00 +0000"]);
+        assert_eq!(next_times("0 0 13 * *", "UTC", after, 1), ["Wed 01-13 00:00 +0000"]);
     }
 
     #[test]
     fn daylight_saving_skips_an_hour_and_repeats_one() {
         let before = ["2027-03-27T12:00:00Z", "2027-10-30T12:00:00Z"];
-        let [spring, autumn] = before.map(|after| coming("30 2 * * *", "Europe/Berlin", after, 2));
+        let [spring, autumn] = before.map(|after| next_times("30 2 * * *", "Europe/Berlin", after, 2));
         assert_eq!(spring, ["Mon 03-29 02:30 +0200", "Tue 03-30 02:30 +0200"]);
         assert_eq!(autumn, ["Sun 10-31 02:30 +0200", "Sun 10-31 02:30 +0100"]);
 
         // Midnight itself is skipped.
-        let cairo = coming("0 1 * * *", "Africa/Cairo", "2027-04-29T12:00:00Z", 1);
+        let cairo = next_times("0 1 * * *", "Africa/Cairo", "2027-04-29T12:00:00Z", 1);
         assert_eq!(cairo, ["Fri 04-30 01:00 +0300"]);
     }
 

@@ -72,12 +72,12 @@ fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
     };
 
     if !is_valid {
-        mistyped(found, path, word(shape), value);
+        mistyped(found, path, describe(shape), value);
     }
 }
 
 /// In a map of strings, an entry without a value (`key:`) is an empty string, as in Kubernetes.
-fn fill(item: &Shape, map: &mut Map<String, Value>) {
+fn fill_null_entries(item: &Shape, map: &mut Map<String, Value>) {
     if matches!(item, Shape::String | Shape::Bytes) {
         for entry in map.values_mut().filter(|entry| entry.is_null()) {
             *entry = Value::String(String::new());
@@ -86,29 +86,29 @@ fn fill(item: &Shape, map: &mut Map<String, Value>) {
 }
 
 /// Converts entries without a value to empty strings, because null in a patch would delete the entry.
-pub fn fill_empty_texts(type_name: &str, value: &mut Value) {
+pub fn fill_empty_strings(type_name: &str, value: &mut Value) {
     let (Some(kind), Some(map)) = (Schema::get().lookup(type_name), value.as_object_mut()) else { return };
     for (key, value) in map {
         if let Some(field) = kind.fields.get(key) {
-            fill_below(&field.shape, value);
+            fill_nested(&field.shape, value);
         }
     }
 }
 
-fn fill_below(shape: &Shape, value: &mut Value) {
+fn fill_nested(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Map(item), Value::Object(map)) => {
-            fill(item, map);
+            fill_null_entries(item, map);
             for entry in map.values_mut() {
-                fill_below(item, entry);
+                fill_nested(item, entry);
             }
         }
         (Shape::List(item), Value::Array(items)) => {
             for entry in items.iter_mut() {
-                fill_below(item, entry);
+                fill_nested(item, entry);
             }
         }
-        (Shape::Type(name), value) => fill_empty_texts(name, value),
+        (Shape::Type(name), value) => fill_empty_strings(name, value),
         _ => {}
     }
 }
@@ -135,7 +135,7 @@ fn check_entries(item: &Shape, value: &mut Value, path: &str, found: &mut Decode
         return mistyped(found, path, "a map", value);
     };
 
-    fill(item, map);
+    fill_null_entries(item, map);
     map.retain(|_, entry| !entry.is_null());
 
     for (key, entry) in map.iter_mut() {
@@ -186,7 +186,7 @@ fn is_time(text: &str) -> bool {
     text.parse::<jiff::Timestamp>().is_ok()
 }
 
-fn word(shape: &Shape) -> &'static str {
+fn describe(shape: &Shape) -> &'static str {
     match shape {
         Shape::String => "a string",
         Shape::Bytes => "base64 text",
@@ -302,7 +302,7 @@ mod tests {
         let mut filled = empty;
         assert_eq!(decode("core.v1.ConfigMap", &mut decoded), Decoded::default());
 
-        fill_empty_texts("core.v1.ConfigMap", &mut filled);
+        fill_empty_strings("core.v1.ConfigMap", &mut filled);
         assert_eq!((&decoded, &filled), (&full, &full));
     }
 

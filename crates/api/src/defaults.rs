@@ -8,17 +8,17 @@ use crate::schema::{Schema, Shape};
 
 /// Fills in the defaults of the named type.
 pub fn apply(type_name: &str, value: &mut Value) {
-    fill(type_name, value, Place::default());
+    fill(type_name, value, Context::default());
 }
 
 /// Fills in the defaults as skein 0.1 did, which gave templates the defaults of the pods and Jobs made from them. Its
 /// controllers treat a template without these defaults as a different template.
 pub fn apply_legacy(type_name: &str, value: &mut Value) {
-    fill(type_name, value, Place { is_legacy: true, in_template: false });
+    fill(type_name, value, Context { is_legacy: true, in_template: false });
 }
 
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Context {
     is_legacy: bool,
     in_template: bool,
 }
@@ -50,14 +50,14 @@ pub fn autoscaler_metric() -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}})
 }
 
-fn fill(type_name: &str, value: &mut Value, mut context: Place) {
+fn fill(type_name: &str, value: &mut Value, mut context: Context) {
     let (Some(kind), Value::Object(map)) = (Schema::get().lookup(type_name), value) else { return };
     context.in_template |= !context.is_legacy && type_name.ends_with("TemplateSpec");
 
     if !(context.in_template && type_name == "batch.v1.JobSpec") {
         let had_type = map.contains_key("type");
         if type_name == "batch.v1.JobSpec" {
-            job(map);
+            default_job(map);
         }
 
         let fields =
@@ -71,7 +71,7 @@ fn fill(type_name: &str, value: &mut Value, mut context: Place) {
         // A StatefulSet that names its strategy gets a partition only if it has the strategy's settings.
         let is_bare = had_type && !context.is_legacy && !map.contains_key("rollingUpdate");
         if !(is_bare && type_name == "apps.v1.StatefulSetUpdateStrategy") {
-            computed(type_name, map);
+            fill_computed(type_name, map);
         }
     }
 
@@ -82,7 +82,7 @@ fn fill(type_name: &str, value: &mut Value, mut context: Place) {
     }
 }
 
-fn descend(shape: &Shape, value: &mut Value, context: Place) {
+fn descend(shape: &Shape, value: &mut Value, context: Context) {
     match (shape, value) {
         (Shape::Type(name), value) => fill(name, value, context),
         (Shape::List(item), Value::Array(items)) => {
@@ -98,7 +98,7 @@ fn descend(shape: &Shape, value: &mut Value, context: Place) {
 }
 
 /// Defaults that depend on other fields of the same type.
-fn computed(type_name: &str, map: &mut Map<String, Value>) {
+fn fill_computed(type_name: &str, map: &mut Map<String, Value>) {
     match type_name {
         "apiextensions.v1.CustomResourceDefinitionSpec" => crate::definitions::default_names(map),
         "core.v1.Container" => pull_policy(map),
@@ -123,7 +123,7 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
                 if has_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) },
             );
         }
-        "core.v1.ServiceSpec" => service(map),
+        "core.v1.ServiceSpec" => default_service(map),
         "core.v1.LimitRangeItem" => crate::limit_range::complete(map),
         "core.v1.ReplicationController" => labels_from_template(map),
         "autoscaling.v2.HorizontalPodAutoscalerSpec"
@@ -145,10 +145,10 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             }
         }
         "apps.v1.StatefulSetUpdateStrategy" if map.get("type") == Some(&json!("RollingUpdate")) => {
-            rolling(map, &[("partition", 0)]);
+            default_rolling_update(map, &[("partition", 0)]);
         }
         "apps.v1.DaemonSetUpdateStrategy" if map.get("type") == Some(&json!("RollingUpdate")) => {
-            rolling(map, &[("maxSurge", 0), ("maxUnavailable", 1)]);
+            default_rolling_update(map, &[("maxSurge", 0), ("maxUnavailable", 1)]);
         }
         "batch.v1.JobSpec" => {
             if !map.contains_key("completions") && !map.contains_key("parallelism") {
@@ -186,7 +186,7 @@ fn labels_from_template(map: &mut Map<String, Value>) {
     }
 }
 
-fn rolling(strategy: &mut Map<String, Value>, numbers: &[(&str, i64)]) {
+fn default_rolling_update(strategy: &mut Map<String, Value>, numbers: &[(&str, i64)]) {
     let rolling = strategy.entry("rollingUpdate").or_insert_with(|| json!({}));
     if let Value::Object(rolling) = rolling {
         for (name, number) in numbers {
@@ -197,7 +197,7 @@ fn rolling(strategy: &mut Map<String, Value>, numbers: &[(&str, i64)]) {
 
 /// Job defaults that depend on other fields. With a per-index backoff limit, the overall limit defaults to
 /// unlimited.
-fn job(map: &mut Map<String, Value>) {
+fn default_job(map: &mut Map<String, Value>) {
     if map.contains_key("backoffLimitPerIndex") {
         map.entry("backoffLimit").or_insert(json!(i32::MAX));
     }
@@ -214,7 +214,7 @@ pub(crate) fn pull_policy(map: &mut Map<String, Value>) {
     map.entry("imagePullPolicy").or_insert(json!(policy));
 }
 
-fn service(map: &mut Map<String, Value>) {
+fn default_service(map: &mut Map<String, Value>) {
     if map.get("type") != Some(&json!("ExternalName")) {
         map.entry("internalTrafficPolicy").or_insert(json!("Cluster"));
         map.entry("ipFamilies").or_insert(json!(["IPv4"]));

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_served_is_known_by_group_resource_and_verb() {
+    fn is_served_matches_group_resource_and_verb() {
         for (group, resource, subresource_part, verb, served) in [
             ("", "pods", "", "create", true),
             ("apps", "pods", "", "create", false),

@@ -55,8 +55,8 @@ impl Settings {
 
     fn add_record(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
         let name = match name.strip_prefix("*.") {
-            Some(domain) => format!("*.{}", outside_name(domain)?),
-            None => outside_name(name)?,
+            Some(domain) => format!("*.{}", external_name(domain)?),
+            None => external_name(name)?,
         };
 
         let new = match value.parse() {
@@ -86,7 +86,7 @@ impl Settings {
             );
         }
 
-        let domain = outside_name(domain)?;
+        let domain = external_name(domain)?;
         let server = server.parse().or_else(|_| server.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53)));
         let server = server.ok().filter(|server| server.port() != 0 && !server.ip().is_unspecified());
         let server = server.ok_or("the server must be an IP address, with an optional port")?;
@@ -104,7 +104,7 @@ fn dns_name(text: &str) -> Option<String> {
     (is_valid && !is_mistyped_address).then_some(name)
 }
 
-fn outside_name(text: &str) -> Result<String, &'static str> {
+fn external_name(text: &str) -> Result<String, &'static str> {
     match dns_name(text) {
         None => Err("the part before = must be a DNS name, such as nas.example.com"),
         Some(name) if format!(".{name}").ends_with(".cluster.local") => {

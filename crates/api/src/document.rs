@@ -111,7 +111,7 @@ struct Reader<'a>(&'a mut Vec<String>);
 
 impl Reader<'_> {
     /// Reads the value under a key or index, and prefixes the duplicates found in it with that path segment.
-    fn below<T>(&mut self, step: impl Fn() -> String, read: impl FnOnce(Reader<'_>) -> T) -> T {
+    fn nested<T>(&mut self, step: impl Fn() -> String, read: impl FnOnce(Reader<'_>) -> T) -> T {
         let before = self.0.len();
         let found = read(Reader(self.0));
 
@@ -182,7 +182,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         while let Some(item) =
-            self.below(|| format!("[{}]", list.len()), |reader| items.next_element_seed(reader))?
+            self.nested(|| format!("[{}]", list.len()), |reader| items.next_element_seed(reader))?
         {
             list.push(item);
         }
@@ -193,7 +193,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
-            let value = self.below(|| key.clone(), |reader| entries.next_value_seed(reader))?;
+            let value = self.nested(|| key.clone(), |reader| entries.next_value_seed(reader))?;
             if map.contains_key(&key) && !self.0.contains(&key) {
                 self.0.push(key.clone());
             }

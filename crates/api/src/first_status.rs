@@ -6,7 +6,7 @@ use crate::object::Object;
 
 /// The initial status of a new pod. The rest of the pod must already be filled in.
 pub fn of_pod(pod: &Object) -> Value {
-    let mut status = json!({"phase": "Pending", "qosClass": quality(pod)});
+    let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
     if !pod.list("/spec/schedulingGates").is_empty() {
         status["conditions"] = json!([{
             "type": "PodScheduled", "status": "False", "lastTransitionTime": pod.text("/metadata/creationTimestamp"),
@@ -18,7 +18,7 @@ pub fn of_pod(pod: &Object) -> Value {
 }
 
 /// Quality of service class, as Kubernetes derives it.
-fn quality(pod: &Object) -> &'static str {
+fn qos_class(pod: &Object) -> &'static str {
     let containers = pod.list("/spec/containers");
     let has_resources = |container: &Value| {
         let section =
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_with_gates_says_that_it_waits() {
+    fn gated_pod_gets_a_scheduling_condition() {
         let with = |gates: Value| of_pod(&Object(json!({"spec": {"schedulingGates": gates}})));
         assert_eq!(with(json!([])), json!({"phase": "Pending", "qosClass": "BestEffort"}));
         assert_eq!(with(json!([{"name": "g"}]))["conditions"][0]["reason"], "SchedulingGated");

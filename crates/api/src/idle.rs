@@ -1,5 +1,5 @@
-//! Warnings for fields that this release accepts but ignores (schema flag `idle`), or that prevent a pod from
-//! starting (`barred`), and for likely mistakes. They never cause a request to be rejected.
+//! Warnings for fields that this release accepts but ignores (schema flag `ignored`), or that prevent a pod from
+//! starting (`is_unsupported`), and for likely mistakes. They never cause a request to be rejected.
 
 mod advice;
 
@@ -13,7 +13,7 @@ const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
 /// The warnings for a new object whose kind, or some of whose fields, have no effect.
 pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
-    match kind.idle {
+    match kind.is_inert {
         true if kind == CSIDriver::KIND => vec![format!("CSIDriver is stored but has no effect: {NO_CSI}")],
         true => vec![format!("{} is stored but has no effect in this release", kind.kind)],
         false => warnings(kind.type_name, document),
@@ -23,7 +23,7 @@ pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
 /// A warning for each such field that is set in a document or merge patch.
 pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    look(&Shape::Type(type_name.into()), document, String::new(), &mut found);
+    collect_warnings(&Shape::Type(type_name.into()), document, String::new(), &mut found);
     found.extend(crate::annotations::warnings(type_name, document));
 
     let spec = &document["spec"];
@@ -55,11 +55,11 @@ pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Opt
         .then(|| "spec.ephemeralContainers has no effect in an update: use 'kubectl debug'".into())
 }
 
-fn look(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
+fn collect_warnings(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
     match (shape, value) {
         (Shape::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                look(item, value, format!("{path}[{index}]"), found);
+                collect_warnings(item, value, format!("{path}[{index}]"), found);
             }
         }
         (Shape::Type(name), Value::Object(map)) => {
@@ -68,16 +68,18 @@ fn look(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
             for (key, value) in map.iter().filter(|(key, _)| !(path.is_empty() && *key == "status")) {
                 let Some(field) = fields.and_then(|fields| fields.get(key)) else { continue };
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                match &field.idle {
-                    Some(neutral) if asks(field, neutral, value) => found.push(match field.barred {
-                        true if key == "csi" => {
-                            format!("{path} is stored, but {NO_CSI}: a pod that uses it cannot start")
-                        }
-                        true => format!("{path} is not supported in this release: the pod cannot start"),
-                        false => format!("{path} has no effect: this release ignores it"),
-                    }),
+                match &field.ignored {
+                    Some(neutral) if is_non_default(field, neutral, value) => {
+                        found.push(match field.is_unsupported {
+                            true if key == "csi" => {
+                                format!("{path} is stored, but {NO_CSI}: a pod that uses it cannot start")
+                            }
+                            true => format!("{path} is not supported in this release: the pod cannot start"),
+                            false => format!("{path} has no effect: this release ignores it"),
+                        })
+                    }
                     Some(_) => {}
-                    None => look(&field.shape, value, path, found),
+                    None => collect_warnings(&field.shape, value, path, found),
                 }
             }
         }
@@ -86,7 +88,7 @@ fn look(shape: &Shape, value: &Value, path: String, found: &mut Vec<String>) {
 }
 
 /// Whether the value differs from the default behavior.
-fn asks(field: &Field, neutral: &str, value: &Value) -> bool {
+fn is_non_default(field: &Field, neutral: &str, value: &Value) -> bool {
     let is_unset = match value {
         Value::Null => true,
         Value::Bool(set) => !set,

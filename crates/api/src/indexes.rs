@@ -42,7 +42,7 @@ impl Indexes {
         self.0.insert(first, last);
     }
 
-    pub fn absorb(&mut self, other: &Indexes) {
+    pub fn insert_all(&mut self, other: &Indexes) {
         for (first, last) in other.0.iter() {
             self.insert(*first, *last);
         }
@@ -68,9 +68,9 @@ impl Indexes {
     }
 
     /// The size of the intersection with `other`.
-    pub fn shared(&self, other: &Indexes) -> i64 {
+    pub fn intersection_count(&self, other: &Indexes) -> i64 {
         let mut both = self.clone();
-        both.absorb(other);
+        both.insert_all(other);
         self.count() + other.count() - both.count()
     }
 
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(indexes.missing(5).collect::<Vec<_>>(), [0, 4]);
         assert!(indexes.contains(2) && !indexes.contains(4) && !indexes.contains(0));
         assert_eq!(indexes.clone().below(3).to_string(), "1,2");
-        assert_eq!(indexes.shared(&Indexes::parse("0-2,8,9", 11).unwrap()), 3);
+        assert_eq!(indexes.intersection_count(&Indexes::parse("0-2,8,9", 11).unwrap()), 3);
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub const REPLACES_TRAEFIK: &str = "skein.dev/replaces-traefik";
 
 const ISSUERS: [(&str, &str); 2] =
     [("ClusterIssuer", "cert-manager.io/cluster-issuer"), ("Issuer", "cert-manager.io/issuer")];
-const KNOWN: &str = "allowlist-source-range app-root auth-realm auth-secret auth-secret-type auth-type backend-protocol \
+const SUPPORTED_ANNOTATIONS: &str = "allowlist-source-range app-root auth-realm auth-secret auth-secret-type auth-type backend-protocol \
     denylist-source-range force-ssl-redirect permanent-redirect proxy-body-size proxy-connect-timeout proxy-read-timeout \
     proxy-send-timeout rewrite-target ssl-redirect upstream-vhost use-regex whitelist-source-range x-forwarded-prefix";
 
@@ -112,7 +112,7 @@ pub fn flag(object: &Object, name: &str) -> Result<Option<bool>, Cause> {
 }
 
 /// The ingress controller and cert-manager annotations that skein ignores.
-fn idle(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
+fn ignored_annotations(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
     let annotations = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
     annotations.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(
         |(name, _)| match name.strip_prefix(NGINX) {
@@ -127,13 +127,13 @@ fn idle(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn is_supported(short: &str) -> bool {
-    KNOWN.split(' ').any(|known| known == short)
+    SUPPORTED_ANNOTATIONS.split(' ').any(|known| known == short)
 }
 
 /// Warnings about ignored annotations. The proxy enforces or reports those that restrict access.
 pub fn warnings(ingress: &Object) -> Vec<String> {
-    let harmless =
-        idle(ingress).filter(|(name, _)| access::restrictions(ingress).all(|(other, ..)| other != *name));
+    let harmless = ignored_annotations(ingress)
+        .filter(|(name, _)| access::restrictions(ingress).all(|(other, ..)| other != *name));
     let ignored = |name| format!("{name} has no effect: this release ignores it");
     harmless.map(|(name, _)| proxies::misplaced(name).unwrap_or_else(|| ignored(name))).collect()
 }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_class_traefik_is_served_only_if_marked_and_traefik_is_not_installed() {
+    fn traefik_class_needs_mark_and_no_traefik() {
         let class = |name, controller| {
             Object(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
         };

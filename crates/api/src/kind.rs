@@ -46,7 +46,7 @@ pub struct Kind {
     /// Whether `metadata.generation` counts changes of `spec`.
     pub counts_generation: bool,
     /// The kind is stored and served but has no effect. Creating one returns a warning.
-    pub idle: bool,
+    pub is_inert: bool,
     pub columns: &'static [Column],
     pub cells: fn(&Object, Timestamp) -> Vec<Value>,
     /// Checks a new object.

@@ -44,12 +44,12 @@ impl Kind {
     }
 
     /// The storage version, if this is an older one.
-    pub fn newer(&self) -> Option<&'static Kind> {
+    pub fn storage_version(&self) -> Option<&'static Kind> {
         Registry::builtin().get(crate::older::stored_id(self)).filter(|row| *row != self && !self.is_custom())
     }
 
     /// Resolves a plural, singular or short name, optionally with its group (`deployments.apps`).
-    pub fn by_user_word(word: &str) -> Option<&'static Kind> {
+    pub fn by_resource_name(word: &str) -> Option<&'static Kind> {
         let word = word.to_lowercase();
         let (name, group) =
             word.split_once('.').map_or((word.as_str(), None), |(name, group)| (name, Some(group)));
@@ -83,9 +83,9 @@ mod tests {
 
     #[test]
     fn short_and_qualified_names_resolve() {
-        assert_eq!(Kind::by_user_word("po").unwrap().kind, "Pod");
-        assert_eq!(Kind::by_user_word("Deployment").unwrap().kind, "Deployment");
-        assert_eq!(Kind::by_user_word("deployments.apps").unwrap().kind, "Deployment");
-        assert!(Kind::by_user_word("pods.apps").is_none());
+        assert_eq!(Kind::by_resource_name("po").unwrap().kind, "Pod");
+        assert_eq!(Kind::by_resource_name("Deployment").unwrap().kind, "Deployment");
+        assert_eq!(Kind::by_resource_name("deployments.apps").unwrap().kind, "Deployment");
+        assert!(Kind::by_resource_name("pods.apps").is_none());
     }
 }

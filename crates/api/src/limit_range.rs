@@ -30,7 +30,7 @@ pub(crate) fn complete(item: &mut Map<String, Value>) {
 /// Whether the item's subject can have this resource. Other names are ignored, because nothing could satisfy them.
 pub(crate) fn constrains(item: LimitRangeItem<'_>, name: &str) -> bool {
     match item.type_() {
-        "Container" | "Pod" => resources::is_of_containers(name),
+        "Container" | "Pod" => resources::is_container_resource(name),
         "PersistentVolumeClaim" => name == "storage",
         _ => false,
     }

@@ -124,7 +124,7 @@ impl Writer<'_> {
     }
 
     fn in_scope(&self, mut fields: FieldSet) -> FieldSet {
-        let mut only = |path: &[&str]| fields.take(path).below(path);
+        let mut only = |path: &[&str]| fields.take(path).prefixed(path);
         match self.scope {
             Scope::Status => {
                 let mut status = only(&["status"]);
@@ -138,7 +138,7 @@ impl Writer<'_> {
                 let mut metadata = fields.take(&["metadata"]);
                 metadata.strip(&UNOWNED);
                 fields.strip(&["apiVersion", "kind", if self.kind.has_status() { "status" } else { "kind" }]);
-                fields.add(metadata.below(&["metadata"]));
+                fields.add(metadata.prefixed(&["metadata"]));
                 fields
             }
         }

@@ -11,7 +11,7 @@ use crate::document::yaml::{self, YamlError};
 
 /// The position of an object in a file.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Place {
+pub struct Position {
     /// The document number, starting at 1. Empty documents are counted.
     pub document: usize,
     pub line: usize,
@@ -19,7 +19,7 @@ pub struct Place {
     pub item: Option<usize>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "document {}, line {}", self.document, self.line)?;
         self.item.map_or(Ok(()), |item| write!(f, ", items[{item}]"))
@@ -29,7 +29,7 @@ impl fmt::Display for Place {
 /// An object read from a file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
-    pub place: Place,
+    pub position: Position,
     pub value: Value,
     /// Paths of duplicate fields in its document. The last occurrence wins.
     pub repeated: Vec<String>,
@@ -43,15 +43,15 @@ pub enum ManifestError {
     #[error("document {document}, {cause}")]
     Syntax { document: usize, cause: YamlError },
     #[error("{place}: expected an object, found {found}: {advice}")]
-    NoObject { place: Place, found: &'static str, advice: &'static str },
+    NoObject { place: Position, found: &'static str, advice: &'static str },
     #[error("{place}: {field} is {state}: every object needs apiVersion, kind and metadata.name")]
-    Field { place: Place, field: &'static str, state: &'static str },
+    Field { place: Position, field: &'static str, state: &'static str },
 }
 
 /// Parses the objects of a file in order, skipping empty documents and expanding lists. An invalid object does not
 /// affect the others, but parsing stops at a syntax error.
 pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
-    let text = match text(bytes) {
+    let text = match to_text(bytes) {
         Ok(text) => text,
         Err(error) => return vec![Err(error)],
     };
@@ -61,11 +61,11 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
         match document {
             Err(cause) => found.push(Err(ManifestError::Syntax { document: index + 1, cause })),
             Ok((line, document)) => {
-                let place = Place { document: index + 1, line, item: None };
+                let place = Position { document: index + 1, line, item: None };
                 let mut repeated = document.repeated;
-                for (place, value) in opened(place, document.value) {
+                for (place, value) in expand_lists(place, document.value) {
                     let repeated = std::mem::take(&mut repeated);
-                    found.push(check(place, &value).map(|()| Manifest { place, value, repeated }));
+                    found.push(check(place, &value).map(|()| Manifest { position: place, value, repeated }));
                 }
             }
         }
@@ -75,7 +75,7 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
 }
 
 /// Decodes a file as UTF-8 or UTF-16. Byte order marks are accepted, also in the middle of concatenated files.
-fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
+fn to_text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
     let wide = |read: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| read([pair[0], pair.get(1).copied().unwrap_or(0)]));
         let mut line = 1;
@@ -103,7 +103,7 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
 
 /// The objects in a document: none, the document itself, or the items of a list. Items may omit their kind if the
 /// list's kind implies it.
-fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
+fn expand_lists(place: Position, mut value: Value) -> Vec<(Position, Value)> {
     let kind = value["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(String::from);
     match (kind, value.get_mut("items").map(Value::take)) {
         _ if value.is_null() => Vec::new(),
@@ -115,8 +115,8 @@ fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
                     item["apiVersion"] = value["apiVersion"].clone();
                 }
 
-                let place = Place { item: Some(place.item.unwrap_or(0) + index), ..place };
-                if item.is_null() { vec![(place, item)] } else { opened(place, item) }
+                let place = Position { item: Some(place.item.unwrap_or(0) + index), ..place };
+                if item.is_null() { vec![(place, item)] } else { expand_lists(place, item) }
             });
 
             each.collect()
@@ -131,7 +131,7 @@ fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
     }
 }
 
-fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
+fn check(place: Position, value: &Value) -> Result<(), ManifestError> {
     let found = match value {
         Value::Object(_) => None,
         Value::Array(_) => {

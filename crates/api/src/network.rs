@@ -67,13 +67,13 @@ impl Network {
 
         // A block's first address stays with that block's node.
         let gateway = object.text("/spec/gateway").parse().ok();
-        network.gateway = gateway.filter(|address| fits && !network.is_of_a_node(*address));
+        network.gateway = gateway.filter(|address| fits && !network.is_node_address(*address));
 
         fits.then_some(network)
     }
 
-    fn is_of_a_node(&self, address: Ipv4Addr) -> bool {
-        address == overlay(Ipv4Net::around(address, self.block_size))
+    fn is_node_address(&self, address: Ipv4Addr) -> bool {
+        address == node_address(Ipv4Net::around(address, self.block_size))
     }
 
     /// Checks that a user may choose this address for a pod.
@@ -89,7 +89,7 @@ impl Network {
                 format!("it is the first or last address of {cidr}")
             }
             _ if self.gateway == Some(address) => "it is the gateway".into(),
-            _ if self.is_of_a_node(address) => {
+            _ if self.is_node_address(address) => {
                 format!(
                     "the first address of every /{} is reserved for a node: choose another",
                     self.block_size
@@ -102,13 +102,13 @@ impl Network {
     }
 
     /// The number of nodes that the range has blocks for.
-    pub fn machines(&self) -> u32 {
+    pub fn node_capacity(&self) -> u32 {
         1 << (self.block_size - self.cidr.length())
     }
 
     /// The block of the node with this number, if it is within the range.
     pub fn block(&self, node: u16) -> Option<Ipv4Net> {
-        let node = Some(u32::from(node)).filter(|node| *node < self.machines())?;
+        let node = Some(u32::from(node)).filter(|node| *node < self.node_capacity())?;
         let first = self.cidr.address().to_bits() + node.checked_shl(32 - u32::from(self.block_size))?;
         Some(Ipv4Net::around(first.into(), self.block_size))
     }
@@ -127,7 +127,7 @@ pub fn reserved_overlap(range: &Range) -> Option<Ipv4Net> {
 }
 
 /// A node's own address in its block.
-pub fn overlay(block: Ipv4Net) -> Ipv4Addr {
+pub fn node_address(block: Ipv4Net) -> Ipv4Addr {
     (block.address().to_bits() + 1).into()
 }
 
@@ -140,7 +140,7 @@ pub fn block_size(cidr: Ipv4Net, node_count: u32) -> u8 {
 }
 
 /// Describes the names that [`is_name`] accepts.
-pub const NAME: &str =
+pub const NAME_RULE: &str =
     "must consist of letters, digits, '-' and '_', with at most 63 characters between dots and 120 in total";
 
 /// Whether this is a valid name for a network or a container in one: a Docker name that is also usable in

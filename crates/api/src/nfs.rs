@@ -14,12 +14,12 @@ pub use options::mount_options;
 /// PersistentVolume for that export.
 pub const ANNOTATION: &str = "skein.dev/nfs";
 
-const PATH_MAX: usize = 1024;
+const MAX_PATH_BYTES: usize = 1024;
 
 /// The options of Docker's `local` volume driver: `type`, `o` and `device`.
 pub type DriverOptions = BTreeMap<String, String>;
 
-fn has(list: &str, word: &str) -> bool {
+fn contains_word(list: &str, word: &str) -> bool {
     list.split(' ').any(|known| known == word)
 }
 
@@ -36,7 +36,7 @@ pub fn check_path(path: &str) -> Result<(), &'static str> {
     if !path.starts_with('/') {
         return Err("must be an absolute path");
     }
-    if path.len() > PATH_MAX || path.contains(char::is_control) {
+    if path.len() > MAX_PATH_BYTES || path.contains(char::is_control) {
         return Err("must have at most 1024 bytes and no control characters");
     }
 
@@ -46,12 +46,12 @@ pub fn check_path(path: &str) -> Result<(), &'static str> {
 /// The fields `nfs` and `mountOptions` of the PersistentVolume for Docker's options.
 pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     let example = "use the options type=nfs, o=addr=SERVER and device=:/PATH";
-    if let Some(key) = options.keys().find(|key| !has("type o device", key)) {
+    if let Some(key) = options.keys().find(|key| !contains_word("type o device", key)) {
         return Err(format!("the volume option {key:?} is not supported: {example}"));
     }
 
     let get = |key: &str| options.get(key).map_or("", String::as_str);
-    if !has("nfs nfs4", get("type")) {
+    if !contains_word("nfs nfs4", get("type")) {
         return Err(format!(
             "volume options of type {:?} are not supported: for NFS, {example}; mount anything else on the node, and use a bind mount",
             get("type")

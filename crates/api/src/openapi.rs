@@ -158,7 +158,7 @@ fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
 
 fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     let mut property = shape(&field.shape, schemas);
-    if field.idle.is_some() {
+    if field.ignored.is_some() {
         property["description"] = json!("This release ignores this field.");
     }
     if let Some(default) = &field.default {

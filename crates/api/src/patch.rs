@@ -59,7 +59,7 @@ pub fn apply(
             })
         }
         PatchFormat::Merge => {
-            object_only(patch)?;
+            require_object(patch)?;
             json_patch::merge(document, patch);
             Ok(())
         }
@@ -69,15 +69,15 @@ pub fn apply(
                     .into(),
         }),
         PatchFormat::Strategic => {
-            object_only(patch)?;
-            let fixed = three_way::mended(kind.type_name, document, patch);
+            require_object(patch)?;
+            let fixed = three_way::fix_same_port_patch(kind.type_name, document, patch);
             strategic::merge(kind.type_name, document, fixed.as_ref().unwrap_or(patch))
                 .map_err(|error| ApiError::BadRequest(error.to_string()))
         }
     }
 }
 
-fn object_only(patch: &Value) -> Result<(), ApiError> {
+fn require_object(patch: &Value) -> Result<(), ApiError> {
     if patch.is_object() {
         Ok(())
     } else {

@@ -85,11 +85,11 @@ fn read_message(
                 // An empty message that turns on a custom kind's subresource.
                 ("status", Shape::Any) => Map::new().into(),
                 // The schema does not describe the content of unsupported volume types.
-                (_, Shape::Any) if field.idle.is_some() => Map::new().into(),
+                (_, Shape::Any) if field.ignored.is_some() => Map::new().into(),
                 _ => read(&field.shape, part, into.remove(&field.name))?,
             };
 
-            if found.zero_counts || says_something(field, &value) {
+            if found.is_zero_explicit || is_set(field, &value) {
                 into.insert(field.name.clone(), value);
             }
         } else if within == 0 && numbered.any(|(_, found)| found.within == number) {
@@ -101,7 +101,7 @@ fn read_message(
 }
 
 /// Go encodes non-pointer fields even if they are unset. Of those, JSON keeps the empty objects.
-fn says_something(field: &Field, value: &Value) -> bool {
+fn is_set(field: &Field, value: &Value) -> bool {
     match value {
         _ if field.required => true,
         Value::Null => false,

@@ -93,12 +93,12 @@ impl Quantity {
         Some(format!("{number}{}", units[unit]))
     }
 
-    /// Whole units, rounded up: bytes for memory, pods for pods. At most [`MOST`].
+    /// Whole units, rounded up: bytes for memory, pods for pods. At most [`MAX_AMOUNT`].
     pub fn units(self) -> i64 {
         bounded(round_up(self.0, 1000))
     }
 
-    /// Thousandths: millicores for cpu. At most [`MOST`].
+    /// Thousandths: millicores for cpu. At most [`MAX_AMOUNT`].
     pub fn millis(self) -> i64 {
         bounded(self.0)
     }
@@ -106,10 +106,12 @@ impl Quantity {
 
 /// Exceeds any node's capacity (4 Pi). Adding a thousand such values, or multiplying one by a thousand,
 /// cannot overflow.
-pub const MOST: i64 = 1 << 52;
+pub const MAX_AMOUNT: i64 = 1 << 52;
 
 fn bounded(value: i128) -> i64 {
-    i64::try_from(value).unwrap_or(if value < 0 { -MOST } else { MOST }).clamp(-MOST, MOST)
+    i64::try_from(value)
+        .unwrap_or(if value < 0 { -MAX_AMOUNT } else { MAX_AMOUNT })
+        .clamp(-MAX_AMOUNT, MAX_AMOUNT)
 }
 
 fn round_up(value: i128, by: i128) -> i128 {
@@ -162,9 +164,9 @@ mod tests {
     fn huge_quantities_can_still_be_added() {
         for text in ["8Ei", "99999999999999999999", "4Pi"] {
             let amount = Quantity::parse(text).unwrap();
-            assert_eq!((amount.units(), amount.millis()), (MOST, MOST), "{text}");
+            assert_eq!((amount.units(), amount.millis()), (MAX_AMOUNT, MAX_AMOUNT), "{text}");
         }
-        assert!(MOST.checked_mul(1024).is_some());
+        assert!(MAX_AMOUNT.checked_mul(1024).is_some());
     }
 
     #[test]

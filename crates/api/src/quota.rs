@@ -45,7 +45,7 @@ pub fn resource_of(name: &str) -> Option<(&str, &str)> {
         _ if COUNTED.contains(&name) => name,
         _ if matches!(name, "services.loadbalancers" | "services.nodeports") => "services",
         _ if name == "requests.storage" => "persistentvolumeclaims",
-        _ => compute(name).map(|_| "pods")?,
+        _ => compute_resource(name).map(|_| "pods")?,
     };
 
     Some(("", plural))
@@ -57,7 +57,7 @@ pub fn is_count(name: &str) -> bool {
 }
 
 /// Whether a quota's resource is about limits rather than requests, and the name that containers have for it.
-fn compute(name: &str) -> Option<(bool, &str)> {
+fn compute_resource(name: &str) -> Option<(bool, &str)> {
     let is_basic = |name| matches!(name, "cpu" | "memory" | "ephemeral-storage");
     match (name.strip_prefix("limits."), name.strip_prefix("requests.")) {
         (Some(rest), _) => is_basic(rest).then_some((true, rest)),
@@ -87,7 +87,9 @@ impl Meter {
         match kind.id() {
             _ if name.starts_with("count/") => ONE,
             Pod::ID if !self.is_running(object) => Quantity(0),
-            Pod::ID => compute(name).map_or(ONE, |resource| of_pod(Pod::of(object).spec(), resource)),
+            Pod::ID => {
+                compute_resource(name).map_or(ONE, |resource| of_pod(Pod::of(object).spec(), resource))
+            }
             Service::ID => of_service(name, object),
             PersistentVolumeClaim::ID => self.of_claim(name, object),
             _ => ONE,
@@ -198,7 +200,7 @@ pub fn unspecified(quota: &Object, pod: &Object) -> Option<String> {
     let spec = Pod::of(pod).spec();
     let missing = ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, _)| {
         let (is_limit, resource) =
-            compute(name).filter(|(_, resource)| matches!(*resource, "cpu" | "memory"))?;
+            compute_resource(name).filter(|(_, resource)| matches!(*resource, "cpu" | "memory"))?;
         let lacks = |container: &Container<'_>| {
             let resources = container.resources();
             if is_limit { resources.limits() } else { resources.requests() }.get(resource).is_none()

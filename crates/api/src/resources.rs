@@ -4,7 +4,7 @@ use crate::quantity::Quantity;
 use crate::typed::{Container, PodSpec, RestartPolicy};
 
 /// Whether a container can request a resource of this name.
-pub fn is_of_containers(name: &str) -> bool {
+pub fn is_container_resource(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage")
         || name.starts_with("hugepages-")
         || (name.contains('/') && crate::names::is_label_key(name))

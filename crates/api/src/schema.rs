@@ -57,7 +57,7 @@ pub struct Number {
     pub within: u32,
     pub number: u32,
     /// Zero is an explicit value and does not mean unset.
-    pub zero_counts: bool,
+    pub is_zero_explicit: bool,
 }
 
 /// One field of a type.
@@ -77,9 +77,9 @@ pub struct Field {
     pub is_atomic: Option<bool>,
     pub default: Option<Value>,
     /// The field has no effect. The value is its neutral one.
-    pub idle: Option<String>,
+    pub ignored: Option<String>,
     /// A pod that uses the field cannot start.
-    pub barred: bool,
+    pub is_unsupported: bool,
 }
 
 /// One type: its fields by JSON name.
@@ -187,8 +187,8 @@ fn parse_field(line: &str) -> Result<Field, String> {
         list_keys: Vec::new(),
         is_atomic: None,
         default,
-        idle: None,
-        barred: false,
+        ignored: None,
+        is_unsupported: false,
     };
 
     for flag in words {
@@ -199,10 +199,12 @@ fn parse_field(line: &str) -> Result<Field, String> {
 
         match flag.split_once('=') {
             None if flag == "required" => field.required = true,
-            None if flag == "idle" => field.idle = Some(String::new()),
-            Some(("idle", neutral)) => field.idle = Some(neutral.to_string()),
-            None if flag == "barred" => (field.idle, field.barred) = (Some(String::new()), true),
-            Some(("barred", neutral)) => (field.idle, field.barred) = (Some(neutral.to_string()), true),
+            None if flag == "idle" => field.ignored = Some(String::new()),
+            Some(("idle", neutral)) => field.ignored = Some(neutral.to_string()),
+            None if flag == "barred" => (field.ignored, field.is_unsupported) = (Some(String::new()), true),
+            Some(("barred", neutral)) => {
+                (field.ignored, field.is_unsupported) = (Some(neutral.to_string()), true)
+            }
             Some(("patch", value)) => {
                 field.patch.merge = value.split(',').any(|word| word == "merge");
                 field.patch.replace = value == "replace";
@@ -225,7 +227,11 @@ fn parse_field(line: &str) -> Result<Field, String> {
 fn parse_number(text: &str) -> Option<Number> {
     let digits = text.strip_suffix('?');
     let (within, number) = digits.unwrap_or(text).split_once('.').unwrap_or(("0", digits.unwrap_or(text)));
-    Some(Number { within: within.parse().ok()?, number: number.parse().ok()?, zero_counts: digits.is_some() })
+    Some(Number {
+        within: within.parse().ok()?,
+        number: number.parse().ok()?,
+        is_zero_explicit: digits.is_some(),
+    })
 }
 
 fn parse_shape(word: &str) -> Shape {

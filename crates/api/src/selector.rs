@@ -251,7 +251,7 @@ impl FieldSelector {
     }
 
     /// The value that the selector requires of a field, if any. Lets list requests use an index.
-    pub fn wants(&self, field: &str) -> Option<&str> {
+    pub fn required_value(&self, field: &str) -> Option<&str> {
         let pointer = format!("/{}", field.replace('.', "/"));
         self.0.iter().find(|term| term.equal && term.pointer == pointer).map(|term| term.value.as_str())
     }
@@ -329,7 +329,7 @@ mod tests {
             selector.matches(&Object(json!({"spec": {"nodeName": "a"}, "status": {"phase": "Pending"}})))
         );
         assert!(!selector.matches(&Object(json!({"spec": {"nodeName": "b"}}))));
-        assert_eq!(selector.wants("spec.nodeName"), Some("a"));
+        assert_eq!(selector.required_value("spec.nodeName"), Some("a"));
 
         for (kind, text, object, expected) in [
             ("Job", "status.successful=2", json!({"status": {"succeeded": 2}}), true),

@@ -112,7 +112,7 @@ impl Autoscaler {
             let tolerated =
                 1.0 - tolerance(spec.behavior().scale_down())..=1.0 + tolerance(spec.behavior().scale_up());
             let proposed;
-            (metrics, proposed) = proposal::of_all(spec, current, pods, &tolerated, now.wall);
+            (metrics, proposed) = proposal::for_all_metrics(spec, current, pods, &tolerated, now.wall);
 
             match proposed {
                 Err(why) => set("ScalingActive", false, "FailedGetResourceMetric", &why),

@@ -53,8 +53,10 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
         allocations.push(((key, cached), allocation));
     }
 
-    let current_holders: BTreeMap<_, _> =
-        allocations.iter().filter_map(|((_, cached), _)| balancer::given(&cached.object)).collect();
+    let current_holders: BTreeMap<_, _> = allocations
+        .iter()
+        .filter_map(|((_, cached), _)| balancer::assigned_address(&cached.object))
+        .collect();
 
     let mut loads = BTreeMap::new();
     for holder in current_holders.values() {
@@ -109,7 +111,7 @@ fn with_status(
 
             let summary = format!("{address} is held by node {holder}");
             if is_kept {
-                (True, ADDRESS_KEPT, format!("{summary}; {}", request::not_applied(&service)))
+                (True, ADDRESS_KEPT, format!("{summary}; {}", request::not_applied_warning(&service)))
             } else {
                 (True, "AddressHeld", summary)
             }

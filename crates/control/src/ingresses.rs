@@ -56,7 +56,7 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         None => {}
     }
 
-    let addresses: Vec<Value> = match service.and_then(balancer::given) {
+    let addresses: Vec<Value> = match service.and_then(balancer::assigned_address) {
         Some((address, _)) => vec![json!({"ip": address})],
         None => listeners.iter().map(|(_, address)| json!({"ip": address})).collect(),
     };

@@ -280,7 +280,7 @@ impl Control {
 
     /// Records the object that the webhooks admitted, or why they did not, for the next `plan`.
     pub fn record_admission(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) {
-        self.work_queue.queue.extend(self.admissions.answer(id, result, now_ms));
+        self.work_queue.queue.extend(self.admissions.record_response(id, result, now_ms));
     }
 
     /// When to plan again even without a change, in monotonic milliseconds.
@@ -373,7 +373,7 @@ impl Control {
         }
 
         ownership::record(&mut step, &self.cache, now.wall);
-        self.admissions.note(work, &mut step.admission);
+        self.admissions.collect_notes(work, &mut step.admission);
 
         let is_blocked = self.pending_writes.conflicts_with(&step)
             || draft.recreates(&step)

@@ -204,7 +204,7 @@ impl Rebalancer {
         } else {
             self.settling.settled(now, delay_ms.min(CAPACITY_SEARCH_INTERVAL_MS))
         };
-        let (movable, _) = self.classify(cx, Purpose::Room);
+        let (movable, _) = self.classify(cx, Purpose::Capacity);
         let found = capacity::search(cx, &stranded, &movable, receivers);
 
         self.reserved = found.reserved;
@@ -216,7 +216,7 @@ impl Rebalancer {
 
     /// Like [`eligibility::classify`], without the ReplicaSets whose moves have failed.
     fn classify<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
-        let (mut movable, skipped) = eligibility::survey(cx, purpose);
+        let (mut movable, skipped) = eligibility::classify(cx, purpose);
         movable.retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
 
         (movable, skipped)
@@ -263,7 +263,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let (sets, mut balance) = {
         let cx = control.context(view, now);
         let sets: Vec<ObjectKey> =
-            eligibility::survey(&cx, Purpose::Balance).0.into_iter().map(eligibility::key_of).collect();
+            eligibility::classify(&cx, Purpose::Balance).0.into_iter().map(eligibility::key_of).collect();
         (sets, Balance::read(&cx, &all_targets(&cx)))
     };
 
@@ -285,7 +285,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     }
 
     let cx = control.context(view, now);
-    let (_, skipped) = eligibility::survey(&cx, Purpose::Balance);
+    let (_, skipped) = eligibility::classify(&cx, Purpose::Balance);
     let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
     plan.skipped.extend(uneven.map(skipped_deployment));
 

@@ -42,13 +42,14 @@ fn detailed(name: &str, key: &'static str, value: impl ToString) -> Action {
 
 /// The events of one write to a pod's key. Pods that are not containers have none.
 pub fn between(before: Option<&Object>, after: Option<&Object>, time: Timestamp) -> Vec<Event> {
-    let [before, after] = [before, after].map(|pod| pod.filter(|pod| containers::is(pod, CONTAINER)));
+    let [before, after] =
+        [before, after].map(|pod| pod.filter(|pod| containers::annotation_is_true(pod, CONTAINER)));
     let events = |pod, actions: Vec<Action>| actions.into_iter().map(move |action| event(pod, action, time));
 
     if let (Some(before), Some(after)) = (before, after)
         && before.uid() == after.uid()
     {
-        return events(after, changed(before, after)).collect();
+        return events(after, actions_between(before, after)).collect();
     }
 
     let removed = before.into_iter().flat_map(|pod| {
@@ -64,7 +65,7 @@ fn event(pod: &Object, (action, detail): Action, time: Timestamp) -> Event {
     let mut attributes: BTreeMap<String, String> =
         labels.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect();
     attributes.insert("image".into(), pod.text("/spec/containers/0/image").into());
-    attributes.insert("name".into(), names::shown(&pod.0).into());
+    attributes.insert("name".into(), names::display_name(&pod.0).into());
     attributes.extend(detail.map(|(key, value)| (key.into(), value)));
 
     let namespace = pod.namespace().into();
@@ -90,18 +91,18 @@ fn progress(pod: &Object) -> i64 {
     if status.container_id().is_empty() { 0 } else { 2 * attempt + 1 + i64::from(has_exited) }
 }
 
-fn changed(before: &Object, after: &Object) -> Vec<Action> {
+fn actions_between(before: &Object, after: &Object) -> Vec<Action> {
     let mut actions = Vec::new();
     let request = Request::of(after);
 
-    if names::shown(&before.0) != names::shown(&after.0) {
-        actions.push(detailed("rename", "oldName", format!("/{}", names::shown(&before.0))));
+    if names::display_name(&before.0) != names::display_name(&after.0) {
+        actions.push(detailed("rename", "oldName", format!("/{}", names::display_name(&before.0))));
     }
     if request != Request::of(before) && request.signal != 0 && is_running(before) {
         actions.push(detailed("kill", "signal", request.signal));
     }
 
-    runs(before, after, &request.verb, &mut actions);
+    add_run_actions(before, after, &request.verb, &mut actions);
     let was_paused = lifecycle::is_paused(before);
     let is_paused = lifecycle::is_paused(after);
     if was_paused != is_paused && is_running(after) && progress(before) == progress(after) {
@@ -120,10 +121,10 @@ fn changed(before: &Object, after: &Object) -> Vec<Action> {
 }
 
 /// Adds the starts and exits, including those of a run that was too short to be reported.
-fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) {
+fn add_run_actions(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) {
     let first = progress(before);
     let last = progress(after);
-    let requested = i64::from(containers::run(after));
+    let requested = i64::from(containers::current_run(after));
 
     // A rescheduled container begins with the number of its predecessor's run.
     let first = if first == 0 { 2 * requested } else { first };
@@ -168,7 +169,7 @@ impl Event {
         })
     }
 
-    fn has(&self, key: &str, wanted: &str) -> bool {
+    fn matches_filter(&self, key: &str, wanted: &str) -> bool {
         let image = self.attribute("image");
         match key {
             "container" => {
@@ -210,7 +211,7 @@ impl Filter {
 
     pub fn matches(&self, event: &Event) -> bool {
         self.0.iter().all(|(key, values)| {
-            let mut results = values.iter().map(|value| event.has(key, value));
+            let mut results = values.iter().map(|value| event.matches_filter(key, value));
             if key == "label" { results.all(|holds| holds) } else { results.any(|holds| holds) }
         })
     }
@@ -242,14 +243,14 @@ mod tests {
     fn after(pod: &mut Object, change: impl FnOnce(&mut Object)) -> String {
         let before = pod.clone();
         change(pod);
-        let words = changed(&before, pod)
+        let words = actions_between(&before, pod)
             .into_iter()
             .flat_map(|(name, detail)| [Some(name), detail.map(|(_, value)| value)]);
         words.flatten().collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn a_restart_and_a_stop_have_the_events_that_they_have_in_docker() {
+    fn restart_and_stop_emit_dockers_events() {
         let pod = &mut created();
         assert_eq!(after(pod, |pod| report(pod, 0, running(), json!({}))), "start");
 
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_that_were_never_reported_as_running_have_their_events() {
+    fn unreported_runs_emit_events() {
         let pod = &mut created();
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
         assert_eq!(after(pod, |pod| report(pod, 0, waiting, exited(137, "OOMKilled"))), "start oom die 137");

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value};
 
 /// The fields that [`Filters::allow_pruning`] evaluates.
-pub const OF_PRUNE: [&str; 3] = ["label", "label!", "until"];
+pub const PRUNE_FIELDS: [&str; 3] = ["label", "label!", "until"];
 
 #[derive(Default)]
 pub struct Filters(Vec<(String, String)>);
@@ -62,7 +62,7 @@ impl Filters {
         self.0.iter().map(|(field, value)| format!("{field}={value}"))
     }
 
-    pub fn hold(&self, is_match: impl Fn(&str, &str) -> bool) -> bool {
+    pub fn matches(&self, is_match: impl Fn(&str, &str) -> bool) -> bool {
         self.0.iter().all(|(field, wanted)| match field.as_str() {
             "label" | "label!" => is_match(field, wanted),
             _ => self.values(field).any(|wanted| is_match(field, wanted)),
@@ -73,7 +73,7 @@ impl Filters {
     pub fn allow_pruning(&self, labels: &Map<String, Value>, object: &Value, now: Timestamp) -> bool {
         let created =
             object["metadata"]["creationTimestamp"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
-        self.hold(|field, wanted| match field {
+        self.matches(|field, wanted| match field {
             "label" => has_label(labels, wanted),
             "label!" => !has_label(labels, wanted),
             "until" => created.zip(time(wanted, now)).is_some_and(|(created, limit)| created < limit),
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_name_must_hold_and_all_labels() {
+    fn filters_need_one_name_and_all_labels() {
         let labels = Map::from_iter([("app".into(), "shop".into())]);
         for (line, expected) in [
             ("name=db name=^/web$", true),
@@ -125,7 +125,7 @@ mod tests {
                 if field == "name" { is_named("web", wanted) } else { has_label(&labels, wanted) }
             };
             assert_eq!(
-                Filters::parse(&texts, &["name", "label"]).unwrap().hold(is_match),
+                Filters::parse(&texts, &["name", "label"]).unwrap().matches(is_match),
                 expected,
                 "{line}"
             );
@@ -139,7 +139,9 @@ mod tests {
 
         let object = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}});
         let allows = |document| {
-            Filters::of_request(&document, &OF_PRUNE).map(|all| all.allow_pruning(&labels, &object, now)).ok()
+            Filters::of_request(&document, &PRUNE_FIELDS)
+                .map(|all| all.allow_pruning(&labels, &object, now))
+                .ok()
         };
         assert_eq!(
             [Value::Null, json!({"until": ["23h"]}), json!({"label": {"keep": true}})].map(allows),

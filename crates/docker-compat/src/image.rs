@@ -47,17 +47,17 @@ pub fn is_dangling(image: &Value) -> bool {
 }
 
 /// Glob matching in which `*` and `?` do not match `/`.
-pub fn is_like(pattern: &str, text: &str) -> bool {
+pub fn matches_glob(pattern: &str, text: &str) -> bool {
     let mut rest = pattern.chars();
     match rest.next() {
         None => text.is_empty(),
         Some('*') => {
             let rest = rest.as_str();
             let ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-            ends.take_while(|at| !text[..*at].contains('/')).any(|at| is_like(rest, &text[at..]))
+            ends.take_while(|at| !text[..*at].contains('/')).any(|at| matches_glob(rest, &text[at..]))
         }
         Some(wanted) => text.chars().next().is_some_and(|c| {
-            (c == wanted || (wanted == '?' && c != '/')) && is_like(rest.as_str(), &text[c.len_utf8()..])
+            (c == wanted || (wanted == '?' && c != '/')) && matches_glob(rest.as_str(), &text[c.len_utf8()..])
         }),
     }
 }
@@ -119,8 +119,9 @@ pub fn matches(summary: &Value, field: &str, wanted: &str) -> bool {
     match field {
         "dangling" => tags.next().is_none() == matches!(wanted, "true" | "1"),
         "label" => summary["Labels"].as_object().is_some_and(|labels| has_label(labels, wanted)),
-        _ => tags
-            .any(|name| is_like(short_name(wanted), name) || is_like(short_name(wanted), &familiar(name).0)),
+        _ => tags.any(|name| {
+            matches_glob(short_name(wanted), name) || matches_glob(short_name(wanted), &familiar(name).0)
+        }),
     }
 }
 

@@ -63,7 +63,7 @@ pub fn volume(claim: &Value, bound: &Value) -> Value {
         rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
 
     json!({
-        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": path.unwrap_or(""),
+        "Name": names::display_name(claim), "Driver": "local", "Scope": "local", "Mountpoint": path.unwrap_or(""),
         "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": api::nfs::options_of(claim),
         "Node": rule["values"][0].as_str().filter(|_| has_single_node).unwrap_or(""),
     })
@@ -106,12 +106,12 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
 
     let is_device = |mount: &Value| process.devices.iter().any(|device| mount["name"] == device.volume);
     let mounts = items(&spec["volumeMounts"]).filter(|mount| !is_device(mount));
-    let mounts: Vec<Value> = mounts.map(|mount| mounted(pod, mount, context)).collect();
+    let mounts: Vec<Value> = mounts.map(|mount| mount_point(pod, mount, context)).collect();
     let image = status["imageID"].as_str().filter(|id| !id.is_empty()).or(containers::image(pod));
     json!({
-        "Id": containers::id(&pod.0), "Name": format!("/{}", names::shown(&pod.0)), "Created": pod.text("/metadata/creationTimestamp"),
+        "Id": containers::id(&pod.0), "Name": format!("/{}", names::display_name(&pod.0)), "Created": pod.text("/metadata/creationTimestamp"),
         "Path": command.first(), "Args": command.get(1..), "Platform": "linux", "Image": image.unwrap_or(""), "State": state,
-        "RestartCount": status["restartCount"].as_u64().unwrap_or(0).saturating_sub(containers::run(pod).into()),
+        "RestartCount": status["restartCount"].as_u64().unwrap_or(0).saturating_sub(containers::current_run(pod).into()),
         "Config": config(pod, spec, &process, context.image), "HostConfig": host_config::of(pod, spec, &process, &mounts),
         "Mounts": mounts, "NetworkSettings": network_settings(pod, spec, is_up, context),
         "Node": pod.text("/spec/nodeName"), "Namespace": pod.namespace(),
@@ -139,7 +139,7 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
     let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
     exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
 
-    let hostname = containers::said(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
+    let hostname = containers::annotation(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
     let mut config = json!({
         "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all_labels,
         "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),
@@ -199,7 +199,7 @@ fn volume_of<'a>(pod: &'a Object, name: &Value) -> &'a Value {
     pod.list("/spec/volumes").iter().find(|volume| volume["name"] == *name).unwrap_or(&Value::Null)
 }
 
-fn mounted(pod: &Object, mount: &Value, context: &Context<'_>) -> Value {
+fn mount_point(pod: &Object, mount: &Value, context: &Context<'_>) -> Value {
     let found = volume_of(pod, &mount["name"]);
     let named = found["persistentVolumeClaim"]["claimName"].as_str().map(context.volume).unwrap_or_default();
     let (kind, source, propagation) = match found["hostPath"]["path"].as_str() {

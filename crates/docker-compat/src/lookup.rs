@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// Whether the pod has this name as a container. Its pod's name counts too, unless a rename has given that name up.
 pub fn is_named(pod: &Value, reference: &str) -> bool {
-    let display_name = names::shown(pod);
+    let display_name = names::display_name(pod);
     let pod_name = &pod["metadata"]["name"];
     display_name == reference
         || (pod_name == reference
@@ -18,7 +18,7 @@ pub fn find<'a>(
     reference: &str,
 ) -> Result<Option<&'a Value>, String> {
     let reference = reference.strip_prefix('/').unwrap_or(reference);
-    let display_name = pods.clone().find(|pod| names::shown(pod) == reference);
+    let display_name = pods.clone().find(|pod| names::display_name(pod) == reference);
     if let Some(pod) = display_name.or_else(|| pods.clone().find(|pod| is_named(pod, reference))) {
         return Ok(Some(pod));
     }

@@ -125,7 +125,7 @@ pub fn inspect(network: &Object, pods: &[Object]) -> Value {
         let address = sandbox::addresses(pod).into_iter().find(|address| cidr.contains(*address))?;
         let mac = sandbox::attached(pod).into_iter().find(|attached| attached.address == address.to_string()).map(|attached| attached.mac);
         let member = json!({
-            "Name": names::shown(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
+            "Name": names::display_name(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
             "IPv4Address": format!("{address}/{}", cidr.length()), "IPv6Address": "", "MacAddress": mac.unwrap_or_default(),
         });
 
@@ -177,7 +177,7 @@ fn change(
     edit: impl FnOnce(&mut Vec<Endpoint>, &str) -> Result<(), String>,
 ) -> Result<(), String> {
     let mut sandbox = Sandbox::of(pod)?;
-    let name = names::shown(&pod.0);
+    let name = names::display_name(&pod.0);
 
     if Pod::of(pod).spec().host_network() {
         return Err(format!("container {name} uses the host's network: recreate it without --network host"));
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_field_of_a_create_request_is_honoured_refused_or_warned_about() {
+    fn create_request_drops_no_field_silently() {
         let ipam = json!({"Driver": "default", "Config": [{"Subnet": "10.50.0.0/16", "Gateway": "10.50.0.254", "IPRange": "10.50.1.0/24"}]});
         let request =
             json!({"Name": "n", "Internal": true, "IPAM": ipam, "Labels": {"path": "/a b"}, "Options": {}});
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_keeps_its_first_network_and_aliases_when_it_gets_another() {
+    fn connect_keeps_first_network_and_aliases() {
         let metadata = json!({"name": "c", "annotations": {api::network::ALIASES: "web"}});
         let mut pod = Object(json!({"metadata": metadata, "spec": {}}));
         let back = endpoint("back", json!({"Aliases": ["db"]})).unwrap().0;

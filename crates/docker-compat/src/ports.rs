@@ -10,7 +10,7 @@ use bollard_stubs::models::{PortBinding, PortMap};
 use serde_json::{Value, json};
 
 /// Above the NodePort range and Linux's ephemeral ports.
-const FREE: RangeInclusive<u16> = 61_000..=65_535;
+const DYNAMIC_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 
 /// The host ports that are still to be chosen: an index into the container's ports, and the range to choose from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub fn range(text: &str) -> Option<RangeInclusive<u16>> {
 }
 
 /// `80/tcp`, or `80`, as a protocol and a number.
-fn key(text: &str) -> Result<(&'static str, u16), String> {
+fn parse_port(text: &str) -> Result<(&'static str, u16), String> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = ["TCP", "UDP"].into_iter().find(|known| known.eq_ignore_ascii_case(protocol));
     let found = protocol.zip(number.parse().ok().filter(|number| *number > 0));
@@ -39,12 +39,12 @@ pub(crate) fn translate(
     // In this order, the ports of a range stay consecutive.
     let mut sorted: BTreeMap<(&str, usize, u16), Option<PortBinding>> = BTreeMap::new();
     for text in exposed {
-        let (protocol, number) = key(text)?;
+        let (protocol, number) = parse_port(text)?;
         sorted.insert((protocol, 0, number), publish_all.then(PortBinding::default));
     }
 
     for (text, list) in bindings {
-        let (protocol, number) = key(&text)?;
+        let (protocol, number) = parse_port(&text)?;
         sorted.extend(
             list.into_iter()
                 .flatten()
@@ -66,7 +66,7 @@ pub(crate) fn translate(
             }
 
             let wanted = match host_port.as_deref().unwrap_or("") {
-                "" | "0" => FREE,
+                "" | "0" => DYNAMIC_PORTS,
                 text => range(text).ok_or_else(|| format!("invalid host port {text:?} for port {number}"))?,
             };
             match wanted.len() {
@@ -83,7 +83,7 @@ pub(crate) fn translate(
 
 /// Whether the image's `ExposedPorts` entry can be published.
 pub(crate) fn is_supported(text: &str) -> bool {
-    key(text).is_ok()
+    parse_port(text).is_ok()
 }
 
 /// The host ports of a pod's containers.
@@ -108,7 +108,11 @@ impl OpenPorts {
         let mut chosen = Vec::new();
         for (index, range) in &self.0 {
             // A user's range is filled from its start, as in Docker.
-            let first = if *range == FREE { (random as usize % FREE.len()) + chosen.len() } else { 0 };
+            let first = if *range == DYNAMIC_PORTS {
+                (random as usize % DYNAMIC_PORTS.len()) + chosen.len()
+            } else {
+                0
+            };
             let number =
                 range.clone().cycle().skip(first).take(range.len()).find(|number| taken.insert(*number));
             let number = number.ok_or_else(|| {

@@ -1,7 +1,7 @@
 //! How far a container has come, for the commands and requests that wait for it.
 
 use api::Object;
-use api::containers::{STOPPED, run};
+use api::containers::{STOPPED, current_run};
 use serde_json::Value;
 
 use crate::state::is_lost;
@@ -25,7 +25,7 @@ pub enum Status {
 
 /// Whether the status belongs to the most recently requested run, or a later one.
 pub fn is_current(pod: &Object) -> bool {
-    pod.int("/status/containerStatuses/0/restartCount") >= i64::from(run(pod))
+    pod.int("/status/containerStatuses/0/restartCount") >= i64::from(current_run(pod))
 }
 
 /// The exit code and the reason, if its command cannot be run.

@@ -182,7 +182,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
 
     ports::check_unique(&services)?;
     groups::align(&mut services, &resources.nfs_claims, context)?;
-    stack.services = in_order(services)?;
+    stack.services = sort_by_dependencies(services)?;
     stack.warnings = project.finish();
 
     Ok(stack)
@@ -195,8 +195,10 @@ impl Draft<'_> {
             self.keys.take(key);
         }
 
-        let image =
-            self.keys.text("image").unwrap_or_else(|| format!("{}-{}", self.context.name, plain(self.name)));
+        let image = self
+            .keys
+            .text("image")
+            .unwrap_or_else(|| format!("{}-{}", self.context.name, object_name(self.name)));
         let build = build::translate(&mut self, &image);
         let pull = match self.keys.peek("pull_policy").as_str() {
             Some("always") => "always",
@@ -226,7 +228,7 @@ impl Draft<'_> {
 }
 
 /// A name without the characters that Compose allows and Kubernetes does not.
-fn plain(name: &str) -> String {
+fn object_name(name: &str) -> String {
     name.to_lowercase().replace(['_', '.'], "-")
 }
 
@@ -250,7 +252,7 @@ fn dependencies(service: &mut Keys) -> Vec<Dependency> {
     all.collect()
 }
 
-fn in_order(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
+fn sort_by_dependencies(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
     let mut ordered = Vec::new();
     while !rest.is_empty() {
         let waiting: BTreeSet<String> = rest.iter().map(|service| service.name.clone()).collect();

@@ -1,7 +1,7 @@
 //! Builds an image from a Dockerfile, stage by stage, reusing a cached layer when a step's inputs are
 //! unchanged.
 //!
-//! All calls block. Running containers and accessing the cluster are delegated to a [`Machine`].
+//! All calls block. Running containers and accessing the cluster are delegated to a [`BuildHost`].
 
 mod contexts;
 mod copy;
@@ -25,8 +25,8 @@ pub use crate::dockerfile::LineError;
 pub use contexts::unpack_context;
 pub use draft::Draft;
 pub use run::{Mount, Run, Source};
-pub use sources::Sums;
-pub use stages::Recipe;
+pub use sources::DigestCache;
+pub use stages::BuildPlan;
 
 use crate::dockerfile::ignore::Ignore;
 use crate::dockerfile::words::Scope;
@@ -38,25 +38,25 @@ use stages::Base;
 
 /// The cached result of a build step.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Made {
+pub struct StepResult {
     /// `None` if the step changed no files.
     pub layer: Option<Layer>,
     pub created: Timestamp,
 }
 
 /// The external operations that a build needs.
-pub trait Machine {
+pub trait BuildHost {
     fn now(&self) -> Timestamp;
     /// Fetches an image's blobs into the store, and returns its manifest.
-    fn image(&self, name: &str) -> io::Result<Digest>;
+    fn fetch_image(&self, name: &str) -> io::Result<Digest>;
     /// The cached result for this key, if its blob is available.
-    fn recall(&self, key: &Digest) -> Option<Made>;
-    fn remember(&self, key: &Digest, result: &Made);
+    fn cache_get(&self, key: &Digest) -> Option<StepResult>;
+    fn cache_put(&self, key: &Digest, result: &StepResult);
     /// Runs a command and returns its file changes. It is an error if the command fails.
     fn run(&self, run: Run) -> io::Result<Option<Layer>>;
     fn download(&self, url: &str, to: &mut File) -> io::Result<()>;
     /// Reports progress. Fails once the client has disconnected.
-    fn tell(&self, progress: BuildEvent) -> io::Result<()>;
+    fn report(&self, progress: BuildEvent) -> io::Result<()>;
 }
 
 /// Why a build step failed.
@@ -64,7 +64,7 @@ pub trait Machine {
 pub enum StepError {
     /// The instruction is invalid.
     #[error("{0}")]
-    Wrong(String),
+    Invalid(String),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -75,7 +75,7 @@ pub enum StepError {
 
 impl From<String> for StepError {
     fn from(message: String) -> StepError {
-        StepError::Wrong(message)
+        StepError::Invalid(message)
     }
 }
 
@@ -83,13 +83,13 @@ impl From<String> for StepError {
 pub fn build(
     options: &BuildOptions,
     store: &ImageStore,
-    digests: &Sums,
-    host: &dyn Machine,
+    digests: &DigestCache,
+    host: &dyn BuildHost,
 ) -> Result<Loaded, LineError> {
-    let without_line = |error: io::Error| LineError { line: 0, why: error.to_string() };
-    let recipe = &Recipe::of(options)?;
+    let without_line = |error: io::Error| LineError { line: 0, message: error.to_string() };
+    let recipe = &BuildPlan::of(options)?;
     let ignore = Ignore::parse(&options.ignore)
-        .map_err(|message| LineError { line: 0, why: format!(".dockerignore: {message}") })?;
+        .map_err(|message| LineError { line: 0, message: format!(".dockerignore: {message}") })?;
 
     let context = Node::root(&[options.context.as_str().into()], ignore).map_err(without_line)?;
     let empty = store.scratch().map_err(without_line)?;
@@ -108,7 +108,7 @@ pub fn build(
     if let Some(path) = &options.export {
         build
             .export(&draft, Path::new(path))
-            .map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
+            .map_err(|error| LineError { line: 0, message: format!("--output: {error}") })?;
     }
 
     draft.seal(store).map_err(without_line)
@@ -116,10 +116,10 @@ pub fn build(
 
 struct Build<'a> {
     options: &'a BuildOptions,
-    recipe: &'a Recipe,
+    recipe: &'a BuildPlan,
     store: &'a ImageStore,
-    digests: &'a Sums,
-    host: &'a dyn Machine,
+    digests: &'a DigestCache,
+    host: &'a dyn BuildHost,
     context: Node,
     /// The empty filesystem of `scratch`.
     empty: StagedTree,
@@ -135,15 +135,15 @@ impl Build<'_> {
             let total = stage.steps.len() + 1;
             let title = format!("[{prefix}{number}/{total}] {}", words.join(" "));
 
-            self.host.tell(BuildEvent::Step(title)).map_err(|error| step.wrong(error))
+            self.host.report(BuildEvent::Step(title)).map_err(|error| step.error(error))
         };
 
         report_step(1, &stage.from)?;
-        let mut draft = self.draft_of(&stage.base).map_err(|error| stage.from.wrong(error))?;
+        let mut draft = self.draft_of(&stage.base).map_err(|error| stage.from.error(error))?;
 
         for trigger in draft.begin_stage() {
-            let failed = |message: String| stage.from.wrong(format!("ONBUILD {trigger}: {message}"));
-            for step in dockerfile::parse(&trigger).map_err(|error| failed(error.why))? {
+            let failed = |message: String| stage.from.error(format!("ONBUILD {trigger}: {message}"));
+            for step in dockerfile::parse(&trigger).map_err(|error| failed(error.message))? {
                 report_step(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
                 self.apply_step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
             }
@@ -151,7 +151,7 @@ impl Build<'_> {
 
         for (number, step) in (2..).zip(&stage.steps) {
             report_step(number, step)?;
-            self.apply_step(&mut draft, step).map_err(|error| step.wrong(error))?;
+            self.apply_step(&mut draft, step).map_err(|error| step.error(error))?;
         }
 
         Ok(draft)
@@ -181,7 +181,7 @@ impl Build<'_> {
     fn draft_of(&self, base: &Base) -> Result<Draft, StepError> {
         match base {
             Base::Scratch => Ok(Draft::default()),
-            Base::Image(name) => Draft::of(self.store, &self.host.image(name)?),
+            Base::Image(name) => Draft::from_image(self.store, &self.host.fetch_image(name)?),
             Base::Directory(path) => self.draft_of_directory(path),
             Base::Stage(index) => {
                 Ok(self.built.get(index).ok_or("that stage has not been built yet".to_string())?.clone())
@@ -221,24 +221,24 @@ impl Build<'_> {
         draft: &Draft,
         inputs: Value,
         make: impl FnOnce() -> Result<Option<Layer>, StepError>,
-    ) -> Result<Made, StepError> {
+    ) -> Result<StepResult, StepError> {
         let key = Digest::of(json!([draft.diff_ids(), inputs]).to_string().as_bytes());
         if !self.options.no_cache
-            && let Some(result) = self.host.recall(&key)
+            && let Some(result) = self.host.cache_get(&key)
         {
-            self.host.tell(BuildEvent::Cached(true))?;
+            self.host.report(BuildEvent::Cached(true))?;
             return Ok(result);
         }
 
-        let result = Made { layer: make()?, created: self.host.now() };
-        self.host.remember(&key, &result);
+        let result = StepResult { layer: make()?, created: self.host.now() };
+        self.host.cache_put(&key, &result);
         Ok(result)
     }
 }
 
 /// The last value of a flag.
 fn flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>, String> {
-    step.flag(name).last().map(|value| scope.word(value)).transpose()
+    step.flag(name).last().map(|value| scope.expand_word(value)).transpose()
 }
 
 /// An entry in one of the build's staging directories.

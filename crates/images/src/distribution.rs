@@ -8,7 +8,7 @@ mod request;
 mod uploads;
 
 pub use document::{Document, referrer};
-pub use error::Fault;
-pub use index::{Entry, Shelf};
-pub use request::{Call, ManifestName, Mount, Page, Verb, byte_range, follows};
-pub use uploads::{Uploading, Uploads, no_room};
+pub use error::DistributionError;
+pub use index::{Entry, RepositoryIndex};
+pub use request::{ManifestName, Mount, Page, RegistryRequest, Verb, byte_range, check_chunk_range};
+pub use uploads::{ActiveUpload, Uploads, disk_error_message};

@@ -34,10 +34,10 @@ const UNSUPPORTED: [(&str, &str); 3] = [("ADD", "keep-git-dir"), ("RUN", "securi
 
 /// An error with its Dockerfile line number, or 0 if it is not specific to a line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{message}")]
 pub struct LineError {
     pub line: usize,
-    pub why: String,
+    pub message: String,
 }
 
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ pub struct Instruction {
     pub keyword: &'static str,
     pub flags: Vec<(String, String)>,
     /// What follows the flags.
-    pub rest: String,
+    pub arguments: String,
     pub heredocs: Vec<Heredoc>,
     /// The whole instruction on one line, without heredoc bodies.
     pub text: String,
@@ -82,7 +82,7 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
         let text = joined + part;
         let mut following_lines = lines.by_ref().map(|(_, text)| text);
         let instruction = Instruction::read(text.trim(), line, escape, &mut following_lines);
-        instructions.push(instruction.map_err(|message| LineError { line, why: message })?);
+        instructions.push(instruction.map_err(|message| LineError { line, message })?);
     }
 
     Ok(instructions)
@@ -96,7 +96,7 @@ fn escape(text: &str) -> Result<char, LineError> {
             ("escape", "`") => return Ok('`'),
             ("escape", "\\") | ("syntax" | "check", _) => {}
             ("escape", _) => {
-                return Err(LineError { line, why: "the escape character must be \\ or `".into() });
+                return Err(LineError { line, message: "the escape character must be \\ or `".into() });
             }
             _ => break,
         }
@@ -112,7 +112,7 @@ impl Instruction {
         escape: char,
         following_lines: &mut impl Iterator<Item = &'a str>,
     ) -> Result<Instruction, String> {
-        let (word, mut rest) = words::first(text, escape);
+        let (word, mut rest) = words::split_first(text, escape);
         let found = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
         let (keyword, supported_flags) = found.ok_or_else(|| {
             format!("unknown instruction {word:.40}: if it continues the previous line, end that line with {escape}")
@@ -120,7 +120,7 @@ impl Instruction {
 
         let mut flags = Vec::new();
         while !supported_flags.is_empty() && rest.starts_with("--") {
-            let (flag, after) = words::first(&rest[2..], escape);
+            let (flag, after) = words::split_first(&rest[2..], escape);
             let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
             if !supported_flags.contains(&name) && !UNSUPPORTED.contains(&(keyword, name)) {
                 return Err(format!(
@@ -144,7 +144,7 @@ impl Instruction {
             }
         }
 
-        Ok(Instruction { line, keyword, flags, rest: rest.into(), heredocs, text: text.into(), escape })
+        Ok(Instruction { line, keyword, flags, arguments: rest.into(), heredocs, text: text.into(), escape })
     }
 
     pub fn check_supported(&self) -> Result<(), String> {
@@ -163,11 +163,11 @@ impl Instruction {
     pub fn with_heredocs(&self) -> String {
         self.heredocs
             .iter()
-            .fold(self.rest.clone(), |text, Heredoc { name, body, .. }| format!("{text}\n{body}{name}"))
+            .fold(self.arguments.clone(), |text, Heredoc { name, body, .. }| format!("{text}\n{body}{name}"))
     }
 
-    pub fn wrong(&self, message: impl ToString) -> LineError {
-        LineError { line: self.line, why: message.to_string() }
+    pub fn error(&self, message: impl ToString) -> LineError {
+        LineError { line: self.line, message: message.to_string() }
     }
 }
 

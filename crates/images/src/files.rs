@@ -63,12 +63,12 @@ pub fn read_bounded(reader: impl Read, max: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Makes a directory and its parents, readable by root only.
-pub fn private_dir(path: &Path) -> io::Result<()> {
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Creates a directory and its parents. Any user in a container may traverse the directory.
-pub fn open_dir(path: &Path) -> io::Result<()> {
+pub fn create_public_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))
 }

@@ -69,7 +69,7 @@ pub fn make_dirs_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
 
 /// Ensures that `name`, directly under `root`, is a directory and not a symlink, because the runtime writes
 /// and mounts there by path (CVE-2026-41579).
-pub fn real_directory(root: impl AsFd, name: &str) -> io::Result<()> {
+pub fn ensure_real_directory(root: impl AsFd, name: &str) -> io::Result<()> {
     match mkdirat(root.as_fd(), name, Mode::from_bits_truncate(0o755)) {
         Ok(()) => return Ok(()),
         Err(Errno::EEXIST) => {}

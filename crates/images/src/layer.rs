@@ -45,7 +45,7 @@ pub(crate) const MAX_HEADER_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum LayerError {
     #[error("the layer is corrupted or truncated: {0}")]
-    Damaged(#[source] io::Error),
+    Corrupted(#[source] io::Error),
     #[error("layer entry {path:?} {what}")]
     Refused { path: PathBuf, what: &'static str },
     #[error("cannot write layer entry {path:?}: {source}")]
@@ -72,20 +72,22 @@ pub(crate) fn decompress<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dy
 pub(crate) struct LimitedReader<'a, R> {
     pub inner: R,
     /// The bytes that may still be read; `None` for no limit.
-    pub left: &'a Cell<Option<u64>>,
+    pub remaining: &'a Cell<Option<u64>>,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let limit =
-            self.left.get().map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
+        let limit = self
+            .remaining
+            .get()
+            .map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
         if limit == 0 && !buffer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
         }
 
         let limit = limit.min(buffer.len());
         let read = self.inner.read(&mut buffer[..limit])?;
-        self.left.set(self.left.get().map(|remaining| remaining - read as u64));
+        self.remaining.set(self.remaining.get().map(|remaining| remaining - read as u64));
 
         Ok(read)
     }
@@ -127,10 +129,10 @@ fn for_each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerErro
     let header_budget = Cell::new(None);
     let headers = RefCell::new(Vec::new());
 
-    let tar = LimitedReader { inner: padding::Padded::new(tar, &header_budget), left: &header_budget };
+    let tar = LimitedReader { inner: padding::Padded::new(tar, &header_budget), remaining: &header_budget };
     let mut archive =
-        tar::Archive::new(HeaderRecorder { inner: tar, wanted: &header_budget, headers: &headers });
-    let mut entries = archive.entries().map_err(LayerError::Damaged)?;
+        tar::Archive::new(HeaderRecorder { inner: tar, header_budget: &header_budget, headers: &headers });
+    let mut entries = archive.entries().map_err(LayerError::Corrupted)?;
     let mut entry_path = PathBuf::new();
     for count in 1.. {
         // The previous entry's data is consumed, so this limit covers the next header, names and attributes.
@@ -143,13 +145,13 @@ fn for_each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerErro
             if too_long {
                 LayerError::LongName { entry: count, after: entry_path.clone() }
             } else {
-                LayerError::Damaged(error)
+                LayerError::Corrupted(error)
             }
         })?;
 
         header_budget.set(None);
         let headers = headers.borrow();
-        let records = Records::from_headers(&headers).map_err(LayerError::Damaged)?;
+        let records = Records::from_headers(&headers).map_err(LayerError::Corrupted)?;
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         entry_path = PathBuf::from(OsString::from_vec(path));
@@ -157,7 +159,7 @@ fn for_each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerErro
         let header = entry.header().clone();
         let target = entry.link_name_bytes().map(|name| name.into_owned());
         visit(&entry_path, &records, &header, target.as_deref(), &mut entry)?;
-        io::copy(&mut entry.take(MAX_LAYER_BYTES), &mut io::sink()).map_err(LayerError::Damaged)?;
+        io::copy(&mut entry.take(MAX_LAYER_BYTES), &mut io::sink()).map_err(LayerError::Corrupted)?;
     }
 
     Ok(())
@@ -196,7 +198,7 @@ impl Unpacker<'_> {
             return Ok(());
         }
 
-        let meta = Meta::from_entry(header, records).map_err(LayerError::Damaged)?;
+        let meta = Meta::from_entry(header, records).map_err(LayerError::Corrupted)?;
         let Some(name) = relative.file_name() else { return self.root_entry(kind, meta) };
 
         let write_error = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
@@ -207,7 +209,7 @@ impl Unpacker<'_> {
             return self.whiteout(parent, hidden).map_err(write_error);
         }
 
-        let location = self.tree.place(parent).map_err(write_error)?;
+        let location = self.tree.ensure_directory(parent).map_err(write_error)?;
         let parent = &location.directory;
         let mut directory = None;
         self.devices.remove(&relative);
@@ -261,7 +263,7 @@ impl Unpacker<'_> {
             _ => return Err(refused("has an unknown type")),
         }
 
-        self.tree.made(location.path.join(name), directory);
+        self.tree.record_created(location.path.join(name), directory);
         Ok(())
     }
 
@@ -272,12 +274,12 @@ impl Unpacker<'_> {
             return Err(LayerError::Refused { path: PathBuf::from("/"), what });
         }
 
-        self.tree.made(PathBuf::new(), Some(meta));
+        self.tree.record_created(PathBuf::new(), Some(meta));
         Ok(())
     }
 
     fn hard_link(&mut self, parent: &OwnedFd, name: &OsStr, target: &Path) -> io::Result<()> {
-        let (from, target) = self.tree.linked(target)?;
+        let (from, target) = self.tree.link_source(target)?;
         make::remove_existing(parent, name)?;
         Ok(linkat(&from, target, parent, name, AtFlags::empty())?)
     }
@@ -285,7 +287,7 @@ impl Unpacker<'_> {
     /// `.wh..wh..opq` hides the lower directory's contents, `.wh.NAME` one name.
     fn whiteout(&mut self, parent: &Path, hidden: &[u8]) -> io::Result<()> {
         if hidden == b".wh..opq" {
-            return self.tree.empty(parent);
+            return self.tree.make_opaque(parent);
         }
         if matches!(hidden, b"" | b"." | b"..") || hidden.starts_with(b".wh.") {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "is an invalid whiteout"));

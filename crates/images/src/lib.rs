@@ -21,13 +21,13 @@ mod store;
 
 pub use config::ImageConfig;
 pub use digest::{Digest, InvalidDigest};
-pub use in_root::{make_dirs_in_root, open_in_root, read_in_root, real_directory};
+pub use in_root::{ensure_real_directory, make_dirs_in_root, open_in_root, read_in_root};
 pub use layer::changes::Changes;
 pub use layer::export::export;
 pub use layer::extract::{Confinement, extract};
 pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{
-    ArchiveError, Collected, ImageStore, Ingest, Layer, Loaded, PlannedArchive, PutError, Saved, StoreError,
-    UnpackError, Upload,
+    ArchiveError, Collected, ImageStore, ImageToSave, Ingest, Layer, Loaded, PlannedArchive, PutError,
+    StoreError, UnpackError, Upload,
 };

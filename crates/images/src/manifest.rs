@@ -22,7 +22,7 @@ pub enum ManifestError {
     #[error("cannot read {digest} from the image store: {source}; load the image again")]
     Unreadable { digest: Digest, source: io::Error },
     #[error("{0} was corrupted on this node's disk and has been quarantined; load the image again")]
-    Damaged(Digest),
+    Corrupted(Digest),
     #[error("{digest} is not a valid document: {source}")]
     Malformed { digest: Digest, source: serde_json::Error },
     #[error("{digest} is a {media_type:?}, not an image manifest")]

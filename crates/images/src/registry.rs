@@ -29,15 +29,15 @@ use tokio::sync::mpsc;
 
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
-pub use credentials::Key;
+pub use credentials::Credential;
 pub use hosts::{HostsConfigError, mirrors};
-use hosts::{Place, places};
+use hosts::{RegistryHost, load_hosts};
 pub use http::download;
-use http::{Http, Payload, Tokens};
-pub use push::{Blob, Sent};
+use http::{HttpClient, Payload, Tokens};
+pub use push::{Blob, PushOutcome};
 
 /// The directory of this node's per-registry configuration.
-pub const PLACES: &str = "/etc/skein/certs.d";
+pub const CONFIG_DIRECTORY: &str = "/etc/skein/certs.d";
 
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 const MAX_INDEX_DEPTH: usize = 4;
@@ -71,7 +71,7 @@ pub enum RegistryError {
     )]
     PushDenied { registry: String, path: String },
     #[error("registry {registry} rejected the username and password (unauthorized)")]
-    NoSuchUser { registry: String },
+    InvalidCredentials { registry: String },
     #[error(
         "registry {registry} redirects to {to}, which denies anonymous access (unauthorized). Credentials never follow a \
          redirect: check the image name, or name that server in the image and log in to it"
@@ -79,37 +79,37 @@ pub enum RegistryError {
     RedirectDenied { registry: String, to: String },
     #[error("cannot push to registry {registry}: no server in its hosts.toml has the capability \"push\"")]
     NoPushServer { registry: String },
-    #[error("cannot resolve registry host {host}: {why}")]
-    Unresolved { host: String, why: String },
-    #[error("registry {at} is unreachable: {why}")]
-    Unreachable { at: String, why: String },
-    #[error("registry {at} returned {status}: {said}{}", retry_after::told(.pause))]
-    Refused { at: String, status: StatusCode, said: String, pause: Option<Duration> },
-    #[error("invalid response from registry {at}: {why}")]
-    Nonsense { at: String, why: String },
+    #[error("cannot resolve registry host {host}: {reason}")]
+    Unresolved { host: String, reason: String },
+    #[error("registry {server} is unreachable: {reason}")]
+    Unreachable { server: String, reason: String },
+    #[error("registry {server} returned {status}: {message}{}", retry_after::told(.retry_after))]
+    Status { server: String, status: StatusCode, message: String, retry_after: Option<Duration> },
+    #[error("invalid response from registry {server}: {reason}")]
+    InvalidResponse { server: String, reason: String },
     #[error("registry {registry} has no {path} for the platform of any node (linux/{platform})")]
     WrongPlatform { registry: String, path: String, platform: String },
     #[error(
-        "{at} returned 403 Forbidden: {said}; check whether a proxy, a firewall or that server blocks this node"
+        "{server} returned 403 Forbidden: {message}; check whether a proxy, a firewall or that server blocks this node"
     )]
-    Blocked { at: String, said: String },
-    #[error("{denial}; the registry's reason: {said}")]
-    Explained { denial: Box<RegistryError>, said: String },
+    Blocked { server: String, message: String },
+    #[error("{denial}; the registry's reason: {message}")]
+    Explained { denial: Box<RegistryError>, message: String },
     #[error("{variable} in the agent's environment is not a supported proxy URL: use http://HOST:PORT")]
     Proxy { variable: &'static str },
-    #[error("cannot load the registry certificates: {why}")]
-    Authority { why: String },
+    #[error("cannot load the registry certificates: {reason}")]
+    Certificates { reason: String },
     #[error(transparent)]
-    Places(#[from] HostsConfigError),
+    HostsConfig(#[from] HostsConfigError),
     #[error("registry {registry} returned an unusable manifest: {source}")]
     Manifest { registry: String, source: ManifestError },
-    #[error("{last}; its mirror was tried first: {mirror}")]
-    Mirrored { mirror: Box<RegistryError>, last: Box<RegistryError> },
+    #[error("{last_error}; its mirror was tried first: {mirror}")]
+    Mirrored { mirror: Box<RegistryError>, last_error: Box<RegistryError> },
 }
 
 impl RegistryError {
     /// Whether any other node would get the same error.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_same_on_every_node(&self) -> bool {
         matches!(
             self.last_error(),
             Self::NotFound { .. }
@@ -117,22 +117,22 @@ impl RegistryError {
                 | Self::Unauthorized { .. }
                 | Self::AnonymousPush { .. }
                 | Self::PushDenied { .. }
-                | Self::NoSuchUser { .. }
+                | Self::InvalidCredentials { .. }
                 | Self::RedirectDenied { .. }
                 | Self::WrongPlatform { .. }
                 | Self::Manifest { .. }
-                | Self::Refused { pause: Some(_), .. }
+                | Self::Status { retry_after: Some(_), .. }
         )
     }
 
     /// The registry's `Retry-After` delay, if any.
-    pub fn pause(&self) -> Option<Duration> {
-        if let Self::Refused { pause, .. } = self.last_error() { *pause } else { None }
+    pub fn retry_after(&self) -> Option<Duration> {
+        if let Self::Status { retry_after: pause, .. } = self.last_error() { *pause } else { None }
     }
 
     /// The underlying error from the last server, without mirror errors or explanations.
     fn last_error(&self) -> &RegistryError {
-        if let Self::Mirrored { last, .. } | Self::Explained { denial: last, .. } = self {
+        if let Self::Mirrored { last_error: last, .. } | Self::Explained { denial: last, .. } = self {
             last.last_error()
         } else {
             self
@@ -141,12 +141,12 @@ impl RegistryError {
 
     /// Whether the error may be temporary, so that a blob download should be retried.
     fn is_retryable(&self) -> bool {
-        matches!(self.last_error(), Self::Unreachable { .. } | Self::Refused { pause: None, .. })
+        matches!(self.last_error(), Self::Unreachable { .. } | Self::Status { retry_after: None, .. })
     }
 
     /// Whether the status is that of an overloaded or restarting server.
     fn is_transient(&self) -> bool {
-        matches!(self.last_error(), Self::Refused { status, pause: None, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504))
+        matches!(self.last_error(), Self::Status { status, retry_after: None, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504))
     }
 
     fn is_denial(&self) -> bool {
@@ -162,7 +162,7 @@ impl RegistryError {
 
 /// An image's manifest for one architecture.
 #[derive(Debug)]
-pub struct Found {
+pub struct ResolvedImage {
     /// The architecture that it was selected for, if it comes from an index.
     pub architecture: Option<String>,
     pub manifest: Digest,
@@ -197,10 +197,10 @@ struct RegistryCall<'a> {
 }
 
 struct Server {
-    host: Place,
-    http: Http,
+    host: RegistryHost,
+    http: HttpClient,
     /// The credentials for this server. They are tried in order, followed by anonymous access.
-    credentials: Vec<Key>,
+    credentials: Vec<Credential>,
     /// The last `Authorization` value that the server accepted.
     accepted_authorization: Mutex<Option<String>>,
     /// The tokens of the servers that this one has redirected to.
@@ -219,25 +219,28 @@ impl Registry {
     pub fn new(
         reference: &Reference,
         config_directory: &Path,
-        credentials: &[Key],
+        credentials: &[Credential],
     ) -> Result<Registry, RegistryError> {
-        Registry::with_hosts(reference, places(config_directory, reference.registry())?, credentials)
+        Registry::with_hosts(reference, load_hosts(config_directory, reference.registry())?, credentials)
     }
 
     fn with_hosts(
         reference: &Reference,
-        hosts: Vec<Place>,
-        credentials: &[Key],
+        hosts: Vec<RegistryHost>,
+        credentials: &[Credential],
     ) -> Result<Registry, RegistryError> {
         let name = reference.registry().to_string();
         let path = reference.path().to_string();
 
         let mut servers = Vec::new();
         for host in hosts {
-            let http = Http::new(&host.tls)?;
+            let http = HttpClient::new(&host.tls)?;
             let authority = if host.is_mirror { host.authority() } else { &name };
-            let credentials =
-                credentials.iter().filter(|credential| credential.fits(authority, &path)).cloned().collect();
+            let credentials = credentials
+                .iter()
+                .filter(|credential| credential.applies_to(authority, &path))
+                .cloned()
+                .collect();
             servers.push(Server {
                 host,
                 http,
@@ -286,7 +289,7 @@ impl Registry {
     }
 
     /// The manifests for those of the architectures that the image's index offers, or its only manifest. Never empty.
-    pub async fn find(&self, architectures: &[String]) -> Result<Vec<Found>, RegistryError> {
+    pub async fn find(&self, architectures: &[String]) -> Result<Vec<ResolvedImage>, RegistryError> {
         let root = self.document(&self.tag_or_digest).await?;
         if self.digest.as_ref().is_some_and(|digest| *digest != root.digest.to_string()) {
             return Err(self.invalid_response("the manifest does not match the requested digest"));
@@ -318,7 +321,7 @@ impl Registry {
         &self,
         mut document: Document,
         architecture: &str,
-    ) -> Result<Option<Found>, RegistryError> {
+    ) -> Result<Option<ResolvedImage>, RegistryError> {
         let mut index = None;
         let unusable = |source| RegistryError::Manifest { registry: self.name.clone(), source };
         for _ in 0..MAX_INDEX_DEPTH {
@@ -327,7 +330,7 @@ impl Registry {
                 let blobs = manifest.blobs().map(|blob| (blob.digest, blob.size)).collect();
                 let architecture = index.map(|_| architecture.into());
                 let Document { digest: manifest, bytes: document, .. } = document;
-                return Ok(Some(Found { architecture, manifest, document, index, blobs }));
+                return Ok(Some(ResolvedImage { architecture, manifest, document, index, blobs }));
             };
 
             let Some(&next) = platform::candidates(&manifests, architecture).first() else { return Ok(None) };
@@ -343,7 +346,7 @@ impl Registry {
     }
 
     /// Streams a blob to `to`, resuming after connection failures. Stops early if the receiver is dropped.
-    pub async fn blob(
+    pub async fn download_blob(
         &self,
         digest: &Digest,
         size: u64,
@@ -389,7 +392,7 @@ impl Registry {
         // A server without range support restarts from the beginning, so skip the bytes already received.
         let mut to_skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *received };
         let mut body = http::RateCheckedBody::new(response.into_body(), &self.name);
-        while let Some(mut bytes) = body.piece().await? {
+        while let Some(mut bytes) = body.next_chunk().await? {
             let skipped = to_skip.min(bytes.len() as u64);
             to_skip -= skipped;
 
@@ -416,7 +419,7 @@ impl Registry {
             self.request(&Method::GET, &format!("manifests/{tag_or_digest}"), &accept_header(), true).await?;
         let media_type = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let media_type = media_type.unwrap_or_default().to_string();
-        let bytes = http::whole(response.into_body(), &self.name, manifest::MAX_DOCUMENT_BYTES).await?;
+        let bytes = http::read_to_end(response.into_body(), &self.name, manifest::MAX_DOCUMENT_BYTES).await?;
         Ok(Document { digest: Digest::of(&bytes), bytes, media_type })
     }
 
@@ -430,8 +433,8 @@ impl Registry {
     ) -> Result<Response<Incoming>, RegistryError> {
         for attempt in 1..=retry_after::MAX_WAITS {
             let response = self.request_from_any_server(method, subpath, headers, is_resolving).await;
-            match response.as_ref().err().and_then(RegistryError::pause) {
-                Some(pause) if pause <= retry_after::SHORT => tokio::time::sleep(pause).await,
+            match response.as_ref().err().and_then(RegistryError::retry_after) {
+                Some(pause) if pause <= retry_after::MAX_WAIT => tokio::time::sleep(pause).await,
                 _ if is_resolving && response.as_ref().is_err_and(RegistryError::is_transient) => {
                     tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS << attempt)).await;
                 }
@@ -451,14 +454,18 @@ impl Registry {
         is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
         let mut last = None;
-        let is_capable = |server: &&Server| server.host.pulls && (server.host.resolves || !is_resolving);
+        let is_capable =
+            |server: &&Server| server.host.can_pull && (server.host.can_resolve || !is_resolving);
         for server in self.servers.iter().filter(is_capable) {
             match self.request_from(server, method, subpath, headers).await {
                 Ok(response) => return Ok(response),
                 // A mirror need not have every image, so its "not found" is not reported.
                 Err(error) => match last.filter(|before| !matches!(before, RegistryError::NotFound { .. })) {
                     Some(mirror) => {
-                        last = Some(RegistryError::Mirrored { mirror: Box::new(mirror), last: error.into() });
+                        last = Some(RegistryError::Mirrored {
+                            mirror: Box::new(mirror),
+                            last_error: error.into(),
+                        });
                     }
                     None => last = Some(error),
                 },
@@ -476,7 +483,7 @@ impl Registry {
         headers: &[(HeaderName, String)],
     ) -> Result<Response<Incoming>, RegistryError> {
         let url = format!("{}/{}/{subpath}{}", server.host.base, self.path, self.namespace_query(server));
-        let call = RegistryCall { method, subpath, headers, payload: Payload::Nothing };
+        let call = RegistryCall { method, subpath, headers, payload: Payload::Empty };
         self.request_with_auth(server, &url, &call).await
     }
 
@@ -497,7 +504,7 @@ impl Registry {
             return self.error_for_status(server, response, call.subpath).await;
         }
 
-        let Some(challenge) = challenge::of(response.headers()) else {
+        let Some(challenge) = challenge::from_headers(response.headers()) else {
             return Err(self.error_from_response(server, response, call.subpath).await);
         };
 
@@ -545,7 +552,7 @@ impl Registry {
     }
 
     fn invalid_response(&self, reason: &str) -> RegistryError {
-        RegistryError::Nonsense { at: self.name.clone(), why: reason.into() }
+        RegistryError::InvalidResponse { server: self.name.clone(), reason: reason.into() }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
 pub use create::Layer;
-pub use save::{PlannedArchive, Saved};
+pub use save::{ImageToSave, PlannedArchive};
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
 pub use upload::Upload;
@@ -150,7 +150,7 @@ impl ImageStore {
         let bytes = read();
         if blob::is_corrupt_read(digest, bytes.as_deref().map(Digest::of)) {
             self.quarantine(digest);
-            return Err(ManifestError::Damaged(*digest));
+            return Err(ManifestError::Corrupted(*digest));
         }
 
         bytes.map_err(|source| ManifestError::Unreadable { digest: *digest, source })

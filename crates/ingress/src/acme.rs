@@ -27,7 +27,7 @@ use instant_acme::{
 };
 use serde_json::{Value, json};
 
-use crate::certificates::content;
+use crate::certificates::secret_value;
 use crate::clock;
 pub use history::{History, self_check_delay_s};
 pub use http::{Failure, Http, Proxies};
@@ -123,7 +123,7 @@ impl Account {
         let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
         let stored = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
         let credentials =
-            stored.and_then(|secret| serde_json::from_slice(&content(secret, ACCOUNT_KEY).ok()?).ok());
+            stored.and_then(|secret| serde_json::from_slice(&secret_value(secret, ACCOUNT_KEY).ok()?).ok());
         if let Some(credentials) = credentials {
             return Ok((Account { account: builder.from_credentials(credentials).await?, session }, None));
         }

@@ -14,7 +14,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 pub struct Progress {
     pub bytes: AtomicU64,
     /// The error status, if the body was malformed or too large.
-    pub fault: OnceLock<StatusCode>,
+    pub error_status: OnceLock<StatusCode>,
 }
 
 /// A request body. The default is empty.
@@ -63,7 +63,7 @@ impl Body for Upload {
             return Poll::Ready(None);
         };
 
-        let fail = |status| progress.fault.get_or_init(|| status).canonical_reason().unwrap_or("");
+        let fail = |status| progress.error_status.get_or_init(|| status).canonical_reason().unwrap_or("");
         Poll::Ready(ready!(Pin::new(body).poll_frame(cx)).map(|frame| {
             let frame = frame.map_err(|_| fail(StatusCode::BAD_REQUEST))?;
             let size = frame.data_ref().map_or(0, Bytes::len) as u64;

@@ -18,13 +18,13 @@ pub static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     load_pair(params.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
 });
 
-pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
+pub fn secret_value(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
     let bytes = secret.0["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
     bytes.ok_or_else(|| format!("the key {key:?} is missing"))
 }
 
-pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
-    load_pair(&content(secret, "tls.crt")?, &content(secret, "tls.key")?)
+pub fn from_secret(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
+    load_pair(&secret_value(secret, "tls.crt")?, &secret_value(secret, "tls.key")?)
 }
 
 fn load_pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {

@@ -23,7 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::clock;
-pub use requests::{InFlight, Requests, Streams, Tracked, UNREAD};
+pub use requests::{InFlight, Requests, StreamExecutor, Tracked, UNREAD_TIMEOUT};
 
 /// How long a connection must be idle before it can be closed for a client with about as many connections.
 const MIN_IDLE: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use hyper::{Request, Response, StatusCode};
 use crate::body::Upload;
 use crate::log::Entry;
 use crate::settings::Settings;
-use crate::upstream::{Dialer, Endpoint, IDLE, Lease};
+use crate::upstream::{Dialer, Endpoint, IDLE_TIMEOUT, Lease};
 
 /// The maximum number of endpoints that one request tries.
 const MAX_ENDPOINTS_TRIED: usize = 5;
@@ -27,7 +27,7 @@ const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 pub struct Pool {
     pub endpoints: Vec<Arc<Endpoint>>,
     /// The round-robin counter.
-    pub turn: AtomicUsize,
+    pub next_index: AtomicUsize,
 }
 
 impl Pool {
@@ -40,7 +40,7 @@ impl Pool {
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let progress = request.body().progress();
         let may_retry = progress.is_none() && request.method().is_idempotent();
-        let start = self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1);
+        let start = self.next_index.fetch_add(1, Relaxed) % self.endpoints.len().max(1);
         let (later, first) = self.endpoints.split_at(start);
         let mut failure = StatusCode::SERVICE_UNAVAILABLE;
         let mut tries = 0..MAX_ENDPOINTS_TRIED;
@@ -59,13 +59,13 @@ impl Pool {
 
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
             // new one.
-            let mut reused = endpoint.reuse(if may_retry { IDLE } else { SAFE_IDLE_TIME });
+            let mut reused = endpoint.reuse(if may_retry { IDLE_TIMEOUT } else { SAFE_IDLE_TIME });
             for _ in 0..=usize::from(reused.is_some()) {
                 let mut lease = match reused.take() {
                     Some(lease) => lease,
                     None => match await_with_progress(
                         Box::pin(endpoint.dial(dialer)).as_mut(),
-                        settings.connect,
+                        settings.connect_timeout,
                         || (!is_lost()).then_some(0),
                     )
                     .await
@@ -84,10 +84,14 @@ impl Pool {
                     let should_abort = may_retry && is_lost() || endpoint.is_dead(dialer);
                     (!should_abort).then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
                 };
-                let outcome =
-                    await_with_progress(pin!(lease.send(request)), settings.answer, progress_marker).await;
+                let outcome = await_with_progress(
+                    pin!(lease.send(request)),
+                    settings.response_timeout,
+                    progress_marker,
+                )
+                .await;
 
-                if let Some(fault) = progress.as_ref().and_then(|body| body.fault.get()) {
+                if let Some(fault) = progress.as_ref().and_then(|body| body.error_status.get()) {
                     return Err(*fault);
                 }
 

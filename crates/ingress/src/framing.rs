@@ -23,7 +23,7 @@ pub const LINGER: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum State {
     #[default]
-    Between,
+    BetweenRequests,
     /// In the request head, with the body length that its headers have declared so far.
     Head(Option<Length>),
     Body(u64),
@@ -31,7 +31,7 @@ enum State {
     Chunk(u64),
     ChunkEnd,
     Trailers,
-    Broken,
+    Invalid,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -48,12 +48,12 @@ pub struct Framing {
 
 impl Framing {
     /// Consumes the next bytes of the stream. Returns how many of them are valid.
-    pub fn take(&mut self, bytes: &[u8]) -> usize {
+    pub fn consume(&mut self, bytes: &[u8]) -> usize {
         let mut offset = 0;
         while offset < bytes.len() {
             let rest = &bytes[offset..];
             match &mut self.state {
-                State::Broken => break,
+                State::Invalid => break,
                 State::Body(remaining) | State::Chunk(remaining) => {
                     let taken = (rest.len() as u64).min(*remaining);
                     *remaining -= taken;
@@ -65,17 +65,17 @@ impl Framing {
                     offset += end.unwrap_or(rest.len());
 
                     if self.line.len() > MAX_HEAD_BYTES {
-                        self.state = State::Broken;
+                        self.state = State::Invalid;
                     } else if end.is_some() {
-                        self.state = self.after_line().unwrap_or(State::Broken);
+                        self.state = self.after_line().unwrap_or(State::Invalid);
                         self.line.clear();
-                        offset += usize::from(self.state != State::Broken);
+                        offset += usize::from(self.state != State::Invalid);
                     }
                 }
             }
 
             self.state = match self.state {
-                State::Body(0) => State::Between,
+                State::Body(0) => State::BetweenRequests,
                 State::Chunk(0) => State::ChunkEnd,
                 state => state,
             };
@@ -87,8 +87,8 @@ impl Framing {
     fn after_line(&self) -> Option<State> {
         let line = self.line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r'))?;
         Some(match (self.state, line.is_empty()) {
-            (State::Between | State::Head(None) | State::Trailers, true) => State::Between,
-            (State::Between, false) => State::Head(None),
+            (State::BetweenRequests | State::Head(None) | State::Trailers, true) => State::BetweenRequests,
+            (State::BetweenRequests, false) => State::Head(None),
             (State::Head(Some(Length::Bytes(count))), true) => State::Body(count),
             (State::Head(Some(Length::Chunked)) | State::ChunkEnd, true) => State::ChunkSize,
             (State::Head(length), false) => {
@@ -127,27 +127,27 @@ fn parse_number(digits: &[u8], radix: u32) -> Option<u64> {
 
 /// Flags shared between a connection and its requests.
 #[derive(Default)]
-pub struct Signs {
-    pub is_broken: AtomicBool,
+pub struct ConnectionFlags {
+    pub is_malformed: AtomicBool,
     /// The connection has switched protocols, so framing is no longer checked.
     pub is_upgraded: AtomicBool,
 }
 
 /// A client connection whose request framing is validated as it is read.
-pub struct Strict<S> {
+pub struct StrictStream<S> {
     stream: S,
     framing: Framing,
-    flags: Arc<Signs>,
+    flags: Arc<ConnectionFlags>,
     linger_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Strict<S> {
-    pub fn new(stream: S, flags: Arc<Signs>) -> Strict<S> {
-        Strict { stream, framing: Framing::default(), flags, linger_timer: None }
+impl<S> StrictStream<S> {
+    pub fn new(stream: S, flags: Arc<ConnectionFlags>) -> StrictStream<S> {
+        StrictStream { stream, framing: Framing::default(), flags, linger_timer: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for StrictStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -158,11 +158,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
 
         if !self.flags.is_upgraded.load(Relaxed) {
             let new = &mut buffer.filled_mut()[before..];
-            let valid = self.framing.take(new);
+            let valid = self.framing.consume(new);
             new[valid..].fill(0);
 
-            if self.framing.state == State::Broken {
-                self.flags.is_broken.store(true, Relaxed);
+            if self.framing.state == State::Invalid {
+                self.flags.is_malformed.store(true, Relaxed);
 
                 // Append a blank line, because hyper parses a head again only once it appears complete.
                 let invalid = buffer.filled().len() - before - valid;
@@ -177,7 +177,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for StrictStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -199,12 +199,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Strict { stream, framing, flags, linger_timer } = self.get_mut();
+        let StrictStream { stream, framing, flags, linger_timer } = self.get_mut();
         if linger_timer.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
 
-        if framing.state != State::Between && !flags.is_upgraded.load(Relaxed) {
+        if framing.state != State::BetweenRequests && !flags.is_upgraded.load(Relaxed) {
             let timer = linger_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
             let mut scratch = [0; 8192];
             while timer.as_mut().poll(cx).is_pending() {

@@ -8,7 +8,7 @@ use hyper::header::{CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue
 use hyper::http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::framing::Signs;
+use crate::framing::ConnectionFlags;
 use crate::origin::Origin;
 use crate::settings::Settings;
 
@@ -23,7 +23,7 @@ static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefi
 /// The client of a connection.
 pub struct Client {
     pub origin: Origin,
-    pub flags: Arc<Signs>,
+    pub flags: Arc<ConnectionFlags>,
     pub _slot: OwnedSemaphorePermit,
     pub _entry: crate::clients::Entry,
 }

@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::clients::{self, Clients, Connection, Requests, Streams, UNREAD};
+use crate::clients::{self, Clients, Connection, Requests, StreamExecutor, UNREAD_TIMEOUT};
 use crate::clock;
-use crate::framing::{MAX_HEAD_BYTES, Strict};
+use crate::framing::{MAX_HEAD_BYTES, StrictStream};
 use crate::headers::Client;
 use crate::origin::Origin;
 use crate::proxy::Proxy;
@@ -156,12 +156,14 @@ async fn serve_http(
             .max_buf_size(MAX_HEAD_BYTES)
             .title_case_headers(true);
 
-        let stream = TokioIo::new(Strict::new(stream, client.flags.clone()));
+        let stream = TokioIo::new(StrictStream::new(stream, client.flags.clone()));
         let _ = builder.serve_connection(stream, service).with_upgrades().await;
         return;
     }
 
-    let mut builder = http2::Builder::new(Streams { unread: clients::are_limited().then_some(UNREAD) });
+    let mut builder = http2::Builder::new(StreamExecutor {
+        unread_timeout: clients::are_limited().then_some(UNREAD_TIMEOUT),
+    });
     builder
         .timer(TokioTimer::new())
         .keep_alive_interval(CLIENT_TIMEOUT)
@@ -175,7 +177,7 @@ async fn serve_http(
         // The unread end of a response would hold up a graceful shutdown forever.
         idle = if in_flight.was_busy(&mut finished) { Duration::ZERO } else { idle + CLIENT_TIMEOUT };
 
-        if idle >= UNREAD && clients::are_limited() {
+        if idle >= UNREAD_TIMEOUT && clients::are_limited() {
             return;
         }
 

@@ -12,7 +12,7 @@ use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use tokio::sync::Semaphore;
 
-use crate::certificates::content;
+use crate::certificates::secret_value;
 use crate::clock;
 
 /// The limits of `htpasswd`.
@@ -30,8 +30,9 @@ pub struct Users {
 
 impl Users {
     /// Reads the `htpasswd` file under the key `auth` or, with `is_map`, one hash per key.
-    pub fn of(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
-        let text = |key: &str| content(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    pub fn from_secret(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
+        let text =
+            |key: &str| secret_value(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let names = secret.0["data"].as_object().into_iter().flat_map(|data| data.keys());
         let file = if is_map {
             names

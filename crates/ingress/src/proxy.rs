@@ -33,7 +33,7 @@ use crate::settings::{Protocol, REQUEST_URI, Settings};
 use crate::table::Table;
 use crate::upstream::{Dialer, Endpoints};
 use crate::{clock, target};
-use response::{Download, Source, own};
+use response::{Download, Source, local_response};
 
 const BAD_REQUEST: StatusCode = StatusCode::BAD_REQUEST;
 
@@ -87,7 +87,7 @@ impl Proxy {
     }
 
     /// Waits for new access log lines, and returns all those since the last call.
-    pub async fn logged(&self) -> Vec<u8> {
+    pub async fn take_log_lines(&self) -> Vec<u8> {
         self.log.take().await
     }
 
@@ -129,10 +129,10 @@ impl Proxy {
         let mut response =
             self.route(head, body, authority, client, origin, &mut entry).await.unwrap_or_else(|status| {
                 let closes = status == BAD_REQUEST && version != Version::HTTP_2;
-                own(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
+                local_response(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
             });
 
-        if is_head && let Source::Own(text) = response.body_mut() {
+        if is_head && let Source::Local(text) = response.body_mut() {
             text.clear();
         }
 
@@ -150,7 +150,7 @@ impl Proxy {
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
         let mut body = Upload::new(body, head.version == Version::HTTP_2);
-        if client.flags.is_broken.load(Relaxed) || head.method == Method::CONNECT {
+        if client.flags.is_malformed.load(Relaxed) || head.method == Method::CONNECT {
             return Err(BAD_REQUEST);
         }
 
@@ -161,7 +161,7 @@ impl Proxy {
         if let Some(token) = path.strip_prefix(CHALLENGES)
             && let Some(key_authorization) = (self.challenges)(token).await
         {
-            return Ok(Response::new(Source::Own(key_authorization.into())));
+            return Ok(Response::new(Source::Local(key_authorization.into())));
         }
 
         let selected = self.table().select(&host);
@@ -173,17 +173,20 @@ impl Proxy {
             return Err(StatusCode::FORBIDDEN);
         }
 
-        let wants_tls = !origin.is_https && settings.redirects.unwrap_or_else(|| selected.has_tls());
+        let wants_tls = !origin.is_https && settings.ssl_redirect.unwrap_or_else(|| selected.has_tls());
         let requested = origin.authority.as_ref().unwrap_or(&authority);
         let https_host = wants_tls.then(|| target::host(requested));
         if let Some((status, location)) = redirection(settings, https_host.as_deref(), &head.uri) {
-            return Ok(own(status, Some((LOCATION, location))));
+            return Ok(local_response(status, Some((LOCATION, location))));
         }
 
         if let Some(users) = &settings.users
             && users.admit(head.headers.remove(AUTHORIZATION).as_ref()).await.is_none()
         {
-            return Ok(own(StatusCode::UNAUTHORIZED, Some((WWW_AUTHENTICATE, users.challenge.clone()))));
+            return Ok(local_response(
+                StatusCode::UNAUTHORIZED,
+                Some((WWW_AUTHENTICATE, users.challenge.clone())),
+            ));
         }
 
         body.limit = settings.max_body_bytes;
@@ -196,7 +199,7 @@ impl Proxy {
             match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD_REQUEST)? {
                 Rewritten::Forward(uri) => head.uri = uri,
                 Rewritten::Redirect(location) => {
-                    return Ok(own(StatusCode::FOUND, Some((LOCATION, location))));
+                    return Ok(local_response(StatusCode::FOUND, Some((LOCATION, location))));
                 }
             }
         }
@@ -221,7 +224,12 @@ impl Proxy {
         }
 
         *response.version_mut() = Version::HTTP_11;
-        Ok(response.map(|body| Source::Backend { body, _lease, silence: settings.silence, timer: None }))
+        Ok(response.map(|body| Source::Backend {
+            body,
+            _lease,
+            idle_timeout: settings.idle_timeout,
+            timer: None,
+        }))
     }
 }
 
@@ -236,7 +244,7 @@ fn redirection(
         return Some((StatusCode::PERMANENT_REDIRECT, location.parse().ok()?));
     }
 
-    if let Some(target) = &settings.moved {
+    if let Some(target) = &settings.permanent_redirect {
         let location = target.replace(REQUEST_URI, uri.path_and_query()?.as_str());
         return Some((StatusCode::MOVED_PERMANENTLY, location.parse().ok()?));
     }

@@ -164,7 +164,7 @@ impl Routes {
     }
 
     /// The problems of an Ingress that do not depend on other objects.
-    pub fn faults_of(mut ingress: Object) -> Vec<String> {
+    pub fn problems_of(mut ingress: Object) -> Vec<String> {
         ingress.set(&["spec", "tls"], Value::Null);
         ingress.set_annotation(&format!("{}auth-secret-type", api::ingress::NGINX), "");
         Routes::default().add(&ingress, &mut |_, _| Ok(Object(serde_json::json!({"data": {"auth": ""}}))))
@@ -176,7 +176,7 @@ impl Routes {
             let certificate = tls["secretName"].as_str().filter(|name| !name.is_empty()).and_then(|name| {
                 let secret = secrets(ingress.namespace(), name);
                 let certificate = secret.and_then(|secret| {
-                    certificates::of(&secret).map_err(|why| format!("Secret {name}: {why}"))
+                    certificates::from_secret(&secret).map_err(|why| format!("Secret {name}: {why}"))
                 });
 
                 match certificate {

@@ -50,17 +50,17 @@ pub struct Settings {
     pub rewrite: Option<String>,
     pub protocol: Option<Protocol>,
     /// Whether HTTP is redirected to HTTPS. With `None`, it is if the host is listed under `tls`.
-    pub redirects: Option<bool>,
+    pub ssl_redirect: Option<bool>,
     pub app_root: Option<HeaderValue>,
-    pub moved: Option<String>,
+    pub permanent_redirect: Option<String>,
     pub host: Option<HeaderValue>,
     pub prefix: Option<HeaderValue>,
     pub max_body_bytes: u64,
-    pub connect: Duration,
+    pub connect_timeout: Duration,
     /// The timeout for a backend that neither accepts request data nor starts its response.
-    pub answer: Duration,
+    pub response_timeout: Duration,
     /// The timeout between two chunks of the backend's response.
-    pub silence: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
     /// A client must be in each of these lists.
     allowed: Vec<Ranges>,
     denied: Vec<Ranges>,
@@ -105,9 +105,9 @@ impl Settings {
         Ok(Settings {
             rewrite: annotations.read("rewrite-target", "a path such as /$2", path)?,
             protocol: annotations.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
-            redirects: forced.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
+            ssl_redirect: forced.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
             app_root: annotations.header("app-root")?,
-            moved: annotations.read(
+            permanent_redirect: annotations.read(
                 "permanent-redirect",
                 "a URL, which may end with $request_uri",
                 |text| path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$')),
@@ -118,9 +118,9 @@ impl Settings {
                 .read("proxy-body-size", "a size such as 8m", parse_size)?
                 .filter(|size| *size > 0)
                 .unwrap_or(u64::MAX),
-            connect: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT_TIMEOUT),
-            answer: read.unwrap_or(RESPONSE_TIMEOUT).max(send.unwrap_or_default()),
-            silence: read,
+            connect_timeout: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT_TIMEOUT),
+            response_timeout: read.unwrap_or(RESPONSE_TIMEOUT).max(send.unwrap_or_default()),
+            idle_timeout: read,
             allowed,
             denied,
             users: annotations.users(secrets)?,
@@ -194,7 +194,7 @@ impl Annotations<'_> {
 
         let secret = secrets(self.0.namespace(), name)?;
         let is_map = self.text("auth-secret-type") == Some("auth-map");
-        let users = Users::of(&secret, is_map, self.text("auth-realm").unwrap_or(""));
+        let users = Users::from_secret(&secret, is_map, self.text("auth-realm").unwrap_or(""));
 
         users.map(Some).map_err(|why| format!("Secret {name}: {why}"))
     }

@@ -26,7 +26,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use crate::acme::Failure;
-use crate::certificates::{self, content};
+use crate::certificates::{self, secret_value};
 
 /// The annotation of a Secret with the [`spec_digest`] that its certificate was issued for.
 pub const SPEC_DIGEST: &str = "skein.dev/certificate-spec";
@@ -69,18 +69,18 @@ impl rcgen::SigningKey for Credential {
 
 impl Credential {
     fn of(secret: &Object) -> Result<Credential, Failure> {
-        let pair = certificates::of(secret)?;
+        let pair = certificates::from_secret(secret)?;
         let mut usable = ALGORITHMS
             .iter()
             .filter_map(|(scheme, algorithm)| Some((pair.key.choose_scheme(&[*scheme])?, *algorithm)));
         let (signer, algorithm) = usable.next().ok_or("tls.key cannot sign certificates")?;
-        let root = content(secret, "ca.crt").ok().filter(|root| !root.is_empty());
+        let root = secret_value(secret, "ca.crt").ok().filter(|root| !root.is_empty());
 
         Ok(Credential {
             signer,
             algorithm,
             public_key: parse(&pair.cert[0])?.public_key().subject_public_key.data.to_vec(),
-            key_pem: content(secret, "tls.key")?,
+            key_pem: secret_value(secret, "tls.key")?,
             chain: pair.cert.clone(),
             root_pem: root.unwrap_or_else(|| pem(&pair.cert[pair.cert.len() - 1]).into()),
         })

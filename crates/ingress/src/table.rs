@@ -57,9 +57,9 @@ impl Table {
 
             // The round robin continues where the replaced pool left off.
             let old_pool = old.as_ref().and_then(|old| old.pools.get(index));
-            let next_index = old_pool.map_or(0, |pool| pool.turn.load(Relaxed));
+            let next_index = old_pool.map_or(0, |pool| pool.next_index.load(Relaxed));
             let endpoints = ready.into_iter().map(|address| self.endpoint(address, protocol)).collect();
-            pools.push(Pool { endpoints, turn: next_index.into() });
+            pools.push(Pool { endpoints, next_index: next_index.into() });
         }
 
         Group { pools, routes }

@@ -278,7 +278,7 @@ proptest! {
         let text = format!("PUT / HTTP/1.1|content-length: {size}||{body}|PUT / HTTP/1.1|Transfer-Encoding: Chunked||{size:x};a|{body}|0|A: 1||GET\n");
         let text = text.replace('|', "\r\n");
         let mut framing = Framing::default();
-        prop_assert_eq!(text.as_bytes().chunks(piece).map(|piece| framing.take(piece)).sum::<usize>(), text.len() - 1);
+        prop_assert_eq!(text.as_bytes().chunks(piece).map(|piece| framing.consume(piece)).sum::<usize>(), text.len() - 1);
     }
 }
 
@@ -294,7 +294,7 @@ async fn client_address_reaches_backend_and_access_log() {
         "{response}"
     );
 
-    let line = String::from_utf8(front.proxy.logged().await).unwrap();
+    let line = String::from_utf8(front.proxy.take_log_lines().await).unwrap();
     assert!(
         line.contains(r#"] "GET /a%2Fb?c HTTP/1.1" 200 "#) && line.contains(r#""\"a\"" "a.test""#),
         "{line}"
@@ -384,7 +384,7 @@ async fn unsent_or_idempotent_requests_are_retried() {
     });
 
     let front = behind(&failing).await;
-    let ended = tokio::time::timeout(crate::upstream::IDLE / 2, front.expect("POST /", "|", "504 "));
+    let ended = tokio::time::timeout(crate::upstream::IDLE_TIMEOUT / 2, front.expect("POST /", "|", "504 "));
     front.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
     assert!(ended.await.is_ok(), "no request waits for a dead node");
 }

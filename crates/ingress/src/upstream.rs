@@ -28,7 +28,7 @@ pub const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
 /// How long an idle connection is kept.
-pub const IDLE: Duration = Duration::from_secs(60);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent requests per HTTP/2 connection: the minimum that servers should allow (RFC 9113, 6.5.2).
 const MAX_STREAMS: usize = 100;
 
@@ -72,9 +72,9 @@ impl Dialer {
 }
 
 enum Sender {
-    One(http1::SendRequest<Upload>),
+    Http1(http1::SendRequest<Upload>),
     /// The reference count tracks the requests that share the connection.
-    Two(Arc<http2::SendRequest<Upload>>),
+    Http2(Arc<http2::SendRequest<Upload>>),
 }
 
 pub struct Endpoint {
@@ -111,7 +111,7 @@ impl Endpoint {
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub fn sweep(&self) {
-        self.pooled().retain(|(_, used)| used.elapsed() < IDLE);
+        self.pooled().retain(|(_, used)| used.elapsed() < IDLE_TIMEOUT);
     }
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
@@ -120,14 +120,14 @@ impl Endpoint {
         let now = clock::now();
         for index in (0..pooled.len()).rev() {
             let sender = match &mut pooled[index] {
-                (Sender::One(http1), _) if http1.is_closed() => None,
-                (Sender::Two(http2), _) if http2.is_closed() => None,
-                (Sender::One(http1), used) if http1.is_ready() && now - *used < within => {
+                (Sender::Http1(http1), _) if http1.is_closed() => None,
+                (Sender::Http2(http2), _) if http2.is_closed() => None,
+                (Sender::Http1(http1), used) if http1.is_ready() && now - *used < within => {
                     Some(pooled.remove(index).0)
                 }
-                (Sender::Two(http2), used) if Arc::strong_count(http2) <= MAX_STREAMS => {
+                (Sender::Http2(http2), used) if Arc::strong_count(http2) <= MAX_STREAMS => {
                     *used = now;
-                    Some(Sender::Two(http2.clone()))
+                    Some(Sender::Http2(http2.clone()))
                 }
                 _ => continue,
             };
@@ -143,7 +143,7 @@ impl Endpoint {
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
         // Close idle connections first, because they would block a server that serves one connection at a time.
-        self.pooled().retain(|(sender, _)| !matches!(sender, Sender::One(http1) if http1.is_ready()));
+        self.pooled().retain(|(sender, _)| !matches!(sender, Sender::Http1(http1) if http1.is_ready()));
 
         let slot = dialer.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
@@ -186,15 +186,15 @@ impl Endpoint {
             let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
             clock::spawn(async move { (connection.await, slot) });
             let sender = Arc::new(sender);
-            self.pooled().push((Sender::Two(sender.clone()), clock::now()));
-            return Ok(Sender::Two(sender));
+            self.pooled().push((Sender::Http2(sender.clone()), clock::now()));
+            return Ok(Sender::Http2(sender));
         }
 
         let (sender, connection) =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?;
         clock::spawn(async move { (connection.with_upgrades().await, slot) });
 
-        Ok(Sender::One(sender))
+        Ok(Sender::Http1(sender))
     }
 }
 
@@ -205,15 +205,15 @@ impl Lease {
         request: Request<Upload>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         match self.sender.as_mut().expect("the connection is present until the lease is dropped") {
-            Sender::One(http1) => http1.try_send_request(request).await,
-            Sender::Two(http2) => (**http2).clone().try_send_request(request).await,
+            Sender::Http1(http1) => http1.try_send_request(request).await,
+            Sender::Http2(http2) => (**http2).clone().try_send_request(request).await,
         }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Some(sender @ Sender::One(_)) = self.sender.take() {
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
             self.endpoint.pooled().push((sender, clock::now()));
         }
     }

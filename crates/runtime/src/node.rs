@@ -179,7 +179,7 @@ impl Runtime {
 
     /// All known pods, running or not.
     pub async fn pods(&self) -> Vec<PodState> {
-        self.inner.all().iter().map(|pod| pod.state()).collect()
+        self.inner.all_pods().iter().map(|pod| pod.state()).collect()
     }
 
     pub async fn pod(&self, uid: &PodUid) -> Option<PodState> {
@@ -244,7 +244,7 @@ impl Runtime {
         mut live: BTreeSet<Digest>,
         min_age: Duration,
     ) -> Result<Collected, StoreError> {
-        let states = self.inner.all().into_iter().map(|pod| pod.state()).filter(|state| !state.released);
+        let states = self.inner.all_pods().into_iter().map(|pod| pod.state()).filter(|state| !state.released);
         let containers = states.flat_map(|state| state.containers);
         live.extend(containers.map(|container| container.image));
         let images = Arc::clone(&self.inner.images);
@@ -259,7 +259,7 @@ impl Inner {
             if !path.is_absolute() || text.contains([':', ',', '\\']) {
                 return Err(OpenError::BadPath { path: path.clone() });
             }
-            files::private_dir(path).map_err(|source| OpenError::Io { path: path.clone(), source })?;
+            files::create_private_dir(path).map_err(|source| OpenError::Io { path: path.clone(), source })?;
         }
 
         let paths = Paths { data: config.data.clone(), run: config.run.clone() };
@@ -308,7 +308,7 @@ impl Inner {
         self.pods.lock().get(uid).cloned()
     }
 
-    pub fn all(&self) -> Vec<Arc<Pod>> {
+    pub fn all_pods(&self) -> Vec<Arc<Pod>> {
         self.pods.lock().values().cloned().collect()
     }
 

@@ -15,7 +15,7 @@ use crate::fault::NodeNames;
 use crate::probe::{ANY_NODE, Origin, Probe, Request};
 use crate::step::Action;
 
-pub const MOST_NODES: usize = 50;
+pub const MAX_NODES: usize = 50;
 /// How long probing continues after the last step, unless the file has a `duration`.
 const TAIL: Duration = Duration::from_secs(10);
 const KEYS: [&str; 9] =
@@ -147,8 +147,8 @@ fn node_count(root: &Field<'_>, site: &Site) -> Result<usize, YamlError> {
     match (&site.nodes, root.get("nodes")) {
         (NodeNames::Numbered, None) => Ok(3),
         (NodeNames::Numbered, Some(field)) => {
-            let count = field.text()?.parse().ok().filter(|count| (1..=MOST_NODES).contains(count));
-            count.ok_or_else(|| field.error(format!("nodes must be a number from 1 to {MOST_NODES}")))
+            let count = field.text()?.parse().ok().filter(|count| (1..=MAX_NODES).contains(count));
+            count.ok_or_else(|| field.error(format!("nodes must be a number from 1 to {MAX_NODES}")))
         }
         (NodeNames::Listed(names), Some(field)) if field.text()?.parse() != Ok(names.len()) => {
             Err(field.error(format!("this cluster has {} nodes: remove 'nodes', or change it", names.len())))

@@ -58,18 +58,18 @@ impl<'a> Scope<'a> {
         // An entry without records is only the ancestor of a name.
         let with_records = |name: &str| {
             let mut all = self.networks.iter().map(|records| records.find(name));
-            all.find(|found| matches!(found, LookupResult::Known(named) if !named.is_empty()))
+            all.find(|found| matches!(found, LookupResult::Found(named) if !named.is_empty()))
         };
         let found = expanded.into_iter().find_map(|name| with_records(&name)).or_else(|| with_records(name));
         let found =
-            found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(LookupResult::Foreign);
+            found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(LookupResult::External);
 
-        if found != LookupResult::Foreign || *self.upstream() != Upstream::Node {
+        if found != LookupResult::External || *self.upstream() != Upstream::Node {
             return found;
         }
 
         let find_expanded = || self.search_expansions(name).iter().find_map(|name| self.custom.find(name));
-        self.custom.find(name).or_else(find_expanded).map_or(LookupResult::Foreign, LookupResult::Known)
+        self.custom.find(name).or_else(find_expanded).map_or(LookupResult::External, LookupResult::Found)
     }
 
     /// The search-domain expansions to query upstream before `name` itself. A name with dots is not expanded,
@@ -124,11 +124,11 @@ mod tests {
 
         let both = Ipv4Addr::new(10, 44, 0, 9);
         let single = Ipv4Addr::new(10, 44, 0, 8);
-        let mut records = default.beside(vec![front, back]);
+        let mut records = default.with_networks(vec![front, back]);
         records.set_client(both, "uid", Some(client));
         records.set_search(&["lan".into()]);
 
-        let is_known = |from, name| matches!(records.seen_by(from).find(name), LookupResult::Known(_));
+        let is_known = |from, name| matches!(records.seen_by(from).find(name), LookupResult::Found(_));
         for name in ["in-front", "in-back", "in-back.back", "in-back.n", "in-back.n.svc.cluster.local", "db"]
         {
             assert!(is_known(both, name), "{name}");
@@ -136,7 +136,7 @@ mod tests {
         }
 
         for name in ["in-default", "other", "n", "svc"] {
-            assert_eq!(records.seen_by(both).find(name), LookupResult::Foreign, "{name}");
+            assert_eq!(records.seen_by(both).find(name), LookupResult::External, "{name}");
         }
 
         assert_eq!(records.seen_by(both).search_expansions("nas"), ["nas.lan"]);

@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 
 use api::dns::Target;
 
-use super::records::{Named, reverse_name};
+use super::records::{RecordSet, reverse_name};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CustomRecords {
-    exact: BTreeMap<String, Named>,
+    exact: BTreeMap<String, RecordSet>,
     /// Keyed by the domain after `*.`.
-    wildcards: BTreeMap<String, Named>,
+    wildcards: BTreeMap<String, RecordSet>,
 }
 
 impl CustomRecords {
@@ -29,8 +29,8 @@ impl CustomRecords {
         let mut custom = CustomRecords::default();
         for (name, target) in all {
             let named = match target {
-                Target::Addresses(addresses) => Named { addresses, ..Named::default() },
-                Target::Alias(other) => Named { alias: Some(other), ..Named::default() },
+                Target::Addresses(addresses) => RecordSet { addresses, ..RecordSet::default() },
+                Target::Alias(other) => RecordSet { alias: Some(other), ..RecordSet::default() },
             };
 
             if let Some(domain) = name.strip_prefix("*.") {
@@ -50,7 +50,7 @@ impl CustomRecords {
 
     /// A wildcard matches exactly one label. Otherwise a wildcard below a search domain would capture every
     /// external name.
-    pub(super) fn find(&self, name: &str) -> Option<&Named> {
+    pub(super) fn find(&self, name: &str) -> Option<&RecordSet> {
         self.exact.get(name).or_else(|| self.wildcards.get(name.split_once('.')?.1))
     }
 }

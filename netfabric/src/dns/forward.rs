@@ -70,7 +70,7 @@ impl Forwarder {
     }
 
     /// The cached response, or that of the first server that responds; `None` if none does.
-    pub async fn ask(&self, client: IpAddr, name: &str, query: &Query) -> Option<Forwarded> {
+    pub async fn resolve(&self, client: IpAddr, name: &str, query: &Query) -> Option<Forwarded> {
         let key = (name.to_owned(), u16::from(query.query_type()));
         if let Some(found) = self.state().cached(&key, now()) {
             return Some(found);

@@ -86,7 +86,7 @@ pub struct Records {
 
 /// The records of a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Named {
+pub struct RecordSet {
     pub addresses: Vec<Ipv4Addr>,
     /// The first address is preferred, so they are not rotated.
     pub is_ordered: bool,
@@ -100,8 +100,8 @@ pub struct Named {
     pub text: Option<&'static str>,
 }
 
-impl Named {
-    pub(super) const EMPTY: Named = Named {
+impl RecordSet {
+    pub(super) const EMPTY: RecordSet = RecordSet {
         addresses: Vec::new(),
         is_ordered: false,
         services: Vec::new(),
@@ -132,11 +132,11 @@ impl Named {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LookupResult<'a> {
     /// A name of the cluster. It may have no records of the requested type.
-    Known(&'a Named),
+    Found(&'a RecordSet),
     /// In the cluster's domain, but nonexistent.
-    Unknown,
+    NxDomain,
     /// Outside the cluster's domain.
-    Foreign,
+    External,
 }
 
 impl Records {
@@ -147,13 +147,13 @@ impl Records {
         pods: impl IntoIterator<Item = &'a NamedPod>,
     ) -> Self {
         let mut records = Self { network: network.to_lowercase(), ..Self::default() };
-        let version = Named { text: Some(VERSION), ..Named::EMPTY };
+        let version = RecordSet { text: Some(VERSION), ..RecordSet::EMPTY };
         records.names.set(&format!("dns-version.{DOMAIN}"), (Rank::Cluster, version), true);
 
         for zone in ["svc", "pod"] {
             // The zone exists without records. `is_ordered` distinguishes it from a claim that only reserves
             // the name.
-            let exists = Named { is_ordered: true, ..Named::EMPTY };
+            let exists = RecordSet { is_ordered: true, ..RecordSet::EMPTY };
             records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, exists), true);
         }
 
@@ -220,7 +220,7 @@ impl Records {
     }
 
     /// Adds the records of other networks. A client in one of these ranges gets that range's records.
-    pub fn beside(self, other_networks: Vec<(Ipv4Net, Records)>) -> Self {
+    pub fn with_networks(self, other_networks: Vec<(Ipv4Net, Records)>) -> Self {
         Self { other_networks, ..self }
     }
 
@@ -277,7 +277,7 @@ impl Records {
 
     /// Adds a name for the cluster itself.
     pub fn with_name(mut self, name: &str, addresses: &[Ipv4Addr]) -> Self {
-        let named = Named { addresses: addresses.to_vec(), is_ordered: true, ..Named::EMPTY };
+        let named = RecordSet { addresses: addresses.to_vec(), is_ordered: true, ..RecordSet::EMPTY };
         self.names.set(name, (Rank::Cluster, named), true);
         self
     }
@@ -285,27 +285,27 @@ impl Records {
     /// Looks up `name`, which must be in lower case and have no trailing dot.
     pub fn find(&self, name: &str) -> LookupResult<'_> {
         match self.names.get(name) {
-            Some(named) => LookupResult::Known(named),
+            Some(named) => LookupResult::Found(named),
             None if name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.')) => {
-                LookupResult::Unknown
+                LookupResult::NxDomain
             }
             None if address_of_reverse_name(name)
                 .is_some_and(|address| self.ranges.iter().any(|range| range.contains(address))) =>
             {
-                LookupResult::Unknown
+                LookupResult::NxDomain
             }
-            None if self.is_expanded_cluster_name(name) => LookupResult::Unknown,
-            None => LookupResult::Foreign,
+            None if self.is_expanded_cluster_name(name) => LookupResult::NxDomain,
+            None => LookupResult::External,
         }
     }
 }
 
 /// The records that one Service or pod has, by name.
 #[derive(Default)]
-struct Claims(BTreeMap<String, Named>);
+struct Claims(BTreeMap<String, RecordSet>);
 
 impl Claims {
-    fn records_mut(&mut self, name: String) -> &mut Named {
+    fn records_mut(&mut self, name: String) -> &mut RecordSet {
         self.0.entry(name).or_default()
     }
 
@@ -420,9 +420,9 @@ mod tests {
         Records::build("shop", &[web, db, empty], &pods).with_ranges(vec!["10.42.0.0/16".parse().unwrap()])
     }
 
-    fn lookup(name: &str) -> Named {
+    fn lookup(name: &str) -> RecordSet {
         match records().find(name) {
-            LookupResult::Known(named) => named.clone(),
+            LookupResult::Found(named) => named.clone(),
             other => panic!("{name}: {other:?}"),
         }
     }
@@ -440,7 +440,7 @@ mod tests {
         assert_eq!(lookup("db.default.svc.cluster.local").addresses.len(), 2);
         assert_eq!(lookup("db-0.db.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
         assert_eq!(lookup("db.default.svc.cluster.local").services.len(), 2);
-        assert_eq!(records().find("empty.default.svc.cluster.local"), LookupResult::Unknown);
+        assert_eq!(records().find("empty.default.svc.cluster.local"), LookupResult::NxDomain);
 
         let targets = lookup("_http._tcp.db.default.svc.cluster.local").services;
         assert_eq!(targets[0], (8080, "10-42-1-11.db.default.svc.cluster.local".to_owned()));
@@ -454,8 +454,8 @@ mod tests {
 
         assert_eq!(lookup("20.1.42.10.in-addr.arpa").pointers, ["one.shop"]);
         assert_eq!(lookup("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
-        assert_eq!(records().find("22.1.42.10.in-addr.arpa"), LookupResult::Unknown);
-        assert_eq!(records().find("22.1.41.10.in-addr.arpa"), LookupResult::Foreign);
+        assert_eq!(records().find("22.1.42.10.in-addr.arpa"), LookupResult::NxDomain);
+        assert_eq!(records().find("22.1.41.10.in-addr.arpa"), LookupResult::External);
     }
 
     #[test]
@@ -467,7 +467,7 @@ mod tests {
         };
 
         let addresses = |records: &Records, name| match records.find(name) {
-            LookupResult::Known(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
+            LookupResult::Found(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
             _ => Vec::new(),
         };
 
@@ -482,7 +482,7 @@ mod tests {
         let mut records = Records::build("shop", [&service], [&pod(1)]);
         records.set_pod(&pod(2), Rank::UnreadyPod, true);
         assert_eq!(addresses(&records, "a"), [1]);
-        assert_eq!(records.find("a.n.svc.cluster.local"), LookupResult::Unknown);
+        assert_eq!(records.find("a.n.svc.cluster.local"), LookupResult::NxDomain);
 
         records.set_service(&service, false);
         records.set_pod(&pod(1), Rank::ReadyPod, false);
@@ -494,15 +494,15 @@ mod tests {
 
     #[test]
     fn ancestors_of_names_exist_and_other_names_do_not() {
-        assert_eq!(lookup("default.svc.cluster.local"), Named::default());
-        assert_eq!(lookup("_tcp.web.default.svc.cluster.local"), Named::default());
-        assert_eq!(records().find("nope.default.svc.cluster.local"), LookupResult::Unknown);
-        assert_eq!(records().find("example.com"), LookupResult::Foreign);
-        assert_eq!(records().find("notcluster.local"), LookupResult::Foreign);
+        assert_eq!(lookup("default.svc.cluster.local"), RecordSet::default());
+        assert_eq!(lookup("_tcp.web.default.svc.cluster.local"), RecordSet::default());
+        assert_eq!(records().find("nope.default.svc.cluster.local"), LookupResult::NxDomain);
+        assert_eq!(records().find("example.com"), LookupResult::External);
+        assert_eq!(records().find("notcluster.local"), LookupResult::External);
 
         for name in ["svc.cluster.local", "cluster.local"] {
             assert!(
-                matches!(Records::build("", &[], &[]).find(name), LookupResult::Known(named) if named.is_empty())
+                matches!(Records::build("", &[], &[]).find(name), LookupResult::Found(named) if named.is_empty())
             );
         }
     }
@@ -514,11 +514,11 @@ mod tests {
         records.set_search(&["lan".into()]);
 
         for name in ["nas.front.lan", "web.n.svc.cluster.local.lan"] {
-            assert_eq!(records.find(name), LookupResult::Unknown, "{name}");
+            assert_eq!(records.find(name), LookupResult::NxDomain, "{name}");
         }
 
         for name in ["nas.lan", "nas.front.com", "other.front.lan"] {
-            assert_eq!(records.find(name), LookupResult::Foreign, "{name}");
+            assert_eq!(records.find(name), LookupResult::External, "{name}");
         }
     }
 }

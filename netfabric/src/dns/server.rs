@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 use super::client::{Scope, Upstream};
 use super::forward::{self, Forwarded, Forwarder};
-use super::records::{LookupResult, Named, Records};
+use super::records::{LookupResult, RecordSet, Records};
 use super::{DOMAIN, SERVER, UDP_PAYLOAD};
 
 /// The TTL of responses. It is short because endpoints change.
@@ -227,7 +227,7 @@ impl Handler {
         let mut aliases = Vec::new();
         let mut found = loop {
             match records.find(&name) {
-                LookupResult::Known(Named { alias: Some(alias), .. }) => {
+                LookupResult::Found(RecordSet { alias: Some(alias), .. }) => {
                     let Some(target) = absolute(alias).filter(|_| aliases.len() < MAX_ALIASES) else {
                         return fail(ResponseCode::ServFail);
                     };
@@ -240,11 +240,11 @@ impl Handler {
                     name = alias.clone();
                     query = Query::query(target, query.query_type());
                 }
-                LookupResult::Known(named) => {
+                LookupResult::Found(named) => {
                     break records_response(records, &name, &query, named, request.metadata.id);
                 }
-                LookupResult::Unknown => break empty_response(ResponseCode::NXDomain, &name),
-                LookupResult::Foreign => {
+                LookupResult::NxDomain => break empty_response(ResponseCode::NXDomain, &name),
+                LookupResult::External => {
                     let expansions = records.search_expansions(&name);
                     let upstream = records.upstream().clone();
                     return Outcome::Forward(Box::new(ExternalQuery {
@@ -269,7 +269,7 @@ impl Handler {
     ) -> Response {
         let client = request.src().ip();
         let resolve = async |name: &str, query: &Query| match upstream {
-            Upstream::Node => self.forwarder.ask(client, name, query).await,
+            Upstream::Node => self.forwarder.resolve(client, name, query).await,
             Upstream::Own { servers, netns } => {
                 forward::resolve_with(client, servers, netns.as_deref(), query).await
             }
@@ -303,7 +303,7 @@ fn records_response(
     records: &Scope<'_>,
     name: &str,
     query: &Query,
-    named: &Named,
+    named: &RecordSet,
     rotation: u16,
 ) -> Response {
     let data: Vec<RData> = match query.query_type() {
@@ -338,7 +338,7 @@ fn records_response(
     let mut additionals = Vec::new();
     if query.query_type() == RecordType::SRV {
         for target in named.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
-            if let (LookupResult::Known(named), Some(name)) = (records.find(target), absolute(target)) {
+            if let (LookupResult::Found(named), Some(name)) = (records.find(target), absolute(target)) {
                 additionals.extend(addresses(named).map(|data| record(&name, data)));
             }
         }
@@ -347,7 +347,7 @@ fn records_response(
     Response { authoritative: true, answers, additionals, ..Response::default() }
 }
 
-fn addresses(named: &Named) -> impl Iterator<Item = RData> {
+fn addresses(named: &RecordSet) -> impl Iterator<Item = RData> {
     named.addresses.iter().map(|address| RData::A(A(*address)))
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::DOMAIN;
-use super::records::Named;
+use super::records::RecordSet;
 
 /// The priority of a claim to a name, highest first. Only the claims with the highest rank present are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,17 +21,17 @@ pub struct Table(HashMap<String, Entry>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
     /// Sorted by rank. A claim without records only reserves the name against lower ranks.
-    claims: Vec<(Rank, Named)>,
+    claims: Vec<(Rank, RecordSet)>,
     /// The union of the top-ranked claims, if there are several.
-    merged: Option<Box<Named>>,
+    merged: Option<Box<RecordSet>>,
     /// The number of claims with records for names below this one. If there are any, this name exists (RFC 8020).
     descendants: usize,
 }
 
-static EMPTY: Named = Named::EMPTY;
+static EMPTY: RecordSet = RecordSet::EMPTY;
 
 impl Table {
-    pub fn get(&self, name: &str) -> Option<&Named> {
+    pub fn get(&self, name: &str) -> Option<&RecordSet> {
         let entry = self.0.get(name)?;
         let named =
             entry.merged.as_deref().or(entry.claims.first().map(|(_, named)| named)).unwrap_or(&EMPTY);
@@ -39,7 +39,7 @@ impl Table {
     }
 
     /// Adds a claim, or removes an equal one.
-    pub fn set(&mut self, name: &str, claim: (Rank, Named), is_present: bool) {
+    pub fn set(&mut self, name: &str, claim: (Rank, RecordSet), is_present: bool) {
         let has_records = claim.1 != EMPTY;
         let mut is_changed = true;
         self.change(name, |entry| {
@@ -83,7 +83,7 @@ impl Table {
     }
 }
 
-fn merge(claims: &[(Rank, Named)]) -> Option<Box<Named>> {
+fn merge(claims: &[(Rank, RecordSet)]) -> Option<Box<RecordSet>> {
     let [(best, first), (second, _), ..] = claims else { return None };
     if best != second {
         return None;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::{Worker, now};
 use crate::action::{Action, Condition, Failure, Plan, Report, Subject, Transaction};
 use crate::desired::{Desired, LocalNode, NodeName};
-use crate::kernel::apply::{ApplyError, Tools, keep_half_closed_connections, prepare};
+use crate::kernel::apply::{Applier, ApplyError, configure_sysctls, keep_half_closed_connections};
 use crate::kernel::observe::{ObserveError, observe};
 use crate::net::Ipv4Net;
 use crate::observed::Observed;
@@ -63,12 +63,12 @@ impl Worker {
     pub(super) fn process_notifications(&mut self) {
         let Some(observed) = &mut self.observed else { return };
         let drift = self.monitor.drift(&self.nft.take_ports(), &mut self.indexes, observed);
-        self.stale |= drift.unknown;
+        self.stale |= drift.needs_reread;
 
-        if drift.unknown || !drift.ours.is_empty() {
+        if drift.needs_reread || !drift.ours.is_empty() {
             self.drift_backoff.trigger();
         }
-        if drift.rules {
+        if drift.foreign_rules_changed {
             self.retry_backoff.trigger();
         }
 
@@ -97,7 +97,7 @@ impl Worker {
         if self.observed.is_none() {
             // An older release may have created these interfaces.
             for link in observation.observed.links.keys() {
-                prepare(link);
+                configure_sysctls(link);
             }
         }
 
@@ -172,7 +172,7 @@ impl Worker {
         desired: &Desired,
         node_port_addresses: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), ApplyError> {
-        let mut applier = Tools {
+        let mut applier = Applier {
             route: &self.route,
             netfilter: &self.netfilter,
             nft: &mut self.nft,
@@ -227,7 +227,8 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
         dns: Some(dns),
     };
 
-    let balancing = vec![layout::slot(0), layout::slot(1), layout::draw(1), layout::draw(2)];
+    let balancing =
+        vec![layout::slot(0), layout::slot(1), layout::random_slot_chain(1), layout::random_slot_chain(2)];
     let put_chains = [balancing, rules::common_chains(&desired, has_socket_match)].concat();
-    script::render(&Transaction { fresh: true, put_chains, ..Transaction::default() })
+    script::render(&Transaction { recreate: true, put_chains, ..Transaction::default() })
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::conntrack::{self, Translated, Which};
+use super::conntrack::{self, FlowFilter, Translated};
 use super::ethtool;
 use super::iptables;
 use super::nft::{NftError, Session};
@@ -75,7 +75,7 @@ fn netlink_advice(source: &io::Error) -> &'static str {
 }
 
 /// The handles needed to apply actions.
-pub struct Tools<'a> {
+pub struct Applier<'a> {
     pub route: &'a Routing,
     pub netfilter: &'a Requester,
     pub nft: &'a mut Session,
@@ -84,14 +84,14 @@ pub struct Tools<'a> {
     pub node_port_addresses: &'a BTreeSet<Ipv4Addr>,
 }
 
-impl Tools<'_> {
+impl Applier<'_> {
     pub fn apply(&mut self, action: &Action) -> Result<(), ApplyError> {
         match action {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
                 let created = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
                 self.with_context(format!("create {link} (VXLAN {vni})"), created)?;
-                prepare(link);
+                configure_sysctls(link);
                 Ok(())
             }
             Action::SetChecksumOffload { link, on } => self.with_context(
@@ -125,7 +125,7 @@ impl Tools<'_> {
                 let netns_name = || end.netns.display().to_string();
                 pod::attach(self.route, link, end)
                     .map_err(|source| ApplyError::Attach { netns: netns_name(), source })?;
-                prepare(link);
+                configure_sysctls(link);
                 Ok(())
             }
             Action::ResizePod { end, .. } => self.with_context(
@@ -134,7 +134,7 @@ impl Tools<'_> {
             ),
             Action::CreateTunnel { link, mtu } => {
                 links::create_wireguard(self.route, link, *mtu).map_err(ApplyError::Wireguard)?;
-                prepare(link);
+                configure_sysctls(link);
                 Ok(())
             }
             Action::SetTunnelKey { link, private_key, port, .. } => self.with_context(
@@ -149,7 +149,7 @@ impl Tools<'_> {
                 ignore_missing(wireguard::delete_peer(link, *key)),
             ),
             Action::Table(transaction) => Ok(self.run(&script::render(transaction))?),
-            Action::Forget { flows, dead } => {
+            Action::DeleteConnections { flows, dead } => {
                 let result = self.delete_connections(flows, dead);
                 self.with_context("delete tracked connections".to_owned(), result)
             }
@@ -277,7 +277,9 @@ impl Tools<'_> {
 
         let is_to_dead_node =
             |connection: &&Translated| dead.iter().any(|block| block.contains(connection.endpoint.address));
-        for connection in conntrack::translated(self.netfilter, Which::All)?.iter().filter(is_to_dead_node) {
+        for connection in
+            conntrack::translated(self.netfilter, FlowFilter::All)?.iter().filter(is_to_dead_node)
+        {
             conntrack::delete(self.netfilter, &connection.key)?;
         }
 
@@ -375,7 +377,7 @@ pub fn keep_half_closed_connections() {
 /// Disables IPv6 on these IPv4-only interfaces, selects loose reverse path filtering in case the host's is
 /// strict (our table checks sources), and allows connections to NodePorts on localhost, which our table
 /// separates from other traffic. Failures are ignored.
-pub fn prepare(link: &LinkName) {
+pub fn configure_sysctls(link: &LinkName) {
     for (path, name, value) in [
         ("ipv6/conf", "disable_ipv6", "1"),
         ("ipv4/conf", "rp_filter", "2"),

@@ -76,7 +76,7 @@ struct Direction {
 /// Which translated connections to list. The kernel filters the dump, so even 100,000 closed or unaffected
 /// connections are not copied.
 #[derive(Debug, Clone, Copy)]
-pub enum Which {
+pub enum FlowFilter {
     /// No reply has been seen yet.
     Unanswered,
     /// UDP, answered or not.
@@ -85,10 +85,10 @@ pub enum Which {
 }
 
 /// Translated TCP and UDP connections over IPv4. (A kernel before 5.18 ignores the status and lists more.)
-pub fn translated(netfilter: &Requester, filter: Which) -> io::Result<Vec<Translated>> {
-    let unanswered = matches!(filter, Which::Unanswered);
+pub fn translated(netfilter: &Requester, filter: FlowFilter) -> io::Result<Vec<Translated>> {
+    let unanswered = matches!(filter, FlowFilter::Unanswered);
     let mask = if unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
-    dump(netfilter, (Status::DstNat, mask), matches!(filter, Which::Udp), Entry::translated)
+    dump(netfilter, (Status::DstNat, mask), matches!(filter, FlowFilter::Udp), Entry::translated)
 }
 
 /// UDP flows over IPv4 whose destination was not translated.
@@ -143,14 +143,14 @@ fn request(message: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
 pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<Translated>> {
     let mut found = Vec::new();
     if protocols.contains(&Protocol::Tcp) {
-        let unanswered = translated(netfilter, Which::Unanswered)?.into_iter();
+        let unanswered = translated(netfilter, FlowFilter::Unanswered)?.into_iter();
         found.extend(
             unanswered.filter(|connection| connection.protocol == Protocol::Tcp && !connection.answered),
         );
     }
 
     if protocols.contains(&Protocol::Udp) {
-        let all = translated(netfilter, Which::Udp)?.into_iter();
+        let all = translated(netfilter, FlowFilter::Udp)?.into_iter();
         found.extend(all.filter(|connection| connection.protocol == Protocol::Udp));
     }
 

@@ -11,7 +11,7 @@ use crate::firewall::{self, Hook, iptables};
 use crate::table::read;
 
 /// Finds iptables-legacy chains that drop pod traffic, and a command that allows it and opens `ports`.
-pub fn legacy_firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
+pub fn blocking_legacy_firewall(ports: &[(u16, &str)]) -> Option<String> {
     let mut rules = legacy_rules();
     firewall::ignore_dockers_policy(&mut rules, &filter_tables(&[]));
     firewall::describe_blocking(&rules, 1, ports)

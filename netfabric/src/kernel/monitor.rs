@@ -43,9 +43,9 @@ pub struct Drift {
     /// Our objects that differ from the cached state.
     pub ours: Vec<String>,
     /// Everything except the interfaces must be reread.
-    pub unknown: bool,
+    pub needs_reread: bool,
     /// Other programs' rules have changed, and may block our traffic.
-    pub rules: bool,
+    pub foreign_rules_changed: bool,
 }
 
 /// The latest notification for each object.
@@ -201,7 +201,8 @@ impl Notifications {
 
     /// The differences from the cached state.
     fn compare_with(self, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
-        let mut drift = Drift { rules: self.rules, unknown: self.lost, ..Drift::default() };
+        let mut drift =
+            Drift { foreign_rules_changed: self.rules, needs_reread: self.lost, ..Drift::default() };
         for (name, link) in self.links {
             match (link, observed.links.get(&name)) {
                 (None, Some(_)) => {
@@ -229,7 +230,7 @@ impl Notifications {
                 drift.compare("address", address, exists, true);
             } else {
                 // The host's addresses may change freely, but published ports follow them.
-                drift.unknown |= exists != observed.underlays.contains_key(&address);
+                drift.needs_reread |= exists != observed.underlays.contains_key(&address);
             }
         }
 
@@ -256,8 +257,8 @@ impl Notifications {
         }
 
         // Our routing rules follow those of other programs, and our iptables chain follows Docker's networks.
-        drift.unknown |= self.foreign_routing_rules;
-        drift.unknown |= self.iptables_filter && !observed.filter_tables.is_empty();
+        drift.needs_reread |= self.foreign_routing_rules;
+        drift.needs_reread |= self.iptables_filter && !observed.filter_tables.is_empty();
 
         if self.table {
             drift.add(format!("nft table inet {NAME}"));
@@ -270,7 +271,7 @@ impl Notifications {
 impl Drift {
     fn add(&mut self, what: String) {
         self.ours.push(what);
-        self.unknown = true;
+        self.needs_reread = true;
     }
 
     fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, known: T) {

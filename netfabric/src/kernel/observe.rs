@@ -104,7 +104,7 @@ pub fn observe(
 
 /// Finds other programs' chains that drop pod traffic, and a command that allows it and opens `ports`.
 /// Blocks.
-pub fn firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
+pub fn blocking_firewall(ports: &[(u16, &str)]) -> Option<String> {
     let mut rules = match rules() {
         Ok(rules) => rules,
         Err(error) => return Some(error.to_string()),

@@ -20,7 +20,7 @@ const BROKEN_OFFLOAD_DRIVER: &str = "vmxnet3";
 
 /// The desired objects, each with its subject.
 #[derive(Default)]
-pub struct Wanted {
+pub struct DesiredLinks {
     overlays: BTreeMap<LinkName, (Subject, Overlay)>,
     tunnels: Vec<tunnels::DesiredTunnel>,
     pods: BTreeMap<LinkName, (Subject, PodEnd)>,
@@ -119,7 +119,7 @@ fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv
     Ok(underlay)
 }
 
-impl Wanted {
+impl DesiredLinks {
     pub fn of(
         desired: &Desired,
         peers: &[AcceptedPeer<'_>],
@@ -213,7 +213,7 @@ impl Wanted {
             self.routes.insert(encryption::RANGE, (Subject::Node, Route::Unreachable));
         }
 
-        self.tunnels = tunnels::wanted(desired, peers, draft);
+        self.tunnels = tunnels::desired_tunnels(desired, peers, draft);
         for tunnels::DesiredTunnel { subject, link, address, tunnel, .. } in &self.tunnels {
             self.addresses.insert((link.clone(), *address), subject.clone());
             let route = Route::Source { link: link.clone(), source: *address };
@@ -297,12 +297,12 @@ impl Wanted {
     }
 
     /// Plans everything else, in dependency order.
-    pub fn settle(&self, draft: &mut Draft) {
+    pub fn reconcile(&self, draft: &mut Draft) {
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
         self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
 
         for tunnel in &self.tunnels {
-            tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft);
+            tunnel.reconcile(self.mtu + VXLAN_OVERHEAD, draft);
         }
 
         self.reconcile_overlays(draft);

@@ -10,7 +10,7 @@ use crate::encryption;
 use crate::net::Ipv4Net;
 use crate::observed::{ForeignRule, Observed, RoutingRule, RuleRole};
 
-pub fn settle(desired: &Desired, observed: &Observed, draft: &mut Draft) {
+pub fn reconcile(desired: &Desired, observed: &Observed, draft: &mut Draft) {
     let wanted: BTreeSet<RoutingRule> = match priority(&observed.foreign_rules) {
         Some(priority) => ranges(desired).into_iter().map(|to| RoutingRule { to, priority }).collect(),
         None => BTreeSet::new(),

@@ -114,7 +114,7 @@ impl<'a> DesiredTable<'a> {
         }
 
         for count in history.counts.keys() {
-            self.add_once(draw_chain(*count), || layout::draw(*count));
+            self.add_once(draw_chain(*count), || layout::random_slot_chain(*count));
         }
 
         if self.scope.has_same_policies {
@@ -131,7 +131,7 @@ impl<'a> DesiredTable<'a> {
     /// Adds a chain whose name determines its rules.
     fn add_once(&mut self, name: String, render: impl FnOnce() -> Chain) {
         let table = self.observed.table.as_ref();
-        if !self.scope.is_whole && table.is_some_and(|table| table.chains.contains_key(&name)) {
+        if !self.scope.is_full && table.is_some_and(|table| table.chains.contains_key(&name)) {
             self.installed_chains.insert(name);
         } else {
             self.chains.push(render());
@@ -175,7 +175,7 @@ impl<'a> DesiredTable<'a> {
 
     fn rebuild_all(&self) -> Changes {
         let first = Transaction {
-            fresh: true,
+            recreate: true,
             put_chains: self.chains.clone(),
             add: self.elements.iter().cloned().collect(),
             ..Transaction::default()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::pods::Pod;
-use super::services::{fallback_registry, of_pod, of_service};
+use super::services::{fallback_registry, pod_frontends, service_frontends};
 use crate::action::Failure;
 use crate::desired::{Desired, Endpoint, Service, ServiceId, Services};
 use crate::observed::{Flow, Frontend, Observed, Table};
@@ -64,7 +64,7 @@ impl<K: Ord + Copy> Index<K> {
 /// The part of the table that one pass plans.
 pub struct Scope<'a> {
     /// Whether the scope is the whole table, so that anything not planned is obsolete.
-    pub is_whole: bool,
+    pub is_full: bool,
     pub has_same_policies: bool,
     pub frontends: BTreeSet<Frontend>,
     /// The Services that claim one of these frontends.
@@ -96,7 +96,7 @@ impl History {
         for (old, new) in desired.services.changes_since(last.as_ref().map_or(&none, |last| &last.services)) {
             for (service, is_present) in [(old, false), (new, true)] {
                 let Some(service) = service.filter(|service| desired.serves(service)) else { continue };
-                for (frontend, _) in of_service(service) {
+                for (frontend, _) in service_frontends(service) {
                     frontends.insert(self.claims.set(frontend, service, is_present));
                 }
                 vips.insert(self.vips.set(service.vip, service, is_present));
@@ -107,7 +107,7 @@ impl History {
         frontends.append(&mut self.local);
         self.local = pods
             .iter()
-            .flat_map(of_pod)
+            .flat_map(pod_frontends)
             .chain(fallback_registry(desired))
             .map(|(frontend, _)| frontend)
             .collect();
@@ -115,7 +115,7 @@ impl History {
         self.last = Some((desired.clone(), addresses));
 
         Scope {
-            is_whole: last.is_none(),
+            is_full: last.is_none(),
             has_same_policies: last
                 .is_some_and(|last| last.filters == desired.filters && last.node == desired.node),
             claimants: self.claims.services(&frontends, desired),
@@ -130,7 +130,7 @@ impl Scope<'_> {
     /// The table's elements in this scope.
     pub fn elements(&self, table: &Table) -> BTreeSet<Element> {
         let all = &table.elements;
-        if self.is_whole {
+        if self.is_full {
             return all.clone();
         }
 
@@ -159,7 +159,7 @@ impl Scope<'_> {
 
     /// The names of the table's chains in this scope.
     pub fn chains(&self, table: &Table) -> BTreeSet<String> {
-        if self.is_whole {
+        if self.is_full {
             return table.chains.keys().cloned().collect();
         }
 
@@ -173,7 +173,7 @@ impl Scope<'_> {
 
     /// The tracked flows in this scope.
     pub fn flows(&self, all: &BTreeSet<Flow>) -> Vec<Flow> {
-        if self.is_whole {
+        if self.is_full {
             return all.iter().copied().collect();
         }
 

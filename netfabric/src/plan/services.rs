@@ -48,13 +48,13 @@ pub fn frontends<'a>(
     let of_services = scope.claimants.iter().flat_map(|service| {
         let subject = Subject::Service(service.id.clone());
         let owner = service.id.0.as_str();
-        let wanted = of_service(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
+        let wanted = service_frontends(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
         wanted.map(move |(frontend, ends)| (subject.clone(), owner, frontend, ends, Some(*service)))
     });
 
     let of_pods = pods.iter().flat_map(|pod| {
         let uid = &pod.pod.uid;
-        of_pod(pod)
+        pod_frontends(pod)
             .map(move |(frontend, ends)| (Subject::Pod(uid.clone()), uid.0.as_str(), frontend, ends, None))
     });
 
@@ -110,7 +110,7 @@ fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Itera
     })
 }
 
-pub fn of_pod(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
+pub fn pod_frontends(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let address = pod.pod.address;
     let is_open = !pod.network.options.is_internal;
     pod.pod.host_ports.iter().filter(move |_| is_open).map(move |host_port| {
@@ -126,7 +126,7 @@ fn is_installed(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<En
     slots.all(|element| table.elements.contains(&element))
 }
 
-pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
+pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let traffic = &service.traffic;
     service.ports.iter().flat_map(move |entry| {
         let protocol = entry.protocol;
@@ -175,7 +175,7 @@ pub fn assign(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpo
 }
 
 /// Deletes the conntrack entries of those `flows` that point to removed endpoints.
-pub fn forget(
+pub fn delete_stale_connections(
     desired: &Desired,
     frontends: &Frontends<'_>,
     mut flows: BTreeSet<Flow>,
@@ -188,7 +188,7 @@ pub fn forget(
 
     let dead: Vec<_> = desired.dead_blocks.difference(&observed.cut_blocks).copied().collect();
     if !flows.is_empty() || !dead.is_empty() {
-        draft.push(Subject::Rules, Action::Forget { flows: flows.into_iter().collect(), dead });
+        draft.push(Subject::Rules, Action::DeleteConnections { flows: flows.into_iter().collect(), dead });
     }
 }
 

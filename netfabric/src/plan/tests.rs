@@ -142,7 +142,7 @@ fn connections_to_removed_endpoints_are_deleted() {
     state.services.insert(service("web", 1, &[11]));
 
     let forgotten = settle(&state, &mut observed).into_iter().find_map(|action| match action {
-        Action::Forget { flows, .. } => Some(flows),
+        Action::DeleteConnections { flows, .. } => Some(flows),
         _ => None,
     });
     let endpoint = Endpoint { address: Ipv4Addr::new(10, 42, 1, 10), port: 8080 };
@@ -201,7 +201,7 @@ fn dead_nodes_connections_are_dropped_once() {
     let mut state = desired();
     settle(&state, &mut observed);
     state.dead_blocks = BTreeSet::from(["10.42.3.0/24".parse().unwrap()]);
-    assert!(matches!(settle(&state, &mut observed).as_slice(), [Action::Forget { .. }]));
+    assert!(matches!(settle(&state, &mut observed).as_slice(), [Action::DeleteConnections { .. }]));
     assert_settled(&state, &observed);
 }
 

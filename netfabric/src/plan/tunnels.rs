@@ -19,7 +19,11 @@ pub struct DesiredTunnel {
     peers: BTreeMap<PublicKey, DevicePeer>,
 }
 
-pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) -> Vec<DesiredTunnel> {
+pub fn desired_tunnels(
+    desired: &Desired,
+    peers: &[AcceptedPeer<'_>],
+    draft: &mut Draft,
+) -> Vec<DesiredTunnel> {
     let encryption = &desired.encryption;
     let plan_tunnel = |tunnel: &Tunnel| {
         let sends = encryption.sends_through == Some(tunnel.slot);
@@ -48,7 +52,7 @@ pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) 
 }
 
 impl DesiredTunnel {
-    pub fn settle(&self, mtu: u32, draft: &mut Draft) {
+    pub fn reconcile(&self, mtu: u32, draft: &mut Draft) {
         let DesiredTunnel { subject, link, tunnel, .. } = self;
         let device = draft.after.tunnels.get(link).cloned().unwrap_or_default();
 

@@ -164,7 +164,7 @@ fn translate(desired: &Desired) -> Vec<String> {
 }
 
 /// The chain that randomly selects one of `count` slots.
-pub fn draw(count: u16) -> Chain {
+pub fn random_slot_chain(count: u16) -> Chain {
     let rule = if count == 1 {
         format!("goto {}", slot_chain(0))
     } else {
@@ -320,7 +320,7 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     let mut rules = vec![
         format!(
             "udp dport {port} ip saddr != @peers{} counter name strangers drop",
-            tunnels::outside(desired)
+            tunnels::not_from_tunnel(desired)
         ),
         format!("udp dport {port} meta nfproto ipv6 counter name strangers drop"),
     ];

@@ -8,7 +8,7 @@ use crate::action::Transaction;
 /// The commands that carry out `transaction`, separated by semicolons; nft applies all of them or none.
 pub fn render(transaction: &Transaction) -> String {
     let mut commands = Vec::new();
-    if transaction.fresh {
+    if transaction.recreate {
         commands.extend(recreate());
     }
 

@@ -119,7 +119,7 @@ async fn docker_starts_first(iptables: &str) {
     assert_eq!(netns.sh(&format!("{iptables} -S")), before);
 
     let blocked =
-        netns.run(|| netfabric::firewall_in_the_way(&[]).or(netfabric::legacy_firewall_in_the_way(&[])));
+        netns.run(|| netfabric::blocking_firewall(&[]).or(netfabric::blocking_legacy_firewall(&[])));
     assert_eq!(blocked, None, "Docker's policy is no obstacle to joining");
 }
 

@@ -48,7 +48,7 @@ async fn iptables_nft_rejects_are_reported_with_a_fix() {
 async fn iptables_legacy_rejects_are_reported_with_a_fix() {
     let world = World::running(2, 1).await;
     let netns = &world.nodes[0].netns;
-    let find = || netns.run(|| netfabric::legacy_firewall_in_the_way(&[(4789, "udp")]));
+    let find = || netns.run(|| netfabric::blocking_legacy_firewall(&[(4789, "udp")]));
     assert_eq!(find(), None);
 
     reject_all_but_ssh(netns, "iptables-legacy");

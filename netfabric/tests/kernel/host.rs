@@ -66,7 +66,7 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
     pass(&mut world, 0, ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
 
-    let drift = world.nodes[0].fabric.as_ref().unwrap().disturbed();
+    let drift = world.nodes[0].fabric.as_ref().unwrap().wait_for_drift();
     tokio::time::timeout(stretch(Duration::from_secs(10)), drift).await.unwrap();
 
     let report = pass(&mut world, 0, ranges).await;

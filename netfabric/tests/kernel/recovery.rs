@@ -111,7 +111,7 @@ async fn external_damage_is_repaired() {
 /// Waits for the fabric to report an external change, then runs a pass.
 pub async fn pass_after_drift(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
-    let drift = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.disturbed()).await;
+    let drift = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.wait_for_drift()).await;
     assert!(drift.is_ok(), "{what}: no drift was reported");
     world.pass(0).await
 }
@@ -125,7 +125,7 @@ async fn assert_repaired(world: &mut World, what: &str) {
 /// Asserts that the fabric reports no further changes.
 pub async fn assert_no_drift(world: &World, what: &str) {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
-    let drift = tokio::time::timeout(Duration::from_millis(300), fabric.disturbed()).await;
+    let drift = tokio::time::timeout(Duration::from_millis(300), fabric.wait_for_drift()).await;
     assert!(drift.is_err(), "{what} was reported as drift");
 }
 
@@ -160,7 +160,7 @@ async fn burst_of_changes_is_repaired_in_few_passes() {
     let mut passes = 0;
     while !storm.is_finished() {
         let fabric = world.nodes[0].fabric.as_ref().unwrap();
-        if tokio::time::timeout(Duration::from_millis(100), fabric.disturbed()).await.is_ok() {
+        if tokio::time::timeout(Duration::from_millis(100), fabric.wait_for_drift()).await.is_ok() {
             world.pass(0).await;
             passes += 1;
         }

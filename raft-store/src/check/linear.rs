@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 /// An operation and its result. Values are unique; 0 means "no entry".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum Action {
     Write(u64),
     Read(u64),
     /// Compare-and-set: the expected value, the new value, and whether it took effect.
@@ -15,19 +15,19 @@ pub enum Act {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    pub act: Act,
+    pub act: Action,
     pub called: u64,
     /// The time of the response, or `u64::MAX` if the outcome is unknown.
     pub returned: u64,
 }
 
 /// The register's value after the operation, or `None` if the operation's result is impossible for this value.
-fn step(value: u64, act: Act) -> Option<u64> {
+fn step(value: u64, act: Action) -> Option<u64> {
     match act {
-        Act::Write(new) => Some(new),
-        Act::Read(seen) => (seen == value).then_some(value),
-        Act::Swap(expected, new, true) => (expected == value).then_some(new),
-        Act::Swap(expected, _, false) => (expected != value).then_some(value),
+        Action::Write(new) => Some(new),
+        Action::Read(seen) => (seen == value).then_some(value),
+        Action::Swap(expected, new, true) => (expected == value).then_some(new),
+        Action::Swap(expected, _, false) => (expected != value).then_some(value),
     }
 }
 
@@ -37,11 +37,11 @@ pub struct Undecided;
 
 /// Whether the history of one key is linearizable.
 pub fn is_linearizable(operations: &[Operation]) -> bool {
-    within(operations, usize::MAX) == Ok(true)
+    check_with_limit(operations, usize::MAX) == Ok(true)
 }
 
 /// Like `is_linearizable`, but gives up after `steps` steps.
-pub fn within(operations: &[Operation], steps: usize) -> Result<bool, Undecided> {
+pub fn check_with_limit(operations: &[Operation], steps: usize) -> Result<bool, Undecided> {
     let mut order: Vec<Operation> = operations.to_vec();
     // Operations with an unknown outcome go last, so they are tried only when nothing else fits.
     order.sort_by_key(|operation| (operation.returned == u64::MAX, operation.called, operation.returned));
@@ -151,13 +151,13 @@ impl Search {
 mod tests {
     use super::*;
 
-    fn op(act: Act, called: u64, returned: u64) -> Operation {
+    fn op(act: Action, called: u64, returned: u64) -> Operation {
         Operation { act, called, returned }
     }
 
     #[test]
     fn valid_histories_are_linearizable() {
-        use Act::*;
+        use Action::*;
 
         let concurrent = [op(Write(1), 0, 10), op(Read(0), 1, 5), op(Read(1), 2, 12), op(Write(2), 3, 20)];
         assert!(is_linearizable(&concurrent));
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn unknown_outcomes_keep_the_search_small() {
-        use Act::*;
+        use Action::*;
 
         let mut all = Vec::new();
         for n in 1..2_000 {
@@ -186,15 +186,15 @@ mod tests {
             }
         }
 
-        assert_eq!(within(&all, 1_000_000), Ok(true));
+        assert_eq!(check_with_limit(&all, 1_000_000), Ok(true));
         all.push(op(Read(1_000_040), 25_000, 25_001));
-        assert_eq!(within(&all, 1_000_000), Ok(true));
-        assert_eq!(within(&all, 10), Err(Undecided));
+        assert_eq!(check_with_limit(&all, 1_000_000), Ok(true));
+        assert_eq!(check_with_limit(&all, 10), Err(Undecided));
     }
 
     #[test]
     fn invalid_histories_are_not_linearizable() {
-        use Act::*;
+        use Action::*;
 
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(0), 2, 3)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(1), 2, 3), op(Read(0), 4, 5)]));

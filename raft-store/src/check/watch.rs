@@ -19,7 +19,7 @@ impl<K: Ord, V> Default for WatcherState<K, V> {
 
 impl<K: Ord + Debug, V> WatcherState<K, V> {
     /// Applies one change and returns the previous value. Several changes may share a revision.
-    pub fn take(&mut self, revision: u64, key: K, after: Option<V>) -> Result<Option<V>, String> {
+    pub fn apply(&mut self, revision: u64, key: K, after: Option<V>) -> Result<Option<V>, String> {
         if revision < self.at {
             return Err(format!(
                 "A4: {key:?} changed at {revision}, delivered after {}: out of order",
@@ -37,19 +37,19 @@ impl<K: Ord + Debug, V> WatcherState<K, V> {
 
 /// Every change that any watcher received: the canonical history that all watchers must agree with.
 #[derive(Clone, Debug)]
-pub struct Canon<K, V> {
+pub struct ReferenceHistory<K, V> {
     changes: BTreeMap<(u64, K), Option<V>>,
 }
 
-impl<K: Ord, V> Default for Canon<K, V> {
-    fn default() -> Canon<K, V> {
-        Canon { changes: BTreeMap::new() }
+impl<K: Ord, V> Default for ReferenceHistory<K, V> {
+    fn default() -> ReferenceHistory<K, V> {
+        ReferenceHistory { changes: BTreeMap::new() }
     }
 }
 
-impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
+impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> ReferenceHistory<K, V> {
     /// Records a change that a watcher received. Fails if another watcher received a different value for it.
-    pub fn learn(&mut self, revision: u64, key: &K, after: &Option<V>) -> Result<(), String> {
+    pub fn record(&mut self, revision: u64, key: &K, after: &Option<V>) -> Result<(), String> {
         let known = self.changes.entry((revision, key.clone())).or_insert_with(|| after.clone());
         if known == after {
             return Ok(());
@@ -69,7 +69,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
 
     /// Checks one watch that started after revision `from`, received the `events`, and had a bookmark at
     /// `until`. Each change must arrive once and in order, with none at or before `from` and none missing.
-    pub fn session(
+    pub fn check_watch(
         &self,
         from: u64,
         events: &[(u64, K, Option<V>)],
@@ -112,7 +112,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
     }
 
     /// The expected result of a list at this revision: each key's value and the revision that last changed it.
-    pub fn fold(&self, revision: u64) -> BTreeMap<K, (u64, V)> {
+    pub fn state_at(&self, revision: u64) -> BTreeMap<K, (u64, V)> {
         let mut state = BTreeMap::new();
         for ((at, key), after) in self.changes.iter().take_while(|((at, _), _)| *at <= revision) {
             match after {
@@ -129,10 +129,10 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
 mod tests {
     use super::*;
 
-    fn reference_history() -> Canon<u8, u8> {
-        let mut history = Canon::default();
+    fn reference_history() -> ReferenceHistory<u8, u8> {
+        let mut history = ReferenceHistory::default();
         for (revision, key, after) in [(3, 1, Some(10)), (5, 2, Some(20)), (6, 1, None), (9, 1, Some(11))] {
-            assert_eq!(history.learn(revision, &key, &after), Ok(()));
+            assert_eq!(history.record(revision, &key, &after), Ok(()));
         }
         history
     }
@@ -140,29 +140,29 @@ mod tests {
     #[test]
     fn complete_ordered_watch_passes() {
         let history = reference_history();
-        assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], None), Ok(()));
-        assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], Some(8)), Ok(()));
-        assert_eq!(history.session(200, &[], Some(200)), Ok(()), "a future revision has no events");
-        assert_eq!(history.fold(6), BTreeMap::from([(2, (5, 20))]));
+        assert_eq!(history.check_watch(3, &[(5, 2, Some(20)), (6, 1, None)], None), Ok(()));
+        assert_eq!(history.check_watch(3, &[(5, 2, Some(20)), (6, 1, None)], Some(8)), Ok(()));
+        assert_eq!(history.check_watch(200, &[], Some(200)), Ok(()), "a future revision has no events");
+        assert_eq!(history.state_at(6), BTreeMap::from([(2, (5, 20))]));
     }
 
     #[test]
     fn gaps_duplicates_and_false_bookmarks_fail() {
         let history = reference_history();
-        assert!(history.session(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
-        assert!(history.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
-        assert!(history.session(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
-        assert!(history.session(5, &[(5, 2, Some(20))], None).unwrap_err().contains("from 5"));
-        assert!(history.session(3, &[(5, 2, Some(21))], None).is_err());
-        assert!(history.clone().learn(9, &1, &Some(12)).is_err());
+        assert!(history.check_watch(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
+        assert!(history.check_watch(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
+        assert!(history.check_watch(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
+        assert!(history.check_watch(5, &[(5, 2, Some(20))], None).unwrap_err().contains("from 5"));
+        assert!(history.check_watch(3, &[(5, 2, Some(21))], None).is_err());
+        assert!(history.clone().record(9, &1, &Some(12)).is_err());
     }
 
     #[test]
     fn watcher_state_rejects_out_of_order_changes() {
         let mut state = WatcherState::default();
-        assert_eq!(state.take(4, "a", Some(1)), Ok(None));
-        assert_eq!(state.take(4, "b", Some(2)), Ok(None));
-        assert_eq!(state.take(6, "a", None), Ok(Some(1)));
-        assert!(state.take(5, "b", None).is_err());
+        assert_eq!(state.apply(4, "a", Some(1)), Ok(None));
+        assert_eq!(state.apply(4, "b", Some(2)), Ok(None));
+        assert_eq!(state.apply(6, "a", None), Ok(Some(1)));
+        assert!(state.apply(5, "b", None).is_err());
     }
 }

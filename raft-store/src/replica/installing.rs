@@ -196,7 +196,7 @@ impl<D: Disk> Replica<D> {
         }
 
         let supported = self.config.supported;
-        if !supported.holds(state.version) {
+        if !supported.contains(state.version) {
             return Err(Fatal::ClusterVersion { cluster: state.version, supported });
         }
 

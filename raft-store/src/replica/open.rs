@@ -60,7 +60,7 @@ impl<D: Disk> Replica<D> {
         }
 
         let state = recovered.state.take().unwrap_or_default();
-        if !config.supported.holds(state.version) {
+        if !config.supported.contains(state.version) {
             return Err(OpenError::ClusterVersion { cluster: state.version, supported: config.supported });
         }
 

@@ -53,7 +53,7 @@ fn recovered_store_keeps_only_the_objects() {
     assert_ne!(new, OLD);
 
     let mut replica =
-        rescued.begin_anew(MemDisk::new(), config(1, new), &put("s/recovered", "by test")).unwrap();
+        rescued.bootstrap_new_epoch(MemDisk::new(), config(1, new), &put("s/recovered", "by test")).unwrap();
     replica.advance(Millis(1)).unwrap();
 
     let view = replica.view();
@@ -105,7 +105,7 @@ fn epochs_reject_each_others_files() {
 
     let rescued = Rescued::read(&mut disk.clone(), &config(1, OLD)).unwrap();
     let fresh = MemDisk::new();
-    rescued.begin_anew(fresh.clone(), new, &Transaction::default()).unwrap();
+    rescued.bootstrap_new_epoch(fresh.clone(), new, &Transaction::default()).unwrap();
     assert!(matches!(Replica::open(fresh, config(1, OLD)), Err(OpenError::OtherCluster { .. })));
 }
 
@@ -144,7 +144,7 @@ fn recovery_fails_without_state_or_on_a_conflict() {
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
     let mut changes = put("x", "y");
     changes.compares.push(Compare { key: "k1".into(), expect: Expect::Absent });
-    let refused = rescued.begin_anew(MemDisk::new(), config(1, epoch_id(OLD, 1)), &changes);
+    let refused = rescued.bootstrap_new_epoch(MemDisk::new(), config(1, epoch_id(OLD, 1)), &changes);
     assert!(matches!(refused, Err(RescueError::Changes(_))));
 }
 

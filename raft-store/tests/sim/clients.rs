@@ -6,7 +6,7 @@ mod verify;
 
 use std::collections::BTreeMap;
 
-use raft_store::check::linear::{Act, Operation};
+use raft_store::check::linear::{Action, Operation};
 use raft_store::*;
 use rand::Rng;
 
@@ -195,7 +195,7 @@ impl Clients {
             {
                 self.check_revision(request, *revision, *changed);
                 self.deletes += u64::from(deletes && *changed);
-                (hot, Act::Write(value))
+                (hot, Action::Write(value))
             }
             (Intent::Swap { hot, expected, deletes, .. }, Outcome::Applied { revision, changed })
                 if *changed || (deletes && expected == 0) =>
@@ -203,10 +203,10 @@ impl Clients {
                 self.check_revision(request, *revision, *changed);
                 self.swaps += 1;
                 self.deletes += u64::from(deletes && *changed);
-                (hot, Act::Swap(expected, value, true))
+                (hot, Action::Swap(expected, value, true))
             }
             (Intent::Swap { hot, expected, .. }, Outcome::CompareFailed { .. }) => {
-                (hot, Act::Swap(expected, value, false))
+                (hot, Action::Swap(expected, value, false))
             }
             (intent, outcome) => {
                 panic!("{outcome:?} for {intent:?} of {:?}/{}", request.session, request.sequence)
@@ -290,8 +290,11 @@ impl Clients {
             return;
         }
 
-        let operation =
-            Operation { act: Act::Read(hot_value(view, pending.hot)), called: pending.called, returned: now };
+        let operation = Operation {
+            act: Action::Read(hot_value(view, pending.hot)),
+            called: pending.called,
+            returned: now,
+        };
         self.hot.entry(pending.hot).or_default().push(operation);
     }
 
@@ -340,8 +343,8 @@ impl Request {
 
     fn as_unknown(&self) -> Option<Operation> {
         let act = match self.intent {
-            Intent::Write { .. } => Act::Write(self.value()),
-            Intent::Swap { expected, .. } => Act::Swap(expected, self.value(), true),
+            Intent::Write { .. } => Action::Write(self.value()),
+            Intent::Swap { expected, .. } => Action::Swap(expected, self.value(), true),
             _ => return None,
         };
         Some(Operation { act, called: self.called, returned: u64::MAX })

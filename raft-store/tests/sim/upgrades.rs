@@ -119,7 +119,7 @@ fn old_binary_stops_at_a_newer_version() {
     let backup = rescue::backup(&view, crate::world::CLUSTER);
     let (rescued, _) = rescue::Rescued::from_backup(&backup).unwrap();
     let ours = Config { supported: Supported::OURS, ..config.clone() };
-    drop(rescued.begin_anew(disk.clone(), ours, &Transaction::default()).unwrap());
+    drop(rescued.bootstrap_new_epoch(disk.clone(), ours, &Transaction::default()).unwrap());
 
     let error = Replica::open(disk, config).err().map(|error| error.to_string()).unwrap_or_default();
     let expected =

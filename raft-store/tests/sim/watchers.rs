@@ -62,7 +62,7 @@ impl Watcher {
             let last = self.state.at;
             assert!(revision <= last + 1, "A4: revision {} is missing", last + 1);
 
-            let before = self.state.take(revision, Key::from(change.key()), change.after.clone()).unwrap();
+            let before = self.state.apply(revision, Key::from(change.key()), change.after.clone()).unwrap();
             assert_eq!(
                 before,
                 change.before,

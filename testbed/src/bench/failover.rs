@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{BenchError, Cluster, start, summarize};
 use crate::cluster::Distance;
-use crate::{Kind, clock};
+use crate::{KillMode, clock};
 
 const APP: &str = "survivors";
 const ROUNDS: usize = 3;
@@ -61,7 +61,7 @@ pub fn measure_failover(
 
     let name = cluster.host(victim).name().to_string();
     let started_at = clock::now();
-    cluster.host(victim).kill(Kind::Silent)?;
+    cluster.host(victim).kill(KillMode::Silent)?;
 
     let (rescheduled, written) = clock::threads(|scope| {
         let writer = scope.spawn(|| wait_for_write(cluster, witness, started_at));

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::idle::{agent_pid_on_machine, cpu_seconds};
 use super::{BenchConfig, BenchError, Cluster, proc_kilobytes};
 use crate::formation::{DEFAULT_INIT, Formation};
-use crate::{Host, Kind, Testbed, TestbedConfig, clock};
+use crate::{Host, KillMode, Testbed, TestbedConfig, clock};
 
 /// Long enough for the connections of the joins to be released.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
@@ -176,7 +176,7 @@ fn measure_failover(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
     let victim = hosts_with_role(cluster, 0, role)?.into_iter().max().ok_or_else(missing)?;
     let witness = *hosts_with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
     let started_at = clock::now();
-    cluster.host(victim).kill(Kind::Silent)?;
+    cluster.host(victim).kill(KillMode::Silent)?;
 
     let body = json!({"metadata": {"generateName": "write-"}});
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_store::check::linear::{self, Act, Operation};
-use raft_store::check::watch::Canon;
+use raft_store::check::linear::{self, Action, Operation};
+use raft_store::check::watch::ReferenceHistory;
 
 use super::history::{Call, History, List, Outcome, Request};
 
@@ -39,7 +39,7 @@ pub struct Counts {
     pub undecided: usize,
 }
 
-type Changes = Canon<u64, u64>;
+type Changes = ReferenceHistory<u64, u64>;
 
 /// Checks a history. Returns statistics and the violations, of which a valid history has none.
 pub fn check(history: &History) -> (Counts, Vec<String>) {
@@ -50,7 +50,7 @@ pub fn check(history: &History) -> (Counts, Vec<String>) {
     for watch in &history.watches {
         let events: Vec<_> =
             watch.events.iter().map(|event| (event.revision, event.key, event.value)).collect();
-        if let Err(error) = changes.session(watch.from, &events, watch.bookmark) {
+        if let Err(error) = changes.check_watch(watch.from, &events, watch.bookmark) {
             violations.push(format!("host{}: {error}", watch.host + 1));
         }
     }
@@ -114,7 +114,7 @@ fn merge_changes(history: &History, violations: &mut Vec<String>) -> Changes {
     let mut changes = Changes::default();
     for watch in &history.watches {
         for event in &watch.events {
-            if let Err(error) = changes.learn(event.revision, &event.key, &event.value) {
+            if let Err(error) = changes.record(event.revision, &event.key, &event.value) {
                 violations.push(format!("host{}: {error}", watch.host + 1));
             }
         }
@@ -173,7 +173,7 @@ fn check_lists(history: &History, changes: &Changes, covered: u64, violations: &
     for list in history.lists.iter().filter(|list| list.revision <= covered) {
         let listed: BTreeMap<u64, (u64, u64)> =
             list.items.iter().map(|(key, value, revision)| (*key, (*revision, *value))).collect();
-        let expected = changes.fold(list.revision);
+        let expected = changes.state_at(list.revision);
         if listed != expected {
             violations.push(format!(
                 "A5: host{} listed {listed:?} at {}; the changes add up to {expected:?}",
@@ -329,7 +329,7 @@ fn check_linearizable(history: &History, covered: u64, counts: &mut Counts, viol
     }
 
     for (key, operations) in keys {
-        match linear::within(&operations, MAX_STEPS) {
+        match linear::check_with_limit(&operations, MAX_STEPS) {
             Ok(true) => {}
             Ok(false) => {
                 violations.push(format!(
@@ -376,12 +376,14 @@ fn to_operation(call: &Call, first: Option<u64>, is_complete: bool) -> Option<Op
     let act = match (call.request, call.outcome) {
         (_, Outcome::Nothing) | (Request::Read, Outcome::Unknown | Outcome::Conflict) => return None,
         (Request::Write(_) | Request::Delete, Outcome::Conflict) => return None,
-        (_, Outcome::Absent) => Act::Read(0),
-        (Request::Read, Outcome::Done { value, .. }) => Act::Read(value),
-        (Request::Create(new), outcome) => Act::Swap(0, new, outcome != Outcome::Conflict),
-        (Request::Write(new), _) => Act::Write(new),
-        (Request::Swap { expected, new }, outcome) => Act::Swap(expected, new, outcome != Outcome::Conflict),
-        (Request::Delete, _) => Act::Write(0),
+        (_, Outcome::Absent) => Action::Read(0),
+        (Request::Read, Outcome::Done { value, .. }) => Action::Read(value),
+        (Request::Create(new), outcome) => Action::Swap(0, new, outcome != Outcome::Conflict),
+        (Request::Write(new), _) => Action::Write(new),
+        (Request::Swap { expected, new }, outcome) => {
+            Action::Swap(expected, new, outcome != Outcome::Conflict)
+        }
+        (Request::Delete, _) => Action::Write(0),
     };
 
     let returned = match (call.outcome, first) {

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use super::ChaosError;
 use super::clients::Clients;
 use super::cluster::Cluster;
-use crate::Kind;
+use crate::KillMode;
 
 pub struct FaultInjector<'a> {
     cluster: &'a Cluster,
@@ -87,7 +87,7 @@ impl<'a> FaultInjector<'a> {
                 self.record(format!("{name} down for {downtime:?}"));
 
                 let host = self.cluster.host(victim);
-                host.kill(Kind::Silent)?;
+                host.kill(KillMode::Silent)?;
                 std::thread::sleep(downtime);
                 host.boot()?;
                 host.start_agent()?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::{DATA_DIRECTORY, Host, HostError, Kind};
+use super::{DATA_DIRECTORY, Host, HostError, KillMode};
 use crate::init::PATH;
 use crate::{clock, sys};
 
@@ -24,7 +24,7 @@ impl Host {
         let mounts = open(format!("/proc/{init}/ns/mnt"))?;
         let data = open(format!("/proc/{init}/root{DATA_DIRECTORY}"))?;
 
-        self.kill(Kind::Silent)?;
+        self.kill(KillMode::Silent)?;
         sys::shut_down_filesystem(&data).map_err(|source| self.io_error("shutting down its disk", source))?;
 
         // Closing the files unmounts everything, which can block, for example on an NFS volume.

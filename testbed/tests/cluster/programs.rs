@@ -12,7 +12,7 @@ mod webhook;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use testbed::{Kind, images};
+use testbed::{KillMode, images};
 
 use crate::support::shell::srv_file;
 use crate::support::world::{World, app, pod};
@@ -35,7 +35,7 @@ fn load_python(world: &World, index: usize) {
 }
 
 fn curl(world: &World, words: &[&str]) -> String {
-    world.bed.outside().run([&["curl", "-sm2", "--noproxy", "*"], words].concat()).unwrap().stdout
+    world.testbed.outside().run([&["curl", "-sm2", "--noproxy", "*"], words].concat()).unwrap().stdout
 }
 
 /// Whether a query to Prometheus on the first node finds any series.
@@ -115,8 +115,8 @@ fn programs_with_tokens_survive_a_killed_node() {
     commits_continue();
 
     let node = world.get(0, "pod", "db-0")["spec"]["nodeName"].clone();
-    let victim = world.bed.hosts().iter().find(|host| node == host.name()).unwrap();
-    victim.kill(Kind::Silent).unwrap();
+    let victim = world.testbed.hosts().iter().find(|host| node == host.name()).unwrap();
+    victim.kill(KillMode::Silent).unwrap();
     prometheus_finds("patroni_primary{pod='db-1', role='primary'}");
     commits_continue();
 
@@ -128,7 +128,7 @@ fn programs_with_tokens_survive_a_killed_node() {
 
     traefik_routes("after");
 
-    for host in world.bed.hosts().iter().filter(|host| host.is_up()) {
+    for host in world.testbed.hosts().iter().filter(|host| host.is_up()) {
         let denied = host.run(["cat", "/var/lib/skein/audit/denied.log"]).unwrap().stdout;
         assert_eq!(denied, "", "no request with a token was rejected");
     }
@@ -169,7 +169,7 @@ fn prometheus_scrapes_nodes_and_alerts() {
         "ALERTS{alertname=~'SkeinNodeDown|SkeinNoLeader|SkeinQuorumAtRisk|.*Expiring'}"
     ));
 
-    world.host(2).kill(Kind::Silent).unwrap();
+    world.host(2).kill(KillMode::Silent).unwrap();
     finds("ALERTS{alertname='SkeinNodeDown', name='host3', alertstate='firing'}");
     finds("ALERTS{alertname='SkeinQuorumAtRisk'}");
 }

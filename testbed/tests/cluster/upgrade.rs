@@ -121,7 +121,7 @@ fn until_vouched_for(world: &World, index: usize) {
 
     let line = format!("not dead node={}", world.host(index).name());
     let vouch_count = || -> usize {
-        let logs = world.bed.hosts().iter().map(|host| world.bed.logs(host.name()).unwrap());
+        let logs = world.testbed.hosts().iter().map(|host| world.testbed.logs(host.name()).unwrap());
         logs.map(|log| log.matches(&line).count()).sum()
     };
     let before = vouch_count();
@@ -584,7 +584,7 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
 
 /// Whether the pod or its shim has a cgroup in any hierarchy.
 fn has_cgroups(world: &World, pod: &Value) -> bool {
-    let roots = cgroups::directories_of_run(world.bed.run_id());
+    let roots = cgroups::directories_of_run(world.testbed.run_id());
     assert!(!roots.is_empty());
     let pattern = format!("*{}*", pod["uid"].as_str().unwrap());
     let found = Command::new("find").args(roots).args(["-type", "d", "-name", &pattern]).output().unwrap();

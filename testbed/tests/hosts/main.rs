@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testbed::slowdown::stretch;
 use testbed::wire::End;
-use testbed::{Host, HostError, Kind, Testbed, TestbedError, cgroups, process_start};
+use testbed::{Host, HostError, KillMode, Testbed, TestbedError, cgroups, process_start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -83,7 +83,7 @@ fn kill_keeps_data_and_loses_runtime_state() {
     ])
     .unwrap();
 
-    host.kill(Kind::Silent).unwrap();
+    host.kill(KillMode::Silent).unwrap();
     assert!(matches!(host.run(["true"]), Err(HostError::Down(_))));
 
     host.boot().unwrap();
@@ -109,7 +109,7 @@ fn silent_kill_sends_nothing_to_peers() {
 
     let mut received = [0; 5];
     stream.read_exact(&mut received).unwrap();
-    two.kill(Kind::Silent).unwrap();
+    two.kill(KillMode::Silent).unwrap();
     let error = stream.read(&mut received).expect_err("neither data nor an end");
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
 
@@ -124,7 +124,7 @@ fn kill_with_link_up_closes_connections() {
     let (_server, address) = echo(two, 7000);
     let mut stream = one.connect(address, SECOND).unwrap().unwrap();
     stream.set_read_timeout(Some(SECOND)).unwrap();
-    two.kill(Kind::LinkUp).unwrap();
+    two.kill(KillMode::LinkUp).unwrap();
     assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "its kernel sends a FIN");
 }
 
@@ -206,7 +206,7 @@ fn killed_host_leaves_no_process_zombie_or_cgroup() {
     let pids: Vec<i32> = common::pids_inside(host);
     assert!(pids.len() >= 4, "{pids:?}");
 
-    host.kill(Kind::Silent).unwrap();
+    host.kill(KillMode::Silent).unwrap();
     assert!(pids.iter().all(|pid| process_start(*pid).is_none()));
     assert!(cgroups::directories_of_run(bed.run_id()).iter().all(|d| !d.join("host1").exists()));
 }

@@ -23,8 +23,8 @@ use crate::store::read_json;
 /// The tolerance for clocks that differ.
 const LEEWAY_S: i64 = 60;
 /// The cache holds at most twice this many tokens, of at most this length.
-const CACHED_TOKENS: usize = 2048;
-const CACHED_LENGTH: usize = 2048;
+const MAX_CACHED_TOKENS: usize = 2048;
+const MAX_CACHED_LENGTH: usize = 2048;
 
 /// Why a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ struct Binding {
     key: String,
     identity: Identity,
     /// The revision that was read last, and until when it keeps the token valid.
-    read: Mutex<Option<(Revision, i64)>>,
+    cached: Mutex<Option<(Revision, i64)>>,
 }
 
 #[derive(Debug)]
@@ -93,16 +93,16 @@ impl Binding {
             kind: kind.kind,
             key: keys::object(kind, namespace, name),
             identity,
-            read: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
-    fn holds(&self, view: &View, now_s: i64) -> bool {
+    fn is_valid(&self, view: &View, now_s: i64) -> bool {
         let Some(entry) = view.get(self.key.as_bytes()) else { return false };
-        let mut cached = self.read.lock();
+        let mut cached = self.cached.lock();
         let until_s = match *cached {
             Some((revision, until_s)) if revision == entry.mod_revision() => until_s,
-            _ => self.until_s(entry).unwrap_or(i64::MIN),
+            _ => self.valid_until_s(entry).unwrap_or(i64::MIN),
         };
         *cached = Some((entry.mod_revision(), until_s));
 
@@ -110,7 +110,7 @@ impl Binding {
     }
 
     /// `None` if this is another object. A finalizer does not keep a token valid past the grace period.
-    fn until_s(&self, entry: &Entry) -> Option<i64> {
+    fn valid_until_s(&self, entry: &Entry) -> Option<i64> {
         let stored: Stored = read_json(entry)?;
         let is_same = match &self.identity {
             Identity::Uid(uid) => stored.metadata.uid == *uid,
@@ -200,7 +200,7 @@ impl Cache {
     }
 
     fn insert(&mut self, token: &str, verified: &Arc<Verified>) {
-        if self.recent.len() >= CACHED_TOKENS {
+        if self.recent.len() >= MAX_CACHED_TOKENS {
             self.older = std::mem::take(&mut self.recent);
         }
         self.recent.insert(token.into(), verified.clone());
@@ -209,19 +209,19 @@ impl Cache {
 
 impl Verifier {
     pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<Verified>, Rejection> {
-        let verified = self.signed(token, view)?;
+        let verified = self.verify_signature(token, view)?;
         let now_s = now.as_second();
         if now_s - LEEWAY_S > verified.expires_s {
             return Err(Rejection::Expired);
         }
 
-        match verified.bindings.iter().find(|binding| !binding.holds(view, now_s)) {
+        match verified.bindings.iter().find(|binding| !binding.is_valid(view, now_s)) {
             Some(binding) => Err(Rejection::Gone(binding.kind)),
             None => Ok(verified),
         }
     }
 
-    fn signed(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
+    fn verify_signature(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
         let mut cache = self.cache();
         cache.follow(view);
 
@@ -237,7 +237,7 @@ impl Verifier {
         let verified = Arc::new(Verified::new(token, claims));
 
         let mut cache = self.cache();
-        if token.len() <= CACHED_LENGTH && cache.key == Some(key) {
+        if token.len() <= MAX_CACHED_LENGTH && cache.key == Some(key) {
             cache.insert(token, &verified);
         }
 
@@ -260,11 +260,11 @@ mod tests {
         let verified = Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
         cache.insert("used", &verified);
 
-        for number in 0..5 * CACHED_TOKENS {
+        for number in 0..5 * MAX_CACHED_TOKENS {
             cache.insert(&number.to_string(), &verified);
             assert!(cache.get("used").is_some());
         }
 
-        assert!(cache.recent.len() + cache.older.len() <= 2 * CACHED_TOKENS && cache.get("0").is_none());
+        assert!(cache.recent.len() + cache.older.len() <= 2 * MAX_CACHED_TOKENS && cache.get("0").is_none());
     }
 }

@@ -51,7 +51,7 @@ pub enum Remote {
     NoServer(String),
 }
 
-pub struct Measured {
+pub struct Measurements {
     pub local: Result<(), Failure>,
     pub service: Result<(), Failure>,
     pub dns: Result<(), DnsFailure>,
@@ -62,18 +62,18 @@ pub struct Measured {
 /// The faults that other checks have reported, with their remedies.
 pub struct KnownFaults {
     pub firewall: bool,
-    /// For each node of `Measured::remote`: a closed port, a broken overlay or a wrong MTU.
+    /// For each node of `Measurements::remote`: a closed port, a broken overlay or a wrong MTU.
     pub paths: Vec<bool>,
 }
 
 /// `suspects` describes this node's firewall chains that can drop packets at a hook.
 pub fn diagnose(
-    measured: Result<Measured, StartError>,
+    measured: Result<Measurements, StartError>,
     known: &KnownFaults,
     layout: &Layout,
     suspects: impl Fn(Hook) -> Option<String>,
 ) -> Vec<Finding> {
-    let Measured { local, service, dns, remote } = match measured {
+    let Measurements { local, service, dns, remote } = match measured {
         Ok(measured) => measured,
         Err(error) => return vec![Finding::of(TOPIC, Err(format!("cannot start a test pod: {error}")))],
     };
@@ -174,7 +174,7 @@ mod tests {
 
     fn about_peer(result: Remote, has_fault: bool) -> Finding {
         let remote = vec![("b".into(), result)];
-        let measured = Measured { local: Ok(()), service: Ok(()), dns: Ok(()), remote };
+        let measured = Measurements { local: Ok(()), service: Ok(()), dns: Ok(()), remote };
         let known = KnownFaults { firewall: false, paths: vec![has_fault] };
         diagnose(Ok(measured), &known, &Layout::default(), |_| None).pop().unwrap()
     }

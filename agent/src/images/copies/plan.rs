@@ -13,7 +13,7 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 /// How many reachable nodes keep each image.
-const COPIES: usize = 2;
+const TARGET_COPIES: usize = 2;
 
 /// A blob's digest and size.
 pub type Blob = (Digest, u64);
@@ -98,25 +98,25 @@ impl Nodes {
     }
 
     /// Whether new copies may go to this node. If every node is cordoned, they may go to all.
-    pub fn takes_copies(&self, name: &str) -> bool {
+    pub fn accepts_copies(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|node| node.is_up && (!node.is_cordoned || self.are_all_cordoned()))
     }
 
     /// How many of the holders are on nodes that are up and stay in the cluster.
     pub fn safe_copies(&self, holders: &[String]) -> usize {
-        holders.iter().filter(|name| self.takes_copies(name)).count()
+        holders.iter().filter(|name| self.accepts_copies(name)).count()
     }
 
     /// How many further copies the nodes that stay should take. At least one copy is wanted even if none of them is up.
-    pub fn missing(&self, holders: &[String]) -> usize {
-        let eligible = self.0.keys().filter(|name| self.takes_copies(name)).count();
-        eligible.clamp(1, COPIES).saturating_sub(self.safe_copies(holders))
+    pub fn missing_copies(&self, holders: &[String]) -> usize {
+        let eligible = self.0.keys().filter(|name| self.accepts_copies(name)).count();
+        eligible.clamp(1, TARGET_COPIES).saturating_sub(self.safe_copies(holders))
     }
 
     /// The nodes that could take a further copy, best first: by a rendezvous hash of the first blob.
     pub fn candidates(&self, holders: &[String], blobs: &[Blob]) -> Vec<String> {
         let key = blobs.first().map(|(digest, _)| digest.hex()).unwrap_or_default();
-        let free = self.0.keys().filter(|name| self.takes_copies(name) && !holders.contains(name));
+        let free = self.0.keys().filter(|name| self.accepts_copies(name) && !holders.contains(name));
         let mut candidates: Vec<String> = free.cloned().collect();
         candidates.sort_by_cached_key(|name| Sha256::digest(format!("{name}{key}")).to_vec());
         candidates
@@ -126,12 +126,12 @@ impl Nodes {
     /// none could take it.
     pub fn may_acknowledge(&self, holders: &[String]) -> bool {
         let up = holders.iter().filter(|name| self.is_up(name)).count();
-        self.safe_copies(holders) > 0 && (up >= COPIES || self.missing(holders) == 0)
+        self.safe_copies(holders) > 0 && (up >= TARGET_COPIES || self.missing_copies(holders) == 0)
     }
 
     /// The holders of a new image. The cordoned node that it came through is listed only while its copy is needed.
     pub fn to_record(&self, mut holders: Vec<String>) -> Vec<String> {
-        if self.safe_copies(&holders) >= COPIES {
+        if self.safe_copies(&holders) >= TARGET_COPIES {
             holders.retain(|name| {
                 self.0.get(name).is_some_and(|node| !node.is_cordoned || self.are_all_cordoned())
             });
@@ -143,14 +143,14 @@ impl Nodes {
         match holders.iter().filter(|name| self.is_up(name)).count() {
             0 if holders.iter().any(|name| self.0.contains_key(name)) => State::Unavailable,
             0 => State::Lost,
-            up if up < COPIES.min(self.0.len()) => State::UnderReplicated,
+            up if up < TARGET_COPIES.min(self.0.len()) => State::UnderReplicated,
             _ => State::Replicated,
         }
     }
 
     /// Whether these holders leave nothing to copy or to look for.
     pub fn is_settled(&self, holders: &[String]) -> bool {
-        self.missing(holders) == 0 && self.state(holders) == State::Replicated
+        self.missing_copies(holders) == 0 && self.state(holders) == State::Replicated
     }
 }
 
@@ -204,7 +204,7 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
 
     let confirmed = inventory.confirmed(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());
-    let targets = if has_sources && nodes.missing(&confirmed) > 0 {
+    let targets = if has_sources && nodes.missing_copies(&confirmed) > 0 {
         nodes.candidates(&confirmed, blobs)
     } else {
         Vec::new()

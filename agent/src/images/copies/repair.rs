@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tracing::warn;
 
 use super::plan::{Blob, Nodes, Plan, Record, State, plan};
-use super::report::{CopyFailure, DrainProgress, LastCopies, problem};
+use super::report::{CopyFailure, DrainProgress, LastCopies, describe_problem};
 use super::survey::{RESET_PREFIX, Survey, nodes, nodes_now};
 use super::{CONCURRENT_BLOBS, IDLE_TIMEOUT};
 use crate::clock;
@@ -27,11 +27,11 @@ use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, TransactionBuilder, read_unversioned};
 
 /// Annotation of an image with too few copies. An event is written when it changes, so that a new leader does not repeat it.
-const REPORTED: &str = "skein.dev/replication";
+const REPORTED_ANNOTATION: &str = "skein.dev/replication";
 /// Bytes per second that a node accepts at least.
-const SLOWEST: u64 = 64 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// Records that are written at the same time.
-const WRITES_AT_ONCE: usize = 16;
+const CONCURRENT_WRITES: usize = 16;
 /// Delay before a node that went down or came up is acted on: a suspicion may pass.
 const SUSPICION_DELAY: Duration = Duration::from_secs(5);
 /// Delay that gathers changes of many images into one pass.
@@ -68,7 +68,7 @@ pub async fn place(
 
     let sourced: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
     for target in nodes.candidates(&holders, blobs) {
-        if nodes.missing(&holders) > 0 && copy(images, nodes.id(&target), &sourced).await.is_ok() {
+        if nodes.missing_copies(&holders) > 0 && copy(images, nodes.id(&target), &sourced).await.is_ok() {
             holders.push(target);
         }
     }
@@ -115,7 +115,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
     }
 
     let request = Request::KeepBlob { digest: digest.to_string(), size, from: source.0 };
-    let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / SLOWEST);
+    let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / MIN_BYTES_PER_SECOND);
     match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
         Ok(Ok(Response::Done)) => Ok(()),
         Ok(Ok(Response::Refused(reason))) => Err(reason),
@@ -139,7 +139,7 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
     }
 
     for target in std::mem::take(&mut plan.targets) {
-        if nodes.missing(&plan.confirmed) == 0 {
+        if nodes.missing_copies(&plan.confirmed) == 0 {
             break;
         }
 
@@ -167,7 +167,13 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
 }
 
 /// Records an image's holders and, if given, its state. False if that failed or the record has changed since `view`.
-async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], state: Option<State>) -> bool {
+async fn write_holders(
+    cluster: &Cluster,
+    view: &View,
+    key: &str,
+    holders: &[String],
+    state: Option<State>,
+) -> bool {
     let Some(entry) = view.get(key.as_bytes()) else { return true };
     let Some(old) = read_unversioned(entry) else { return true };
 
@@ -175,11 +181,11 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
     Image::edit(&mut new).status().holders().set_json(holders);
 
     match state {
-        Some(State::Replicated) if old.annotation(REPORTED).is_some() => {
-            new.edit_meta().annotations().key(REPORTED).remove();
+        Some(State::Replicated) if old.annotation(REPORTED_ANNOTATION).is_some() => {
+            new.edit_meta().annotations().key(REPORTED_ANNOTATION).remove();
         }
         Some(State::Replicated) | None => {}
-        Some(state) => new.set_annotation(REPORTED, &format!("{state:?}")),
+        Some(state) => new.set_annotation(REPORTED_ANNOTATION, &format!("{state:?}")),
     }
 
     if new == old {
@@ -193,8 +199,8 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
     cluster.store.at_least(revision).await;
     let reference = [Image::of(&old).spec().reference().to_string()];
     if let Some(state) = state
-        && new.annotation(REPORTED) != old.annotation(REPORTED)
-        && let Some(message) = problem(&reference, state)
+        && new.annotation(REPORTED_ANNOTATION) != old.annotation(REPORTED_ANNOTATION)
+        && let Some(message) = describe_problem(&reference, state)
     {
         Report::warning(images(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
     }
@@ -205,18 +211,18 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
 /// Corrects every holder list without copying anything. False if a write failed.
 pub async fn correct_holders(images: &Images) -> bool {
     let Some(view) = images.cluster.store.linearizable().await else { return false };
-    correct(&images.cluster, &Survey::of(images, view).await).await
+    write_corrections(&images.cluster, &Survey::of(images, view).await).await
 }
 
-async fn correct(cluster: &Cluster, survey: &Survey) -> bool {
+async fn write_corrections(cluster: &Cluster, survey: &Survey) -> bool {
     let mut is_done = true;
-    for records in survey.records.chunks(WRITES_AT_ONCE) {
+    for records in survey.records.chunks(CONCURRENT_WRITES) {
         let mut writes = Vec::new();
         for (key, record) in records {
             let plan = plan(&survey.nodes, &survey.inventory, record);
             // A shortage is reported only once copying has failed or is impossible.
             let state = plan.targets.is_empty().then(|| survey.nodes.state(&plan.holders));
-            writes.push(async move { write(cluster, &survey.view, key, &plan.holders, state).await });
+            writes.push(async move { write_holders(cluster, &survey.view, key, &plan.holders, state).await });
         }
 
         is_done &= !join_all(writes).await.contains(&false);
@@ -229,7 +235,7 @@ async fn correct(cluster: &Cluster, survey: &Survey) -> bool {
 async fn repair(images: &Images) -> bool {
     let cluster = &images.cluster;
     let mut survey = Survey::of(images, cluster.store.view()).await;
-    let mut is_done = correct(cluster, &survey).await;
+    let mut is_done = write_corrections(cluster, &survey).await;
     let needs_copy =
         |survey: &Survey, record| !plan(&survey.nodes, &survey.inventory, record).targets.is_empty();
     if !survey.records.iter().any(|(_, record)| needs_copy(&survey, record)) {
@@ -243,8 +249,9 @@ async fn repair(images: &Images) -> bool {
             let (plan, _) = replicate(images, &survey, record).await;
             let nodes = nodes_now(cluster);
             is_done &=
-                write(cluster, &survey.view, key, &plan.holders, Some(nodes.state(&plan.holders))).await;
-            is_done &= nodes.missing(&plan.confirmed) == 0;
+                write_holders(cluster, &survey.view, key, &plan.holders, Some(nodes.state(&plan.holders)))
+                    .await;
+            is_done &= nodes.missing_copies(&plan.confirmed) == 0;
         }
     }
 
@@ -252,7 +259,7 @@ async fn repair(images: &Images) -> bool {
 }
 
 /// Repairs whenever nodes or images change in a way that matters. Runs while this node leads.
-pub async fn keep(images: &Images) {
+pub async fn run_on_leader(images: &Images) {
     let cluster = &images.cluster;
     let mut suspects = cluster.suspects.clone();
     let node_prefix = keys::prefix(Node::KIND, None);
@@ -301,7 +308,7 @@ fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Node
     let mut lacks_copies = false;
     records.follow(view, |_, _, record| {
         is_written |= record.is_some();
-        lacks_copies |= record.is_some_and(|record| nodes.missing(&record.holders) > 0);
+        lacks_copies |= record.is_some_and(|record| nodes.missing_copies(&record.holders) > 0);
     });
 
     lacks_copies || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
@@ -329,7 +336,8 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
     let end = clock::millis() + DRAIN_ROUND_MS;
     for (key, record) in &survey.records {
         let is_here = plan(&survey.nodes, &survey.inventory, record).holders.iter().any(|name| name == node);
-        if !is_here || survey.nodes.missing(&survey.inventory.confirmed(&record.holders, &record.blobs)) == 0
+        if !is_here
+            || survey.nodes.missing_copies(&survey.inventory.confirmed(&record.holders, &record.blobs)) == 0
         {
             continue;
         }
@@ -360,9 +368,9 @@ async fn drain_image(
     record: &Record,
 ) -> Result<bool, CopyFailure> {
     let (plan, failures) = replicate(images, survey, record).await;
-    let is_written = write(&images.cluster, &survey.view, key, &plan.holders, None).await;
+    let is_written = write_holders(&images.cluster, &survey.view, key, &plan.holders, None).await;
     let nodes = nodes_now(&images.cluster);
-    if nodes.missing(&plan.confirmed) == 0 {
+    if nodes.missing_copies(&plan.confirmed) == 0 {
         return Ok(is_written);
     }
 
@@ -386,7 +394,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_pass_is_retried_with_exponential_backoff() {
+    fn failed_pass_is_retried_with_backoff() {
         let waits: Vec<u64> = (0..=8).map(|failures| until_next_pass(failures).as_secs()).collect();
         assert_eq!(waits, [60, 1, 2, 4, 8, 16, 32, 60, 60]);
         assert_eq!(until_next_pass(u32::MAX), IDLE_INTERVAL);

@@ -15,7 +15,7 @@ use super::survey::{Survey, nodes, records};
 use crate::store::read_unversioned;
 
 /// The maximum number of names in a one-line summary.
-const NAMES_SHOWN: usize = 5;
+const MAX_NAMES_SHOWN: usize = 5;
 
 /// The references of the images that have too few copies.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,13 +52,15 @@ impl ImageHealth {
 
         let found = kinds.into_iter().filter(|(images, _)| !images.is_empty());
         found
-            .filter_map(|(images, state)| Some((problem(images, state)?, state != State::UnderReplicated)))
+            .filter_map(|(images, state)| {
+                Some((describe_problem(images, state)?, state != State::UnderReplicated))
+            })
             .collect()
     }
 }
 
 /// What is wrong with images in this state, and the remedy.
-pub(super) fn problem(images: &[String], state: State) -> Option<String> {
+pub(super) fn describe_problem(images: &[String], state: State) -> Option<String> {
     let (what, advice) = match state {
         State::Replicated => return None,
         State::UnderReplicated => (
@@ -75,10 +77,12 @@ pub(super) fn problem(images: &[String], state: State) -> Option<String> {
         ),
     };
 
-    let mut names = images[..images.len().min(NAMES_SHOWN)].join(", ");
-    if images.len() > NAMES_SHOWN {
-        names +=
-            &format!(" and {} more ('skein cluster status -o json' lists all)", images.len() - NAMES_SHOWN);
+    let mut names = images[..images.len().min(MAX_NAMES_SHOWN)].join(", ");
+    if images.len() > MAX_NAMES_SHOWN {
+        names += &format!(
+            " and {} more ('skein cluster status -o json' lists all)",
+            images.len() - MAX_NAMES_SHOWN
+        );
     }
 
     let count = if images.len() == 1 { "1 image is".into() } else { format!("{} images are", images.len()) };

@@ -21,7 +21,7 @@ use crate::store::{read_json, shared_object};
 /// Prefix of the markers that `skein node reset` leaves; the member's id follows.
 pub const RESET_PREFIX: &str = "c/reset/";
 /// Digests in one request.
-const BATCH: usize = 2_000;
+const DIGESTS_PER_REQUEST: usize = 2_000;
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -141,9 +141,10 @@ impl Stores<'_> {
         }
 
         let mut presence = Vec::new();
-        for batch in digests.chunks(BATCH) {
+        for batch in digests.chunks(DIGESTS_PER_REQUEST) {
             let request = Request::HaveBlobs(batch.iter().map(Digest::to_string).collect());
-            let Ok(Response::Blobs(has)) = self.mesh?.request_for(node, request, TIMEOUT).await else {
+            let Ok(Response::Blobs(has)) = self.mesh?.request_with_timeout(node, request, TIMEOUT).await
+            else {
                 return None;
             };
             presence.extend(batch.iter().copied().zip(has));

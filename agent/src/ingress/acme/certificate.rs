@@ -28,10 +28,10 @@ use crate::pods::probing::tls;
 use crate::store::{TransactionBuilder, read_json};
 
 /// Prefix of the challenge responses in the store; a token follows. Anyone can read them over HTTP.
-pub const PROOFS: &str = "acme/";
+pub const CHALLENGE_PREFIX: &str = "acme/";
 /// Prefix of each certificate's [`History`]; the namespace and name of its Secret follow.
-const HISTORIES: &str = "acme-history/";
-const LONGEST_ORDER: Duration = Duration::from_secs(240);
+const HISTORY_PREFIX: &str = "acme-history/";
+const ORDER_TIMEOUT: Duration = Duration::from_secs(240);
 const SELF_CHECK_PROOF_LIFETIME: Duration = Duration::from_secs(3600);
 /// The delay after a failure that did not involve the CA.
 const RETRY_S: i64 = 15;
@@ -96,12 +96,12 @@ impl Leader {
         let token = &self.self_check_token;
         let proof = self.self_check_proof.as_bytes();
 
-        let key = format!("{PROOFS}{token}");
+        let key = format!("{CHALLENGE_PREFIX}{token}");
         if self.cluster.store.view().get(key.as_bytes()).is_none() {
             self.put(&key, proof, SELF_CHECK_PROOF_LIFETIME).await?;
         }
 
-        let http = Http::new(Proxies::of_environment()?, tls::without_verification()?);
+        let http = Http::new(Proxies::from_environment()?, tls::without_verification()?);
         for name in names {
             if let Err(error) = acme::self_check(&http, name, token, proof).await {
                 return Ok(Err(error));
@@ -115,7 +115,7 @@ impl Leader {
 struct Task<'a> {
     leader: &'a Leader,
     desired: &'a DesiredCertificate,
-    place: Target<'a>,
+    secret_target: Target<'a>,
     /// The CA's renewal information, with the identifier of its certificate.
     renewal: (String, RenewalInfo),
     self_check_failing_since: Option<i64>,
@@ -128,7 +128,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
     let mut task = Task {
         leader: &leader,
         desired: &desired,
-        place: secret(desired.ingress.namespace(), &desired.secret),
+        secret_target: secret(desired.ingress.namespace(), &desired.secret),
         renewal: Default::default(),
         self_check_failing_since: None,
         reported: Default::default(),
@@ -164,7 +164,7 @@ impl Task<'_> {
         let issuer = desired.issuer.as_ref().map_err(String::clone)?;
         let server = Acme::new(&issuer.acme).server();
         let revision = self.secret_revision();
-        let current = read(&leader.objects, self.place).await?;
+        let current = read(&leader.objects, self.secret_target).await?;
 
         let current = current.and_then(|secret| Certificate::of(&secret, &desired.names, server));
         if let Some(current) = &current
@@ -220,7 +220,7 @@ impl Task<'_> {
 
             let is_urgent = fetched.window.as_ref().is_some_and(|window| window.end.as_second() <= now());
             if is_urgent && now() < current.renews_at(None) {
-                let secret = self.place.name;
+                let secret = self.secret_target.name;
                 let message =
                     format!("The CA asks to renew Secret {secret} now; its certificate may be revoked");
                 self.warn("RenewalRequested", message);
@@ -243,15 +243,21 @@ impl Task<'_> {
     ) -> Result<(), Failure> {
         // Certificates are rate-limited, so none is ordered unless it can be stored.
         let placeholder = json!({"tls.crt": "AA==", "tls.key": "AA=="});
-        write_acme(&self.leader.objects, self.place, Acme::new(&issuer.acme).server(), &placeholder, true)
-            .await?;
+        write_acme(
+            &self.leader.objects,
+            self.secret_target,
+            Acme::new(&issuer.acme).server(),
+            &placeholder,
+            true,
+        )
+        .await?;
 
         let session = Session::new(client(issuer).await?);
         let outcome = match self.account(issuer, session.clone()).await {
             Ok(account) => {
                 history.order_started(current, now());
                 self.save(history, current).await?;
-                let outcome = timeout(LONGEST_ORDER, self.order(issuer, &account, current)).await;
+                let outcome = timeout(ORDER_TIMEOUT, self.order(issuer, &account, current)).await;
                 outcome.unwrap_or_else(|_| Err("the certificate authority timed out".into()))
             }
             Err(error) => {
@@ -262,7 +268,7 @@ impl Task<'_> {
 
         match outcome {
             Ok(new) => history.issued(&new, now()),
-            Err(error) => history.explain(error.to_string(), session.retry_after(), now()),
+            Err(error) => history.record_failure(error.to_string(), session.retry_after(), now()),
         }
 
         self.save(history, current).await
@@ -291,7 +297,7 @@ impl Task<'_> {
 
         let server = Acme::new(&issuer.acme).server();
         let publish = |token, proof: String| async move {
-            leader.put(&format!("{PROOFS}{token}"), proof, LONGEST_ORDER).await
+            leader.put(&format!("{CHALLENGE_PREFIX}{token}"), proof, ORDER_TIMEOUT).await
         };
 
         let data = account.order(names, current.and_then(|current| current.id.as_deref()), publish).await?;
@@ -299,11 +305,11 @@ impl Task<'_> {
         let new = new.filter(|new| now() < new.renews_at(None)).ok_or(
             "the new certificate is for other names or is already due for renewal: check this node's clock",
         )?;
-        write_acme(&leader.objects, self.place, server, &data, false).await?;
+        write_acme(&leader.objects, self.secret_target, server, &data, false).await?;
 
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}, or when the CA suggests",
-            self.place.name,
+            self.secret_target.name,
             jiff::Timestamp::from_second(new.renews_at(None))?
         );
 
@@ -312,7 +318,7 @@ impl Task<'_> {
     }
 
     fn secret_key(&self) -> String {
-        keys::object(Secret::KIND, self.place.namespace, self.place.name)
+        keys::object(Secret::KIND, self.secret_target.namespace, self.secret_target.name)
     }
 
     fn secret_revision(&self) -> Option<Revision> {
@@ -320,7 +326,7 @@ impl Task<'_> {
     }
 
     fn history_key(&self) -> String {
-        format!("{HISTORIES}{}/{}", self.place.namespace, self.place.name)
+        format!("{HISTORY_PREFIX}{}/{}", self.secret_target.namespace, self.secret_target.name)
     }
 
     /// Must follow a linearizable read, so that it includes the last [`Task::save`].
@@ -348,7 +354,7 @@ impl Task<'_> {
             format!("; to retry now, set the annotation {ACME_RETRY} to a new value")
         };
 
-        let secret = self.place.name;
+        let secret = self.secret_target.name;
         let reason = &history.reason;
         let message = format!(
             "Failed to obtain a certificate for Secret {secret:?}: {reason}. Retrying at {time}{advice}"
@@ -363,7 +369,7 @@ impl Task<'_> {
         let message = format!(
             "Waiting to order a certificate for Secret {:?}: {error}. If the CA can reach the name but the nodes \
              cannot, annotate the Ingress or its issuer with {ACME_SELF_CHECK}=false",
-            self.place.name
+            self.secret_target.name
         );
 
         self.warn("SelfCheckFailed", message);
@@ -380,7 +386,7 @@ impl Task<'_> {
 }
 
 async fn client(issuer: &IssuerSettings) -> Result<Http, Failure> {
-    Http::trusting(Proxies::of_environment()?, Acme::new(&issuer.acme).ca_bundle()).await
+    Http::trusting(Proxies::from_environment()?, Acme::new(&issuer.acme).ca_bundle()).await
 }
 
 /// Short sleeps notice a change of the wall clock.

@@ -26,10 +26,10 @@ const RETRY_S: i64 = 15;
 const REPORT_INTERVAL_S: i64 = 1800;
 /// Limits a contest with another writer of the Secret.
 const MIN_INTERVAL_S: i64 = 2;
-const MAX_CHAIN: usize = 8;
+const MAX_CHAIN_LENGTH: usize = 8;
 
 /// The namespace and name of a Secret.
-pub type Place = (String, String);
+pub type SecretName = (String, String);
 
 /// The inputs of a task, which is restarted when they change.
 #[derive(Clone, PartialEq)]
@@ -40,7 +40,7 @@ pub struct Desired {
     /// A Certificate's spec, or `None` for an issuer.
     spec: Option<Value>,
     /// The CA's Secret, or `None` for a self-signed certificate.
-    authority: Result<Option<Place>, String>,
+    authority: Result<Option<SecretName>, String>,
 }
 
 impl Desired {
@@ -48,7 +48,7 @@ impl Desired {
         kind: &'static Kind,
         object: &Object,
         spec: Option<Value>,
-        authority: Result<Option<Place>, String>,
+        authority: Result<Option<SecretName>, String>,
     ) -> Desired {
         let metadata = json!({
             "namespace": object.namespace(), "name": object.name(), "uid": object.uid(), "generation": object.generation(),
@@ -57,11 +57,11 @@ impl Desired {
     }
 
     /// The Secret that the task writes.
-    pub fn claim(&self) -> Option<Place> {
-        if self.authority.is_ok() { self.place() } else { None }
+    pub fn claim(&self) -> Option<SecretName> {
+        if self.authority.is_ok() { self.secret_name() } else { None }
     }
 
-    fn place(&self) -> Option<Place> {
+    fn secret_name(&self) -> Option<SecretName> {
         Some((
             self.subject.namespace().into(),
             CertificateSpec::new(self.spec.as_ref()?).secret_name().into(),
@@ -70,7 +70,7 @@ impl Desired {
 }
 
 /// `None` for an ACME issuer.
-fn authority_of(issuer: &Object) -> Option<Option<Place>> {
+fn authority_of(issuer: &Object) -> Option<Option<SecretName>> {
     let spec = Issuer::of(issuer).spec();
     let namespace =
         Some(issuer.namespace()).filter(|namespace| !namespace.is_empty()).unwrap_or(SETTINGS_NAMESPACE);
@@ -86,7 +86,7 @@ fn issuer_in(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Ar
 pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String), Desired> {
     let built_in = |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
     let mut tasks = Vec::new();
-    let mut owners = BTreeMap::<Place, usize>::new();
+    let mut owners = BTreeMap::<SecretName, usize>::new();
 
     for kind in super::ISSUERS {
         let issuers = built_in(kind).into_iter();
@@ -102,7 +102,7 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
         let spec = Certificate::of(&certificate).spec();
         let kind = issuer_kind(spec.issuer_ref().kind());
         let name = spec.issuer_ref().name();
-        let secret_id: Place = (certificate.namespace().into(), spec.secret_name().into());
+        let secret_id: SecretName = (certificate.namespace().into(), spec.secret_name().into());
         let authority = match (issuer_in(view, kind, certificate.namespace(), name), owners.get(&secret_id)) {
             _ if is_taken_over(kind, view) => Err(format!("cert-manager has taken over {}: complete its installation", kind.plural)),
             (_, Some(first)) => Err(format!("it belongs to Certificate {}", tasks[*first].subject.name())),
@@ -154,7 +154,8 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
     }
 
     let signer = |index: &usize| owners.get(tasks[*index].authority.as_ref().ok()?.as_ref()?).copied();
-    let is_circular = |index: &usize| std::iter::successors(Some(*index), signer).nth(MAX_CHAIN).is_some();
+    let is_circular =
+        |index: &usize| std::iter::successors(Some(*index), signer).nth(MAX_CHAIN_LENGTH).is_some();
     for index in owners.values().copied().filter(is_circular).collect::<Vec<_>>() {
         tasks[index].authority =
             Err("its chain of CAs is circular: start it with a selfSigned issuer".into());
@@ -162,25 +163,26 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
 
     tasks
         .into_iter()
-        .map(|task| ((task.subject.uid().into(), task.place().unwrap_or_default().1), task))
+        .map(|task| ((task.subject.uid().into(), task.secret_name().unwrap_or_default().1), task))
         .collect()
 }
 
 /// Runs until it is aborted.
 pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
     let mut changes = leader.cluster.store.subscribe();
-    let secrets = desired.place().into_iter().chain(desired.authority.clone().unwrap_or_default());
+    let secrets = desired.secret_name().into_iter().chain(desired.authority.clone().unwrap_or_default());
     changes.set_keys(secrets.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
 
     let mut reported = (String::new(), 0);
     let mut issued_at = 0;
     loop {
         drop(changes.view());
-        let outcome = step(&leader, &desired, &mut issued_at).await.map_err(|error| match desired.place() {
-            Some((_, name)) => format!("Cannot issue a certificate for Secret {name:?}: {error}"),
-            None => error.to_string(),
-        });
-        let is_published = publish(&leader, &desired, &outcome).await.is_ok();
+        let outcome =
+            step(&leader, &desired, &mut issued_at).await.map_err(|error| match desired.secret_name() {
+                Some((_, name)) => format!("Cannot issue a certificate for Secret {name:?}: {error}"),
+                None => error.to_string(),
+            });
+        let is_published = write_status(&leader, &desired, &outcome).await.is_ok();
 
         if let Err(error) = &outcome
             && (reported.0 != *error || now() >= reported.1 + REPORT_INTERVAL_S)
@@ -233,7 +235,8 @@ async fn step(
     };
 
     let written =
-        write(&leader.objects, target, &data, false, |secret| describe(secret, spec, desired)).await?;
+        write(&leader.objects, target, &data, false, |secret| set_secret_metadata(secret, spec, desired))
+            .await?;
     let validity =
         signing::current(spec, authority.as_ref(), &written).ok_or("the Secret was changed meanwhile")?;
 
@@ -241,7 +244,7 @@ async fn step(
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}",
             target.name,
-            time(validity.renews_at)
+            format_time(validity.renews_at)
         );
         Report::normal(desired.kind, &desired.subject, "Issued", &message).send(&leader.cluster).await;
     }
@@ -250,7 +253,7 @@ async fn step(
 }
 
 /// With cert-manager's annotations, it keeps the certificate when it takes over.
-fn describe(secret: &mut Object, spec: CertificateSpec<'_>, desired: &Desired) {
+fn set_secret_metadata(secret: &mut Object, spec: CertificateSpec<'_>, desired: &Desired) {
     for (key, value) in spec.secret_template().labels().iter() {
         secret.set_label(key, value);
     }
@@ -266,12 +269,12 @@ fn describe(secret: &mut Object, spec: CertificateSpec<'_>, desired: &Desired) {
     secret.set_annotation(SPEC_DIGEST, &signing::spec_digest(spec));
 }
 
-fn time(seconds: i64) -> String {
+fn format_time(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
 /// Writes the status of a Certificate or an issuer.
-async fn publish(
+async fn write_status(
     leader: &Leader,
     desired: &Desired,
     outcome: &Result<(Option<Validity>, i64), String>,
@@ -289,8 +292,8 @@ async fn publish(
     let with_status = |old: &Object| {
         let same =
             AnyObject::of(old).status().conditions().find(|condition| condition.status().as_str() == state);
-        let since =
-            same.map_or_else(|| time(now()), |condition| condition.last_transition_time().as_str().into());
+        let since = same
+            .map_or_else(|| format_time(now()), |condition| condition.last_transition_time().as_str().into());
         let mut status = json!({"conditions": [{
             "type": "Ready", "status": state, "reason": reason, "message": message,
             "lastTransitionTime": since, "observedGeneration": desired.subject.generation(),
@@ -300,7 +303,7 @@ async fn publish(
             for (field, at) in
                 [("notBefore", not_before), ("notAfter", not_after), ("renewalTime", renews_at)]
             {
-                status[field] = time(*at).into();
+                status[field] = format_time(*at).into();
             }
         }
 

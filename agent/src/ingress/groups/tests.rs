@@ -71,13 +71,13 @@ fn random_ingress_change(bed: &mut Bed, rng: &mut Rng) {
 }
 
 fn advance(groups: &mut Groups, view: &View, suspected: &BTreeSet<String>) -> Update {
-    groups.follow(view, &Opener::default());
+    groups.follow(view, &Cipher::default());
     groups.update(view, suspected.clone())
 }
 
 fn whole(groups: &Groups, view: &View) -> Proxy {
-    let members = groups.ingresses.ours().into_iter().map(|object| (object, Key::new())).collect();
-    let (Group { routes, .. }, _) = Group::of(members, view, &Opener::default());
+    let members = groups.ingresses.all_served().into_iter().map(|object| (object, Key::new())).collect();
+    let (Group { routes, .. }, _) = Group::of(members, view, &Cipher::default());
     let endpoints = routes
         .backends
         .iter()
@@ -136,7 +136,7 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
 }
 
 #[test]
-fn a_change_replaces_only_its_group() {
+fn change_replaces_only_its_group() {
     let mut bed = Bed::new(&[]);
     let mut groups = Groups::new();
     let ingress = |name: &str| {

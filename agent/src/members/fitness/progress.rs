@@ -69,7 +69,7 @@ async fn query_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> O
 }
 
 async fn request(cluster: &Cluster, to: NodeId, node: NodeId, limit: Duration) -> Option<Progress> {
-    match cluster.mesh.request_for(to, Request::Progress { node: node.0 }, limit).await {
+    match cluster.mesh.request_with_timeout(to, Request::Progress { node: node.0 }, limit).await {
         Ok(Response::Progress(progress)) => Some(progress),
         _ => None,
     }

@@ -64,8 +64,13 @@ impl Planner {
         }
 
         let responds = |id| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
-        let is_available =
-            |id| if status.voters.contains(&id) { responds(id) } else { !self.autopilot.rests(id) };
+        let is_available = |id| {
+            if status.voters.contains(&id) {
+                responds(id)
+            } else {
+                !self.autopilot.is_in_promotion_backoff(id)
+            }
+        };
         let members =
             preferring_holders(&members, situation.holders, status.id, &status.voters, is_available);
 

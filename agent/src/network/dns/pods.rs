@@ -27,7 +27,7 @@ fn rank(pod: &Object) -> Rank {
     let is_ready = |condition: typed::PodCondition<'_>| {
         condition.type_() == "Ready" && condition.status() == typed::ConditionStatus::True
     };
-    if !has_aliases || containers::is(pod, containers::CONTAINER) {
+    if !has_aliases || containers::annotation_is_true(pod, containers::CONTAINER) {
         Rank::ReadyPod
     } else if pod.is_deleting() {
         Rank::TerminatingPod
@@ -65,16 +65,16 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
 
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let report = Report::of(pod).unwrap_or_default();
-    let is_container = containers::is(pod, containers::CONTAINER);
+    let is_container = containers::annotation_is_true(pod, containers::CONTAINER);
     let is_host_network = fields.spec().host_network();
 
-    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
+    let hostname = containers::annotation(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
         let is_named = is_container || !settings.pod_cidr.contains(*address);
         let interface = report.interfaces.iter().find(|interface| interface.address == *address);
         let aliases = sandbox.aliases_in(pod, interface.map_or("", |interface| &interface.network));
-        let own_names = [containers::names::shown(&pod.0), hostname].into_iter().filter(|_| is_named);
+        let own_names = [containers::names::display_name(&pod.0), hostname].into_iter().filter(|_| is_named);
         let names = own_names
             .chain(aliases.iter().map(String::as_str))
             .filter(|name| network::is_name(name) && !is_host_network);
@@ -95,7 +95,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
             let links =
                 sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
             let namespace = is_container.then(|| pod.namespace().into());
-            let search = resolv_conf::own_search(dns_config);
+            let search = resolv_conf::search_override(dns_config);
 
             Box::new(Resolver {
                 client: Client { namespace, search, links: links.collect(), ..Client::default() },

@@ -44,7 +44,7 @@ fn random_naming_change(bed: &mut Bed, rng: &mut Rng) {
 }
 
 #[test]
-fn incremental_names_equal_a_full_rebuild_after_any_changes() {
+fn incremental_names_equal_a_full_rebuild() {
     for seed in 0..8 {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);

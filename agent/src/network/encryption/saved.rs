@@ -34,7 +34,7 @@ impl Saved {
     }
 
     pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
-        identity::make_private_directory(&data.join("member"))?;
+        identity::create_private_directory(&data.join("member"))?;
         identity::write_durably(&path(data), &serde_json::to_vec(self).unwrap_or_default())
     }
 

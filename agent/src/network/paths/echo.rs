@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_accepts_the_checksum_and_replies_needs_root() {
+    fn echo_request_gets_a_kernel_reply_needs_root() {
         for _ in 0..20 {
             let echo = Echo::send([Ipv4Addr::LOCALHOST].into_iter()).unwrap();
             echo.socket.set_nonblocking(false).unwrap();

@@ -21,7 +21,7 @@ pub enum Cause {
 }
 
 /// By node name.
-pub type Broken = BTreeMap<String, Cause>;
+pub type BrokenPaths = BTreeMap<String, Cause>;
 
 /// The result of one round for one node.
 pub struct Probe {
@@ -51,7 +51,7 @@ pub struct Tracker(BTreeMap<NodeId, Path>);
 
 impl Tracker {
     /// Takes one probe for every other member.
-    pub fn round(&mut self, probes: impl Iterator<Item = Probe>) {
+    pub fn record_round(&mut self, probes: impl Iterator<Item = Probe>) {
         let mut before = std::mem::take(&mut self.0);
         for probe in probes {
             let mut path = before.remove(&probe.node).unwrap_or_default();
@@ -91,13 +91,13 @@ impl Tracker {
         self.unreachable().into_iter().filter(|node| self.0.get(node).is_some_and(is_lost)).collect()
     }
 
-    pub fn broken(&self) -> Broken {
+    pub fn broken(&self) -> BrokenPaths {
         self.0.values().filter_map(|path| Some((path.name.clone(), path.reported?))).collect()
     }
 }
 
 /// The reason and the message of the Node's condition.
-pub fn describe(broken: &Broken, vxlan_port: u16) -> (&'static str, String) {
+pub fn describe(broken: &BrokenPaths, vxlan_port: u16) -> (&'static str, String) {
     let names = |wanted| {
         let names: Vec<&str> =
             broken.iter().filter(|(_, cause)| **cause == wanted).map(|(name, _)| name.as_str()).collect();
@@ -130,7 +130,7 @@ mod tests {
             let fault = (round != '.').then_some(Cause::Overlay);
             let is_healthy = round != 'd';
             let is_suspected = round == 's';
-            tracker.round(
+            tracker.record_round(
                 [Probe { node: NodeId(2), name: "b".into(), fault, is_healthy, is_suspected }].into_iter(),
             );
 
@@ -146,18 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_path_is_avoided_before_it_is_reported_and_used_before_the_report_ends() {
+    fn broken_path_is_avoided_before_it_is_reported() {
         assert_eq!(play(".xxxx...."), "..aRRrr..");
     }
 
     #[test]
-    fn occasional_loss_changes_nothing_and_a_flapping_path_is_reported_once() {
+    fn flapping_path_is_reported_once() {
         assert_eq!(play("x.x.x."), "......");
         assert_eq!(play("xxx.xx.xx"), ".aRrrRrrR");
     }
 
     #[test]
-    fn a_silent_node_is_lost_unless_a_firewall_may_drop_the_probes() {
+    fn silent_node_is_lost_unless_probes_are_filtered() {
         let is_lost = |rounds: &str, other: Option<Cause>| {
             let mut tracker = Tracker::default();
             let probe = |node, fault, is_healthy| Probe {
@@ -170,7 +170,7 @@ mod tests {
 
             for round in rounds.chars() {
                 let fault = (round != '.').then_some(Cause::Overlay);
-                tracker.round([probe(2, fault, round != 'd'), probe(3, other, true)].into_iter());
+                tracker.record_round([probe(2, fault, round != 'd'), probe(3, other, true)].into_iter());
             }
 
             tracker.lost().contains(&NodeId(2))
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_suspected_or_dead_is_not_reported() {
+    fn suspected_or_dead_node_is_not_reported() {
         assert_eq!(play("xsssddd."), ".aaaaaa.");
         assert_eq!(play("xxxd"), ".aRa");
     }

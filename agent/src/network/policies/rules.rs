@@ -85,7 +85,7 @@ impl Peers {
             if namespaces.is_some() || peer.pod_selector().exists() {
                 selectors.push((namespaces, Selector::of(peer.pod_selector())));
             } else {
-                blocks.extend(block(peer.ip_block()).unwrap_or_default());
+                blocks.extend(block_ranges(peer.ip_block()).unwrap_or_default());
             }
         }
 
@@ -114,7 +114,7 @@ impl Peers {
             && match &self.port_name {
                 None => self.selects(pod, namespace),
                 Some(name) => {
-                    number(pod, name).is_some()
+                    port_number(pod, name).is_some()
                         && (self.selects(pod, namespace)
                             || pod.addresses.iter().any(|address| self.is_in_block(address)))
                 }
@@ -126,7 +126,7 @@ impl Peers {
     }
 
     /// Whether it matters which of these labels a namespace has.
-    pub fn tells_apart(&self, first: &Value, second: &Value) -> bool {
+    pub fn distinguishes(&self, first: &Value, second: &Value) -> bool {
         let mut selectors = self.selectors.iter().filter_map(|(namespaces, _)| namespaces.as_ref());
         selectors.any(|selector| selector.matches(first) != selector.matches(second))
     }
@@ -147,7 +147,7 @@ impl Peers {
         };
 
         let mut by_number: BTreeMap<u16, Vec<Range>> = BTreeMap::new();
-        for (pod, number) in pods.filter_map(|pod| Some((pod, number(pod, name)?))) {
+        for (pod, number) in pods.filter_map(|pod| Some((pod, port_number(pod, name)?))) {
             let is_selected = self.selects(pod, namespaces.labels(&pod.namespace));
             let addresses = pod.addresses.iter().filter(|address| is_selected || self.is_in_block(address));
             by_number.entry(number).or_default().extend(addresses.map(|address| *address..=*address));
@@ -172,7 +172,7 @@ fn protocol_number(protocol: typed::Protocol<'_>) -> Option<u8> {
     }
 }
 
-fn number(pod: &Pod, (protocol, name): &PortName) -> Option<u16> {
+fn port_number(pod: &Pod, (protocol, name): &PortName) -> Option<u16> {
     let mut ports = pod.ports.iter().map(typed::ContainerPort::new);
     let found =
         ports.find(|port| port.name() == name && protocol_number(port.protocol()) == Some(*protocol))?;
@@ -184,7 +184,7 @@ enum Port {
     All,
     Range(u8, u16, u16),
     /// A port of the selected pod.
-    Own(PortName),
+    Named(PortName),
 }
 
 #[derive(PartialEq)]
@@ -208,8 +208,9 @@ impl Policy {
         let namespace = policy.namespace();
         let has = |wanted| spec.policy_types().any(|policy_type| policy_type == wanted);
 
-        let ingress = spec.ingress().flat_map(|entry| rule(entry.from(), entry.ports(), namespace, false));
-        let egress = spec.egress().flat_map(|entry| rule(entry.to(), entry.ports(), namespace, true));
+        let ingress =
+            spec.ingress().flat_map(|entry| parse_rule(entry.from(), entry.ports(), namespace, false));
+        let egress = spec.egress().flat_map(|entry| parse_rule(entry.to(), entry.ports(), namespace, true));
         Policy {
             namespace: namespace.into(),
             pods: Selector::of(spec.pod_selector()),
@@ -221,7 +222,7 @@ impl Policy {
     }
 }
 
-fn rule<'a>(
+fn parse_rule<'a>(
     list: List<'a, NetworkPolicyPeer<'a>>,
     ports: List<'a, NetworkPolicyPort<'a>>,
     namespace: &str,
@@ -240,7 +241,7 @@ fn rule<'a>(
             Value::String(name) if is_egress => {
                 return Some((Peers::of(list.clone(), namespace, Some((protocol, name.clone()))), Port::All));
             }
-            Value::String(name) => Port::Own((protocol, name.clone())),
+            Value::String(name) => Port::Named((protocol, name.clone())),
             first => {
                 let first = number(first.as_i64())?;
                 Port::Range(protocol, first, number(port.end_port()).unwrap_or(first).max(first))
@@ -269,7 +270,7 @@ pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) 
                         continue;
                     }
                     Port::Range(protocol, first, last) => Some((*protocol, *first, *last)),
-                    Port::Own(name) => number(pod, name).map(|number| (name.0, number, number)),
+                    Port::Named(name) => port_number(pod, name).map(|number| (name.0, number, number)),
                 };
 
                 if let Some(ports) = merged.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new())) {
@@ -283,7 +284,7 @@ pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) 
 }
 
 /// The ranges of an `ipBlock` without its exceptions.
-fn block(block: typed::IPBlock<'_>) -> Option<Vec<Range>> {
+fn block_ranges(block: typed::IPBlock<'_>) -> Option<Vec<Range>> {
     block.except().try_fold(vec![balancer::range(block.cidr())?], |remaining, hole| {
         let hole = balancer::range(hole)?;
         let [below, above] = [hole.start().to_bits().checked_sub(1), hole.end().to_bits().checked_add(1)]

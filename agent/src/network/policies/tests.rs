@@ -140,7 +140,7 @@ fn local(uid: String, address: Ipv4Addr) -> LocalPod {
 }
 
 #[test]
-fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
+fn incremental_filters_equal_a_full_rebuild() {
     for seed in 0..12 {
         let mut bed = Bed::new(&[]);
         let mut rng = Rng(seed);
@@ -174,13 +174,13 @@ fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
             assert_eq!(filters, fresh.filters(&pods, DNS), "seed {seed}, round {round}");
 
             if round % 4 == 0 {
-                check_meaning(&view, &pods, &filters);
+                assert_matches_policies(&view, &pods, &filters);
             }
         }
     }
 }
 
-fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
+fn assert_matches_policies(view: &View, local: &[LocalPod], filters: &[Filter]) {
     let address = |pod: &Object| Pod::of(pod).status().pod_ip().parse::<Ipv4Addr>().unwrap();
     let mut pods = all(view, Pod::KIND, None);
     pods.retain(|pod| !Pod::of(pod).has_ended());
@@ -209,7 +209,7 @@ fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
 }
 
 #[test]
-fn many_policies_make_one_rule_and_unrelated_pods_change_nothing() {
+fn policies_merge_and_ignore_unrelated_pods() {
     let mut bed = Bed::new(&[]);
     let pod = |name: &str, app: &str| json!({"metadata": {"name": name, "labels": {"app": app}}, "spec": {}, "status": {"podIP": "10.42.0.2"}});
     let local_pods = [local(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];

@@ -11,7 +11,7 @@ use api::reference::{OWN_REGISTRY, Reference};
 use api::typed::{Image, Pod, PodTemplateSpec, Repository, Secret, ServiceAccount};
 use api::{Object, keys};
 use futures_util::future::BoxFuture;
-use images::registry::Key;
+use images::registry::Credential;
 use raft_store::View;
 
 use super::{Write, all, may_use};
@@ -26,12 +26,12 @@ const MAX_PASSWORDS: usize = 8;
 pub trait Repositories: Send + Sync {
     fn is_readable(&self, view: &View, user: &User, repository: &str) -> bool;
     /// The user that these credentials belong to, if they are valid.
-    fn user<'a>(&'a self, view: &'a View, key: &'a Key) -> BoxFuture<'a, Option<User>>;
+    fn user<'a>(&'a self, view: &'a View, key: &'a Credential) -> BoxFuture<'a, Option<User>>;
 }
 
 /// An image that a write adds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Wanted<'a> {
+enum ImageUse<'a> {
     Name(&'a str),
     Pin(&'a str),
 }
@@ -42,15 +42,15 @@ impl Objects {
         let mut added = wanted(new);
         let mut known = old.map(wanted).unwrap_or_default();
         if write.kind == Pod::KIND {
-            added.extend(pins(write.new).map(Wanted::Pin));
-            known.extend(write.old.into_iter().flat_map(pins).map(Wanted::Pin));
+            added.extend(pins(write.new).map(ImageUse::Pin));
+            known.extend(write.old.into_iter().flat_map(pins).map(ImageUse::Pin));
         }
 
         let needs = added
             .difference(&known)
             .filter_map(|image| Some((*image, repositories(write.view, write.new.namespace(), *image)?)));
 
-        let mut needs: Vec<(Wanted<'_>, Vec<String>)> = needs.collect();
+        let mut needs: Vec<(ImageUse<'_>, Vec<String>)> = needs.collect();
         if needs.is_empty() || may_use(caller, Repository::KIND, "") {
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl Objects {
         let keys = if needs.is_empty() { Vec::new() } else { self.pull_keys(write, new).await? };
         let mut verified = 0;
         for key in &keys {
-            let fits = |path: &String| key.fits(OWN_REGISTRY, path);
+            let fits = |path: &String| key.applies_to(OWN_REGISTRY, path);
             if verified == MAX_PASSWORDS || !needs.iter().any(|(_, paths)| paths.iter().any(fits)) {
                 continue;
             }
@@ -74,7 +74,7 @@ impl Objects {
             }
         }
 
-        let Some((Wanted::Name(image) | Wanted::Pin(image), _)) = needs.first() else { return Ok(()) };
+        let Some((ImageUse::Name(image) | ImageUse::Pin(image), _)) = needs.first() else { return Ok(()) };
         Err(write.denied_for(Reason::MissingPermission, format!(
             "User {:?} cannot run image {image:?}: ask an administrator to share it ('skein repository share'), or \
              add an imagePullSecret for {OWN_REGISTRY} that can read it",
@@ -83,7 +83,11 @@ impl Objects {
     }
 
     /// The credentials in the pod's pull secrets, or in its ServiceAccount's if it has none.
-    async fn pull_keys(&self, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<Vec<Key>, ApiError> {
+    async fn pull_keys(
+        &self,
+        write: Write<'_>,
+        pod: PodTemplateSpec<'_>,
+    ) -> Result<Vec<Credential>, ApiError> {
         let spec = pod.spec();
         let name = Some(spec.service_account_name()).filter(|name| !name.is_empty()).unwrap_or("default");
         let account =
@@ -99,19 +103,19 @@ impl Objects {
             return Ok(Vec::new());
         }
 
-        let opener = self.opener(Secret::KIND).await?;
+        let opener = self.cipher(Secret::KIND).await?;
         let secrets = names.iter().filter_map(|key| opener.read(write.view.get(key.as_bytes())?).ok());
         Ok(secrets.filter_map(|secret| keys_of(&secret)).flatten().collect())
     }
 }
 
-fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<Wanted<'_>> {
-    let names = all_containers(pod).map(|container| Wanted::Name(container.image()));
-    names.chain(annotated_pin(pod).map(Wanted::Pin)).collect()
+fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
+    let names = all_containers(pod).map(|container| ImageUse::Name(container.image()));
+    names.chain(annotated_pin(pod).map(ImageUse::Pin)).collect()
 }
 
 /// The repositories that hold an image, of which the user must be able to read one. `None` if anyone may run it.
-fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<String>> {
+fn repositories(view: &View, namespace: &str, image: ImageUse<'_>) -> Option<Vec<String>> {
     let holders = |digest: &str| {
         let records = all(view, Image::KIND, None).into_iter().filter(|record| has_digest(record, digest));
         // The node may use any of the records, so another tenant's copy must not stand in for a private one.
@@ -122,8 +126,8 @@ fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<S
 
     let names = match image {
         // A digest without a record could name an image that is still on a node's disk.
-        Wanted::Pin(digest) => holders(digest),
-        Wanted::Name(name) => {
+        ImageUse::Pin(digest) => holders(digest),
+        ImageUse::Name(name) => {
             let reference = Reference::parse(name).ok();
             let found = match (by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
                 (_, Some(digest)) if name.starts_with(UNTAGGED) => holders(digest),
@@ -173,7 +177,7 @@ mod tests {
             record(format!("{UNTAGGED}{}", digest("3")), "3"),
         ]);
 
-        let paths = |image: Wanted<'_>| repositories(&view, "n", image).map(|paths| paths.join(" "));
+        let paths = |image: ImageUse<'_>| repositories(&view, "n", image).map(|paths| paths.join(" "));
         for (name, expected) in [
             (format!("{OWN_REGISTRY}/jane/app:1"), Some("jane/app")),
             (format!("{OWN_REGISTRY}/jane/app:future"), Some("jane/app")),
@@ -185,11 +189,11 @@ mod tests {
             (format!("nginx@{}", digest("4")), None),
             ("nginx:1".into(), None),
         ] {
-            assert_eq!(paths(Wanted::Name(&name)).as_deref(), expected, "{name}");
+            assert_eq!(paths(ImageUse::Name(&name)).as_deref(), expected, "{name}");
         }
 
         for (digit, expected) in [("1", Some("jane/app")), ("2", None), ("3", Some("")), ("4", Some(""))] {
-            assert_eq!(paths(Wanted::Pin(&digest(digit))).as_deref(), expected, "{digit}");
+            assert_eq!(paths(ImageUse::Pin(&digest(digit))).as_deref(), expected, "{digit}");
         }
     }
 }

@@ -35,7 +35,7 @@ pub fn check_exec_user(view: &View, namespace: &str, pod: &str) -> Result<(), Ap
 pub fn check_start(view: &View, pod: &Object) -> Result<(), ApiError> {
     let has_ended = matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
     let found = policy(view, pod.namespace()).enforce.violation(PodTemplateSpec::of(pod));
-    match found.filter(|_| has_ended || containers::stopped(pod).is_some()) {
+    match found.filter(|_| has_ended || containers::stop_grace_seconds(pod).is_some()) {
         Some(found) => Err(denied(pod.name(), format!("violates {found}"))),
         None => Ok(()),
     }

@@ -31,7 +31,7 @@ pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> 
     })
 }
 
-pub async fn hold(webhook: Webhook<'_>, request: &Value) -> Result<bool, String> {
+pub async fn evaluate(webhook: Webhook<'_>, request: &Value) -> Result<bool, String> {
     let expressions: Vec<String> =
         webhook.match_conditions().map(|condition| condition.expression().into()).collect();
     if expressions.is_empty() {

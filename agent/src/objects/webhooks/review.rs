@@ -57,7 +57,7 @@ impl Review {
     ) -> Review {
         let [object, old] = objects;
         let kind_of = |kind: &Kind| match admission.payload {
-            Payload::Whole => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
+            Payload::Object => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
             Payload::Scale | Payload::Options => {
                 let version = object["apiVersion"].as_str().unwrap_or("");
                 let (group, version) = version.split_once('/').unwrap_or(("", version));

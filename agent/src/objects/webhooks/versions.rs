@@ -17,7 +17,7 @@ impl Objects {
             return definition.map(|definition| definition.kinds.clone()).unwrap_or_default();
         }
 
-        let older = OLDER.iter().filter(|older| older.newer() == Some(kind));
+        let older = OLDER.iter().filter(|older| older.storage_version() == Some(kind));
         [kind].into_iter().chain(older).collect()
     }
 }
@@ -29,7 +29,7 @@ impl Admission<'_> {
         object: Option<&Object>,
     ) -> Result<Value, ApiError> {
         let Some(object) = object.cloned() else { return Ok(Value::Null) };
-        Ok(if self.payload != Payload::Whole || version == self.model.kind {
+        Ok(if self.payload != Payload::Object || version == self.model.kind {
             object.0
         } else if version.is_custom() {
             self.objects.model(version).await?.present(object).await?.0
@@ -45,14 +45,14 @@ impl Admission<'_> {
         patched: Object,
         current: &Object,
     ) -> Result<Object, ApiError> {
-        let value = if self.payload != Payload::Whole {
+        let value = if self.payload != Payload::Object {
             return Ok(patched);
         } else if version == self.model.kind {
             patched.0
         } else if version.is_custom() {
             self.model.present(patched).await?.0
         } else {
-            older::renewed(version, patched.0, Some(&current.0))?
+            older::to_storage_version(version, patched.0, Some(&current.0))?
         };
 
         let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;

@@ -15,13 +15,13 @@ fn pod(policy: &str, extra: Value) -> Object {
     pod
 }
 
-fn fact(name: &str, attempt: u32, state: ContainerState) -> ContainerFact {
+fn fact(name: &str, attempt: u32, state: ContainerState) -> ObservedContainer {
     let started = matches!(state, ContainerState::Running { .. });
-    ContainerFact { name: name.into(), attempt, streak: attempt, state, started, replaced: false }
+    ObservedContainer { name: name.into(), attempt, restart_streak: attempt, state, started, replaced: false }
 }
 
-fn facts(containers: Vec<ContainerFact>, now: i64) -> Facts {
-    Facts { sandboxed: true, known: true, containers, now, ..Facts::default() }
+fn facts(containers: Vec<ObservedContainer>, now: i64) -> ObservedPod {
+    ObservedPod { sandboxed: true, known: true, containers, now, ..ObservedPod::default() }
 }
 
 const UP: ContainerState = ContainerState::Running { since: 0 };
@@ -33,7 +33,7 @@ fn start(container: &str, attempt: u32) -> Step {
 #[test]
 fn sandbox_first_then_containers_in_order() {
     let pod = pod("Always", json!({}));
-    assert_eq!(next(Some(&pod), &Facts::default()), Step::Sandbox);
+    assert_eq!(next(Some(&pod), &ObservedPod::default()), Step::Sandbox);
     assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 0));
     assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), start("b", 0));
 
@@ -75,8 +75,8 @@ fn times_from_a_wrong_clock_neither_delay_a_restart_nor_end_a_pod() {
 #[test]
 fn the_back_off_resets_after_a_long_run() {
     assert_eq!(back_off(5, BACK_OFF_RESET_MS), 0);
-    assert_eq!(back_off(next_restart_streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);
-    assert_eq!(back_off(next_restart_streak(1, 0), 0), 2 * BACK_OFF_FIRST_MS);
+    assert_eq!(back_off(next_restart_streak(5, BACK_OFF_RESET_MS), 0), INITIAL_BACK_OFF_MS);
+    assert_eq!(back_off(next_restart_streak(1, 0), 0), 2 * INITIAL_BACK_OFF_MS);
 }
 
 #[test]
@@ -102,9 +102,9 @@ fn container() -> Object {
 fn a_created_container_is_prepared_once_and_gets_no_sandbox() {
     let mut pod = container();
     lifecycle::leave_unstarted(&mut pod);
-    assert_eq!(next(Some(&pod), &Facts::default()), Step::Create);
+    assert_eq!(next(Some(&pod), &ObservedPod::default()), Step::Create);
 
-    let prepared = Facts { known: true, prepared: true, ..Facts::default() };
+    let prepared = ObservedPod { known: true, prepared: true, ..ObservedPod::default() };
     assert_eq!(next(Some(&pod), &prepared), Step::Wait { until: None });
     assert_eq!(next(Some(&container()), &prepared), Step::Sandbox);
 
@@ -116,7 +116,7 @@ fn a_created_container_is_prepared_once_and_gets_no_sandbox() {
 fn a_pause_applies_to_one_attempt_and_does_not_delay_a_stop() {
     let mut pod = container();
     pod.set_annotation(lifecycle::PAUSE, "skein://u/a/1");
-    let up = |attempt, paused| Facts { paused, ..facts(vec![fact("a", attempt, UP)], 0) };
+    let up = |attempt, paused| ObservedPod { paused, ..facts(vec![fact("a", attempt, UP)], 0) };
     assert_eq!(next(Some(&pod), &up(1, false)), Step::Pause(true));
     assert_eq!(next(Some(&pod), &up(1, true)), Step::Wait { until: None });
     assert_eq!(next(Some(&pod), &up(2, false)), Step::Wait { until: None });
@@ -140,7 +140,7 @@ fn a_changed_image_restarts_the_container_regardless_of_policy() {
     let mut pod = pod("Never", json!({}));
     pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
     let after = |state| {
-        let replaced = ContainerFact { replaced: true, ..fact("a", 3, state) };
+        let replaced = ObservedContainer { replaced: true, ..fact("a", 3, state) };
         next(Some(&pod), &facts(vec![replaced, fact("b", 0, UP)], 0))
     };
     assert_eq!(after(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 7 });
@@ -169,8 +169,8 @@ fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
     let init = |name: &str, attempt| Step::Start { container: name.into(), attempt };
     let stop = |name: &str| Step::Stop { containers: vec![name.into()], grace_seconds: 7 };
     let exited = |code| ContainerState::Exited { code, started: 0, finished: 0 };
-    let after = |containers: &[ContainerFact]| next(Some(&pod), &facts(containers.to_vec(), 0));
-    let probed = ContainerFact { started: false, ..fact("s", 0, UP) };
+    let after = |containers: &[ObservedContainer]| next(Some(&pod), &facts(containers.to_vec(), 0));
+    let probed = ObservedContainer { started: false, ..fact("s", 0, UP) };
     assert_eq!(after(&[]), init("s", 0));
     assert_eq!(after(&[probed]), Step::Wait { until: None }, "its startup probe has not succeeded");
 
@@ -225,21 +225,21 @@ fn a_terminated_pod_is_released_once_and_not_restarted() {
     let running = pod("Never", json!({"status": {"phase": "Running"}}));
     assert_eq!(next(Some(&running), &ended), wait, "the status is written first");
 
-    let lost = Facts { sandboxed: false, ..ended.clone() };
+    let lost = ObservedPod { sandboxed: false, ..ended.clone() };
     assert_eq!(next(Some(&running), &lost), wait, "no new sandbox for what will not run");
 
     let mut succeeded = pod("Never", json!({"status": {"phase": "Succeeded"}}));
     succeeded.set(&["spec", "terminationGracePeriodSeconds"], json!(30));
     assert_eq!(next(Some(&succeeded), &ended), Step::Release);
 
-    let released = Facts { sandboxed: false, released: true, ..ended };
+    let released = ObservedPod { sandboxed: false, released: true, ..ended };
     assert_eq!(next(Some(&succeeded), &released), wait);
     assert_eq!(next(None, &released), Step::Remove);
 
     let evicted = facts(vec![fact("a", 0, UP)], 0);
     let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 30 };
     assert_eq!(next(Some(&succeeded), &evicted), stop);
-    assert_eq!(next(Some(&succeeded), &Facts::default()), wait, "a pod that never was here");
+    assert_eq!(next(Some(&succeeded), &ObservedPod::default()), wait, "a pod that never was here");
 }
 
 #[test]
@@ -247,14 +247,14 @@ fn a_node_that_shuts_down_stops_its_pods_and_starts_none() {
     let mut pod = pod("Always", json!({}));
     pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
 
-    let down = |containers| Facts { shutdown: true, ..facts(containers, 0) };
+    let down = |containers| ObservedPod { shutdown: true, ..facts(containers, 0) };
     let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 7 };
     assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, UP)])), stop);
 
     let ended = ContainerState::Exited { code: 143, started: 0, finished: 0 };
     assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, ended)])), Step::Wait { until: None });
 
-    let fresh = Facts { shutdown: true, ..Facts::default() };
+    let fresh = ObservedPod { shutdown: true, ..ObservedPod::default() };
     assert_eq!(next(Some(&pod), &fresh), Step::Wait { until: None });
 }
 
@@ -269,8 +269,8 @@ fn a_deleted_pod_stops_then_is_removed_then_forgotten() {
 
     let ended = ContainerState::Exited { code: 0, started: 0, finished: 0 };
     assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, ended)], 0)), Step::Remove);
-    assert_eq!(next(Some(&pod), &Facts::default()), Step::Forget);
-    assert_eq!(next(None, &Facts::default()), Step::Wait { until: None });
+    assert_eq!(next(Some(&pod), &ObservedPod::default()), Step::Forget);
+    assert_eq!(next(None, &ObservedPod::default()), Step::Wait { until: None });
 }
 
 #[test]
@@ -282,8 +282,8 @@ fn the_stop_of_a_force_deleted_pod_is_not_abandoned() {
     assert!(!shortens_grace(None, grace_seconds));
 }
 
-fn during(name: &str, activity: Activity, containers: Vec<ContainerFact>) -> Facts {
-    Facts { activities: [(name.into(), activity)].into(), ..facts(containers, 0) }
+fn during(name: &str, activity: Activity, containers: Vec<ObservedContainer>) -> ObservedPod {
+    ObservedPod { activities: [(name.into(), activity)].into(), ..facts(containers, 0) }
 }
 
 const CRASHED: ContainerState = ContainerState::Exited { code: 1, started: 0, finished: 0 };
@@ -306,7 +306,7 @@ fn a_container_that_is_stopping_or_cannot_start_delays_no_other() {
     let pod = pod("Always", json!({}));
     assert_eq!(next(Some(&pod), &during("a", Activity::Delayed, vec![])), start("b", 0));
 
-    let replaced = ContainerFact { replaced: true, ..fact("a", 0, UP) };
+    let replaced = ObservedContainer { replaced: true, ..fact("a", 0, UP) };
     let stopping = during("a", Activity::Stopping, vec![replaced, fact("b", 0, CRASHED)]);
     assert_eq!(next(Some(&pod), &stopping), start("b", 1));
 }
@@ -330,8 +330,8 @@ fn a_container_that_was_resumed_for_its_stop_is_not_paused_again() {
 #[test]
 fn stop_reason_names_the_rule_that_stops_a_container() {
     let running = facts(vec![fact("a", 0, UP)], 0);
-    let replaced = facts(vec![ContainerFact { replaced: true, ..fact("a", 0, UP) }], 0);
-    let shutdown = Facts { shutdown: true, ..running.clone() };
+    let replaced = facts(vec![ObservedContainer { replaced: true, ..fact("a", 0, UP) }], 0);
+    let shutdown = ObservedPod { shutdown: true, ..running.clone() };
 
     for (extra, facts, reason) in [
         (

@@ -11,7 +11,7 @@ use runtime::state::PodState;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use super::{ActError, PodTask};
+use super::{ActionError, PodTask};
 use crate::clock;
 use crate::events::Report;
 use crate::network::FabricError;
@@ -21,7 +21,11 @@ use crate::store::read_object;
 
 impl PodTask {
     /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
-    pub(super) fn effective(&mut self, stored: Option<Object>, state: Option<&PodState>) -> Option<Object> {
+    pub(super) fn effective_pod(
+        &mut self,
+        stored: Option<Object>,
+        state: Option<&PodState>,
+    ) -> Option<Object> {
         if state.is_none() && self.shared.replaced.remove(&self.uid) {
             self.shared.wake_all();
         }
@@ -34,7 +38,7 @@ impl PodTask {
             // The next agent needs it for a graceful stop, should the object be deleted in the meantime.
             let path = self.host.runtime.document_path(&self.uid);
             if let Err(error) = files::replace(&path, &pod.to_vec(), 0o600) {
-                warn!(pod = %self.title(), %error, "cannot save the pod's object");
+                warn!(pod = %self.display_name(), %error, "cannot save the pod's object");
             }
         }
 
@@ -67,8 +71,8 @@ impl PodTask {
         }
 
         (self.probe_ended, self.ended_probes) = mpsc::unbounded_channel();
-        self.results.clear();
-        self.probed = None;
+        self.probe_results.clear();
+        self.probed_uid = None;
 
         if let Some(pod) = pod {
             let message =
@@ -78,14 +82,14 @@ impl PodTask {
     }
 
     /// The reason and message with which the pod fails after this error. `None` if it is retried.
-    pub(super) fn rejection(&self, pod: &Object, error: &ActError) -> Option<(&'static str, String)> {
+    pub(super) fn rejection(&self, pod: &Object, error: &ActionError) -> Option<(&'static str, String)> {
         if !rejection::may_fail(pod) {
             return None;
         }
 
         let rejection = match error {
-            ActError::Rejected(rejection) => rejection.clone(),
-            ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) => {
+            ActionError::Rejected(rejection) => rejection.clone(),
+            ActionError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) => {
                 self.port_conflict(owner)?
             }
             _ => return None,

@@ -10,7 +10,7 @@ use runtime::spec::PodSpec;
 use runtime::state::{ContainerState, ContainerStatus, PodState};
 use tracing::warn;
 
-use super::{ActError, PodTask, failed};
+use super::{ActionError, PodTask, failed};
 use crate::events::Report;
 use crate::objects::Target;
 use crate::objects::container_requests::{self, Action};
@@ -22,7 +22,10 @@ use crate::pods::{claims, plan};
 impl PodTask {
     /// Clears a stopped container's failures, so that the next start reports only its own.
     pub(super) fn forget_failures_if_stopped(&mut self, pod: &Object) {
-        if containers::stopped(pod).is_some() && !lifecycle::is_unstarted(pod) && !self.waiting.is_empty() {
+        if containers::stop_grace_seconds(pod).is_some()
+            && !lifecycle::is_unstarted(pod)
+            && !self.waiting.is_empty()
+        {
             self.waiting.clear();
             self.failures = 0;
             self.starts.forget_failures();
@@ -30,9 +33,9 @@ impl PodTask {
     }
 
     /// Prepares a container's files. It gets no sandbox, and so no address or host ports, until it starts.
-    pub(super) async fn create(&mut self, pod: &Object) -> Result<(), ActError> {
+    pub(super) async fn create(&mut self, pod: &Object) -> Result<(), ActionError> {
         let name = first_container(pod).name();
-        let create_error = |message| ActError::Container {
+        let create_error = |message| ActionError::Container {
             name: name.into(),
             reason: Reason::CreateContainerError,
             message,
@@ -56,7 +59,7 @@ impl PodTask {
             && self.host.runtime.is_paused(&self.uid, &container.name)
     }
 
-    pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActError> {
+    pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActionError> {
         let name = ContainerName::new(first_container(pod).name()).map_err(failed)?;
         self.host.runtime.set_paused(&self.uid, &name, paused).await.map_err(failed)
     }
@@ -64,7 +67,7 @@ impl PodTask {
     /// Starts a stopped container with the policy `always`, once per boot of the node.
     pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
         let runtime = &self.host.runtime;
-        let is_always = containers::said(pod, RESTART) == Some("always");
+        let is_always = containers::annotation(pod, RESTART) == Some("always");
         let Some(known) = state else { return };
         if !is_always || runtime.is_boot_marked(&self.uid) {
             return;
@@ -72,7 +75,7 @@ impl PodTask {
 
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
         let was_stopped =
-            containers::stopped(pod).is_some() && Pod::of(pod).has_ended() && !pod.is_deleting();
+            containers::stop_grace_seconds(pod).is_some() && Pod::of(pod).has_ended() && !pod.is_deleting();
         if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
             let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
             let start = Action::Start { attached: false };
@@ -90,7 +93,7 @@ impl PodTask {
         }
 
         if let Err(error) = runtime.mark_boot(&self.uid) {
-            warn!(pod = %self.title(), %error, "cannot record that the container's restart policy was applied");
+            warn!(pod = %self.display_name(), %error, "cannot record that the container's restart policy was applied");
         }
     }
 
@@ -102,7 +105,7 @@ impl PodTask {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = self.host.objects.delete(target, &options).await {
-            warn!(pod = %self.title(), %error, "cannot remove the exited container");
+            warn!(pod = %self.display_name(), %error, "cannot remove the exited container");
             self.needs_retry = true;
         }
     }
@@ -110,7 +113,7 @@ impl PodTask {
 
 /// Whether a pod has exited and is to be removed. An attached client removes the pod itself.
 pub(super) fn is_due_for_removal(pod: &Object) -> bool {
-    let is_set = |name| containers::is(pod, name);
+    let is_set = |name| containers::annotation_is_true(pod, name);
     plan::is_terminal(pod)
         && !pod.is_deleting()
         && is_set(containers::REMOVE)

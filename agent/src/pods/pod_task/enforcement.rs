@@ -21,10 +21,10 @@ use crate::pods::limits;
 use crate::pods::spec::SpecError;
 use crate::store::read_object;
 
-const PAUSE: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Limit {
+struct VolumeLimit {
     volume: VolumeName,
     bytes: u64,
     /// As the pod's author wrote it.
@@ -46,19 +46,19 @@ pub(super) fn watch(
         let runtime = runtime.clone();
         let uid = uid.clone();
         clock::spawn_in_span(async move {
-            while tokio::time::timeout(PAUSE, sender.closed()).await.is_err() {
+            while tokio::time::timeout(CHECK_INTERVAL, sender.closed()).await.is_err() {
                 let current = if has_storage_limit { pod.borrow().clone() } else { None };
                 if let Some(pod) = current
                     && let Some(state) = runtime.pod(&uid).await
                     && limits::is_evictable(&state, &pod)
                 {
                     let usage = runtime.storage_usage(&uid, limits::disk_volumes(&pod)).await;
-                    if let Some(message) = limits::excess(&pod, &usage) {
+                    if let Some(message) = limits::eviction_message(&pod, &usage) {
                         let _ = sender.try_send(message);
                     }
                 }
 
-                for Limit { volume, bytes, text } in &limits {
+                for VolumeLimit { volume, bytes, text } in &limits {
                     if runtime.volume_bytes(&uid, volume).await > *bytes {
                         // The kubelet's message, including the trailing space.
                         let message =
@@ -89,20 +89,20 @@ impl PodTask {
 
     /// The message of a pending eviction. A Docker-style container is stopped instead, so that it keeps its files.
     pub(super) async fn take_eviction(&mut self, pod: Option<&Object>) -> Option<String> {
-        let message = self.exceeded.take().or_else(|| self.shared.take_eviction(&self.uid))?;
-        let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) else {
+        let message = self.pending_eviction.take().or_else(|| self.shared.take_eviction(&self.uid))?;
+        let Some(pod) = pod.filter(|pod| containers::annotation_is_true(pod, containers::CONTAINER)) else {
             return Some(message);
         };
 
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let mark_stopped = |entry: Option<&Entry>| {
             let old = read_object(entry?)?.without_resource_version();
-            if old.uid() != pod.uid() || containers::stopped(&old).is_some() {
+            if old.uid() != pod.uid() || containers::stop_grace_seconds(&old).is_some() {
                 return None;
             }
 
             let mut new = old.clone();
-            new.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
+            new.set_annotation(containers::STOPPED, &containers::restart_grace_seconds(pod).to_string());
             api::managed::system::record(Pod::KIND, &old, &mut new, clock::wall());
             Some(new.to_vec())
         };
@@ -120,13 +120,13 @@ impl PodTask {
 }
 
 /// The size limits to check. The kernel enforces those of in-memory volumes.
-fn limits(pod: &Object) -> Vec<Limit> {
+fn limits(pod: &Object) -> Vec<VolumeLimit> {
     let limits = Pod::of(pod).spec().volumes().filter_map(|volume| {
         let size =
             Some(volume.empty_dir()).filter(|empty| empty.medium() != StorageMedium::Memory)?.size_limit();
         let bytes = u64::try_from(size.quantity()?.units()).ok().filter(|bytes| *bytes > 0)?;
 
-        Some(Limit {
+        Some(VolumeLimit {
             volume: VolumeName::new(volume.name()).ok()?,
             bytes,
             text: size.json().as_str()?.into(),
@@ -152,7 +152,8 @@ mod tests {
             json!({"name": "e", "hostPath": {"path": "/"}}),
         ];
 
-        let wanted = Limit { volume: VolumeName::new("a").unwrap(), bytes: 1 << 20, text: "1Mi".into() };
+        let wanted =
+            VolumeLimit { volume: VolumeName::new("a").unwrap(), bytes: 1 << 20, text: "1Mi".into() };
         assert_eq!(limits(&Object(json!({"spec": {"volumes": volumes}}))), [wanted]);
     }
 }

@@ -6,7 +6,7 @@ use crate::pods::status::Reason;
 
 /// An action failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ActError {
+pub(super) enum ActionError {
     #[error("{0}")]
     Failed(String),
     /// The sandbox cannot be created. This is reported as an event.
@@ -25,6 +25,6 @@ pub(super) enum ActError {
     Container { name: String, reason: Reason, message: String },
 }
 
-pub(super) fn failed(error: impl std::fmt::Display) -> ActError {
-    ActError::Failed(error.to_string())
+pub(super) fn failed(error: impl std::fmt::Display) -> ActionError {
+    ActionError::Failed(error.to_string())
 }

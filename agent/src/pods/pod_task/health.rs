@@ -17,14 +17,14 @@ use crate::pods::probes::health::Monitor;
 use crate::pods::{probing, status};
 
 /// The checks of one run. Dropping it ends the one in flight.
-pub(super) struct Checking {
+pub(super) struct HealthChecker {
     /// The container's attempt, and how often fencing has thawed the pod.
     key: (u32, u32),
     monitor: Monitor,
     result: Option<oneshot::Receiver<HealthResult>>,
 }
 
-impl Checking {
+impl HealthChecker {
     pub(super) fn due(&self) -> Option<u64> {
         self.monitor.due()
     }
@@ -37,9 +37,11 @@ impl Checking {
 impl PodTask {
     /// Takes the result of the last check, and starts the next one if it is due.
     pub(super) fn check_health(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
-        let before = self.checking.take();
-        let is_checked =
-            |pod: &&Object| containers::is(pod, CONTAINER) && containers::said(pod, HEALTH_CHECK).is_some();
+        let before = self.health_checker.take();
+        let is_checked = |pod: &&Object| {
+            containers::annotation_is_true(pod, CONTAINER)
+                && containers::annotation(pod, HEALTH_CHECK).is_some()
+        };
         let Some(pod) = pod.filter(is_checked) else { return };
         let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
             return;
@@ -53,11 +55,11 @@ impl PodTask {
             let ran_for = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
             let monitor =
                 Monitor::new(HealthCheck::of(pod).unwrap_or_default(), known, ran_for.unwrap_or(0), now);
-            Checking { key, monitor, result: None }
+            HealthChecker { key, monitor, result: None }
         });
 
         if let Some(Ok(result)) = checking.result.as_mut().map(oneshot::Receiver::try_recv) {
-            checking.monitor.ended(now, result);
+            checking.monitor.record_result(now, result);
         }
 
         if let Some(timeout_ms) = checking.monitor.begin(now) {
@@ -65,7 +67,7 @@ impl PodTask {
                 Some(self.begin_check(pod, container.name.clone(), Duration::from_millis(timeout_ms)));
         }
 
-        self.checking = Some(checking);
+        self.health_checker = Some(checking);
     }
 
     fn begin_check(

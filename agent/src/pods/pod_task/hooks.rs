@@ -25,7 +25,7 @@ pub(super) struct Hook {
 impl Hook {
     /// Returns whether it succeeded. It has no timeout.
     pub(super) async fn run(&self, host: &PodHost, pod: &Object) -> bool {
-        let Err(cause) = probing::act(&host.runtime, &self.target).await else { return true };
+        let Err(cause) = probing::run_action(&host.runtime, &self.target).await else { return true };
 
         let (field, reason) = match self.kind {
             HookKind::PostStart => ("postStart", "FailedPostStartHook"),

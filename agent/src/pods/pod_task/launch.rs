@@ -15,7 +15,7 @@ use tracing::info;
 use super::hooks::Hook;
 use super::lookups::Lookups;
 use super::pulling::Puller;
-use super::{ActError, failed};
+use super::{ActionError, failed};
 use crate::clock;
 use crate::events::Report;
 use crate::pods::status::Reason;
@@ -24,7 +24,7 @@ use crate::pods::{PodHost, claims, fields, spec};
 /// How long a container's output is held for the client that started it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts whose failure is not reported, while the new claim of a Docker-style container gets its volume.
-const VOLUME_TRIES: u32 = 5;
+const QUIET_VOLUME_ATTEMPTS: u32 = 5;
 
 pub(super) enum Outcome {
     /// The runtime has a record of the new attempt, which may have exited already.
@@ -32,9 +32,9 @@ pub(super) enum Outcome {
     /// The `postStart` hook failed or was cancelled.
     Abandoned,
     /// The runtime has removed the previous attempt, and could not create the new one.
-    NotCreated(ActError),
+    NotCreated(ActionError),
     /// The previous attempt is unchanged.
-    NotPrepared(ActError),
+    NotPrepared(ActionError),
     /// Nothing was started, and nothing failed.
     Skipped,
 }
@@ -65,7 +65,7 @@ impl Launch {
         };
 
         if let Err(error) = self.start_process(spec).await {
-            return self.refused(error);
+            return self.outcome_of_error(error);
         }
 
         let Some(hook) = &self.post_start else { return Outcome::Started };
@@ -92,24 +92,25 @@ impl Launch {
     }
 
     /// Gets the volumes and the image that an attempt needs, and builds its spec.
-    pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActError> {
-        let awaits_volume = containers::is(&self.pod, containers::CONTAINER) && self.failures < VOLUME_TRIES;
-        let pod = match claims::located(&self.host.objects, &self.host.runtime, &self.pod).await {
+    pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActionError> {
+        let awaits_volume = containers::annotation_is_true(&self.pod, containers::CONTAINER)
+            && self.failures < QUIET_VOLUME_ATTEMPTS;
+        let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
             Ok(located) => located,
             Err(message) if awaits_volume => return Err(failed(message)),
-            Err(message) => return Err(self.problem(Reason::CreateContainerConfigError, message)),
+            Err(message) => return Err(self.container_error(Reason::CreateContainerConfigError, message)),
         };
 
         let container = fields::container(&pod, &self.name);
         let image = self.puller.image(&pod, container, self.last_reason).await?;
 
         let loaded = self.lookups.load_data_keys(&pod).await;
-        loaded.map_err(|error| self.problem(Reason::CreateContainerConfigError, error))?;
-        self.lookups.tokens.settled().await;
+        loaded.map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))?;
+        self.lookups.tokens.wait_until_settled().await;
 
         self.lookups
             .with_context(&pod, |context| spec::container(&pod, container, attempt, image, context))
-            .map_err(|error| self.problem(Reason::CreateContainerConfigError, error))
+            .map_err(|error| self.container_error(Reason::CreateContainerConfigError, error))
     }
 
     async fn start_process(&self, mut spec: ContainerSpec) -> Result<(), StartError> {
@@ -132,7 +133,7 @@ impl Launch {
         Ok(())
     }
 
-    fn refused(&self, error: StartError) -> Outcome {
+    fn outcome_of_error(&self, error: StartError) -> Outcome {
         match error {
             // The runtime records this as the attempt's exit.
             StartError::CannotRun(exit) => {
@@ -142,14 +143,14 @@ impl Launch {
                 Outcome::Started
             }
             StartError::Prepare(PrepareError::Bundle(error)) => {
-                Outcome::NotCreated(self.problem(Reason::CreateContainerConfigError, error))
+                Outcome::NotCreated(self.container_error(Reason::CreateContainerConfigError, error))
             }
-            error => Outcome::NotCreated(self.problem(Reason::CreateContainerError, error)),
+            error => Outcome::NotCreated(self.container_error(Reason::CreateContainerError, error)),
         }
     }
 
-    fn problem(&self, reason: Reason, cause: impl ToString) -> ActError {
-        ActError::Container { name: self.name.clone(), reason, message: cause.to_string() }
+    fn container_error(&self, reason: Reason, cause: impl ToString) -> ActionError {
+        ActionError::Container { name: self.name.clone(), reason, message: cause.to_string() }
     }
 
     /// Releases a container's held output after a timeout, because its client may have disconnected.

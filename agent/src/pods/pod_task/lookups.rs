@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::PodTask;
 use crate::network::fixed;
-use crate::objects::sealed::Opener;
+use crate::objects::sealed::Cipher;
 use crate::pods::dependencies::Obstacles;
 use crate::pods::references::{self, DataKind};
 use crate::pods::spec::{self, PodContext};
@@ -29,13 +29,13 @@ use crate::{clock, node};
 pub(super) struct Lookups {
     host: Arc<PodHost>,
     /// Reads the Secrets that the pod names.
-    opener: watch::Sender<Opener>,
+    opener: watch::Sender<Cipher>,
     pub(super) tokens: TokenReader,
 }
 
 impl Lookups {
     pub(super) fn new(host: Arc<PodHost>, tokens: TokenReader) -> Lookups {
-        Lookups { host, opener: watch::Sender::new(Opener::default()), tokens }
+        Lookups { host, opener: watch::Sender::new(Cipher::default()), tokens }
     }
 
     /// Calls `read` with the pod's context, from the newest local state.
@@ -78,7 +78,7 @@ impl Lookups {
             && (references::all(pod).any(|found| found.kind == DataKind::Secret)
                 || !dependencies::pull_secrets(pod, &view).is_empty())
         {
-            self.opener.send_replace(self.host.objects.opener(Secret::KIND).await?);
+            self.opener.send_replace(self.host.objects.cipher(Secret::KIND).await?);
         }
 
         Ok(())
@@ -109,7 +109,7 @@ impl PodTask {
         let Some(pod) = self.pod.borrow().clone() else { return };
         let containers = spec::weights(&pod);
         let total = containers.iter().map(|(_, shares)| shares).sum();
-        if let Err(error) = self.host.runtime.weigh(&self.uid, total, containers).await {
+        if let Err(error) = self.host.runtime.set_cpu_weights(&self.uid, total, containers).await {
             warn!(pod = pod.name(), %error, "cannot update the pod's CPU weight");
         }
     }
@@ -134,7 +134,8 @@ impl PodTask {
             containers.iter().filter(|container| matches!(container.status, ContainerStatus::Running(_)))
         {
             let spec = fields::container(pod, container.name.as_str());
-            let contents = self.lookups.with_context(pod, |context| volumes::changing(pod, spec, context));
+            let contents =
+                self.lookups.with_context(pod, |context| volumes::generated_files(pod, spec, context));
 
             let mut hasher = DefaultHasher::new();
             contents.hash(&mut hasher);
@@ -151,7 +152,7 @@ impl PodTask {
         let runtime = self.host.runtime.clone();
         let uid = self.uid.clone();
         let wake = self.wake.clone();
-        let title = self.title();
+        let title = self.display_name();
         let group = spec::volume_group(pod);
 
         // The runtime delays an update while it starts another container, which a stalled volume can block.

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use api::Object;
 use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
 
-use crate::pods::plan::{self, ContainerFact, Facts};
+use crate::pods::plan::{self, ObservedContainer, ObservedPod};
 use crate::pods::probes::Running;
 use crate::pods::status;
 
 /// Whether a sandbox that a previous agent created counts as attached. The fabric reattaches it at startup, but may
 /// have rejected its host ports. So a pod with host ports is attached again, harmlessly, unless a container shows that
 /// they were accepted.
-pub(super) fn attached_before(state: Option<&PodState>) -> bool {
+pub(super) fn is_already_attached(state: Option<&PodState>) -> bool {
     state.is_none_or(|state| {
         state.spec.port_mappings.is_empty()
             || state.containers.iter().any(|container| !container.is_unstarted())
@@ -44,17 +44,17 @@ pub(super) fn millis(time: runtime::clock::Timestamp) -> i64 {
     time.nanos() / 1_000_000
 }
 
-pub(super) fn ran_for(exit: &Exit) -> i64 {
+pub(super) fn run_time_ms(exit: &Exit) -> i64 {
     exit.started_at.map_or(0, |started| millis(exit.finished_at) - millis(started))
 }
 
-pub(super) fn facts(
+pub(super) fn observe(
     pod: Option<&Object>,
     state: Option<&PodState>,
     streaks: &BTreeMap<String, u32>,
     now: i64,
-) -> Facts {
-    let Some(state) = state else { return Facts { now, ..Facts::default() } };
+) -> ObservedPod {
+    let Some(state) = state else { return ObservedPod { now, ..ObservedPod::default() } };
     // A container that was lost with its shim or node has not failed.
     let is_lost = |status: &ContainerStatus| matches!(status, ContainerStatus::Exited(exit) if exit.reason == ExitReason::ShimLost);
     let streak = |name: &str| streaks.get(name).copied().unwrap_or(0);
@@ -63,10 +63,10 @@ pub(super) fn facts(
         .iter()
         .filter(|container| !pod.is_some_and(|pod| status::has_not_run(pod, container)));
 
-    let containers = ran.map(|container| ContainerFact {
+    let containers = ran.map(|container| ObservedContainer {
         name: container.name.as_str().into(),
         attempt: container.attempt,
-        streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
+        restart_streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
         started: false,
         replaced: pod.is_some_and(|pod| status::is_replaced(pod, container)),
         state: match &container.status {
@@ -76,19 +76,23 @@ pub(super) fn facts(
             }
             ContainerStatus::Exited(exit) => {
                 let finished = millis(exit.finished_at);
-                plan::ContainerState::Exited { code: exit.code, started: finished - ran_for(exit), finished }
+                plan::ContainerState::Exited {
+                    code: exit.code,
+                    started: finished - run_time_ms(exit),
+                    finished,
+                }
             }
         },
     });
 
-    Facts {
+    ObservedPod {
         sandboxed: state.sandboxed,
         known: true,
         released: state.released,
         prepared: state.containers.iter().any(|container| container.is_unstarted()),
         containers: containers.collect(),
         now,
-        ..Facts::default()
+        ..ObservedPod::default()
     }
 }
 
@@ -100,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_with_host_ports_is_reattached_until_a_container_exists() {
+    fn host_port_pod_is_reattached_until_it_has_run() {
         let mapping = PortMapping {
             protocol: PortProtocol::Tcp,
             host_port: 8080,
@@ -120,7 +124,7 @@ mod tests {
             let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
             spec.port_mappings = port_mappings.to_vec();
             let containers = containers.to_vec();
-            attached_before(Some(&PodState { spec, sandboxed: true, released: false, containers }))
+            is_already_attached(Some(&PodState { spec, sandboxed: true, released: false, containers }))
         };
         assert!(before(&[], &[]));
         assert!(before(&[mapping], std::slice::from_ref(&created)));

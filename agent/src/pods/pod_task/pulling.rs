@@ -10,11 +10,11 @@ use std::time::Duration;
 use api::typed::{Container, Image, Pod, PullPolicy};
 use api::{Object, containers};
 use images::Digest;
-use images::registry::Key;
+use images::registry::Credential;
 use runtime::ids::PodUid;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::ActError;
+use super::ActionError;
 use super::lookups::Lookups;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -22,7 +22,7 @@ use crate::disks::pinned::digest_reference;
 use crate::events::Report;
 use crate::images::copies::is_lost;
 use crate::images::pulls::PullRequest;
-use crate::images::{ImageError, find, has_digest, is_built_locally, named, platforms, private};
+use crate::images::{ImageError, find, has_digest, is_built_locally, parse_name, platforms, private};
 use crate::objects::holds;
 use crate::objects::image_records::keys_of;
 use crate::pods::PodHost;
@@ -31,15 +31,15 @@ use crate::pods::fields::first_container;
 use crate::pods::status::{self, Reason};
 
 /// The back-off after the first failed pull. It doubles with each further failure.
-const WAIT_MS: u64 = 10_000;
-const WAIT_MAX_MS: u64 = 300_000;
+const INITIAL_BACK_OFF_MS: u64 = 10_000;
+const MAX_BACK_OFF_MS: u64 = 300_000;
 
 /// How long a start waits for a pull before it checks whether the pod or the cluster's images have changed.
-const SLICE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One container's pulls, by the image's name.
 #[derive(Default)]
-struct Pulling {
+struct PullState {
     running: BTreeMap<String, Pull>,
     failed: BTreeMap<String, Failure>,
     /// Failed proofs of access to the cluster's copy, by the name in its record.
@@ -48,7 +48,7 @@ struct Pulling {
 
 struct Pull {
     request: PullRequest,
-    began: u64,
+    started_ms: u64,
     /// The digest that the name resolved to before the pull.
     before: Option<String>,
     /// It outlives the pod, because other pods may need the image.
@@ -57,19 +57,19 @@ struct Pull {
 
 struct Failure {
     request: PullRequest,
-    why: String,
-    wait: u64,
-    until: u64,
+    message: String,
+    back_off_ms: u64,
+    until_ms: u64,
 }
 
-impl Pulling {
+impl PullState {
     /// The last error, during the back-off. A request with other credentials is not delayed.
-    fn refuses(&self, request: &PullRequest, now: u64) -> Option<ImageError> {
+    fn back_off_error(&self, request: &PullRequest, now: u64) -> Option<ImageError> {
         let failure = self
             .failed
             .get(&request.reference)
-            .filter(|failure| failure.request == *request && now < failure.until)?;
-        Some(ImageError::NotPulled { reference: request.reference.clone(), why: failure.why.clone() })
+            .filter(|failure| failure.request == *request && now < failure.until_ms)?;
+        Some(ImageError::NotPulled { reference: request.reference.clone(), why: failure.message.clone() })
     }
 
     fn failed(&mut self, request: PullRequest, why: &str, now: u64) {
@@ -79,8 +79,8 @@ impl Pulling {
 
 fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
     let before = failures.get(&request.reference).filter(|failure| failure.request == request);
-    let wait = before.map_or(WAIT_MS, |failure| (failure.wait * 2).min(WAIT_MAX_MS));
-    let failure = Failure { why: why.into(), wait, until: now + wait, request };
+    let wait = before.map_or(INITIAL_BACK_OFF_MS, |failure| (failure.back_off_ms * 2).min(MAX_BACK_OFF_MS));
+    let failure = Failure { message: why.into(), back_off_ms: wait, until_ms: now + wait, request };
     failures.insert(failure.request.reference.clone(), failure);
 }
 
@@ -90,12 +90,12 @@ pub(super) struct Puller {
     host: Arc<PodHost>,
     uid: PodUid,
     lookups: Lookups,
-    pulling: Pulling,
+    pulling: PullState,
 }
 
 impl Puller {
     pub(super) fn new(host: Arc<PodHost>, uid: PodUid, lookups: Lookups) -> Puller {
-        Puller { cluster: host.cluster.clone(), host, uid, lookups, pulling: Pulling::default() }
+        Puller { cluster: host.cluster.clone(), host, uid, lookups, pulling: PullState::default() }
     }
 
     /// `last_reason` is why the container's previous start failed.
@@ -104,14 +104,14 @@ impl Puller {
         pod: &Object,
         container: Container<'_>,
         last_reason: Option<Reason>,
-    ) -> Result<Digest, ActError> {
+    ) -> Result<Digest, ActionError> {
         let name = container.name();
         let reference = container.image();
         let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
         let is_retry = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
 
-        let chosen = match self.pin(pod, name, reference).await {
-            Some(digest) => match self.pinned(pod, digest, reference, policy).await {
+        let chosen = match self.pinned_digest(pod, name, reference).await {
+            Some(digest) => match self.get_pinned(pod, digest, reference, policy).await {
                 // The container has files here, and its image is gone from this disk and from every reachable node.
                 // An image that is loaded under the same name is the only way to start it with those files.
                 Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
@@ -132,7 +132,7 @@ impl Puller {
 
         chosen.map_err(|error| {
             let (reason, message) = match error {
-                ImageError::Pulling { .. } => return ActError::ImagePending,
+                ImageError::Pulling { .. } => return ActionError::ImagePending,
                 ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
                 error if is_retry => {
                     (Reason::ImagePullBackOff, format!("Back-off pulling image \"{reference}\": {error}"))
@@ -140,20 +140,21 @@ impl Puller {
                 error => (Reason::ErrImagePull, error.to_string()),
             };
 
-            ActError::Container { name: name.into(), reason, message }
+            ActionError::Container { name: name.into(), reason, message }
         })
     }
 
     /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.
-    async fn pin(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
-        if !containers::is(pod, containers::CONTAINER) || first_container(pod).name() != name {
+    async fn pinned_digest(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        if !containers::annotation_is_true(pod, containers::CONTAINER) || first_container(pod).name() != name
+        {
             return None;
         }
         self.last_image(pod, name, reference).await.or_else(|| containers::image(pod)?.parse().ok())
     }
 
     /// Gets exactly this image: from the cluster, from this node's disk, or else from its registry.
-    async fn pinned(
+    async fn get_pinned(
         &mut self,
         pod: &Object,
         digest: Digest,
@@ -199,7 +200,7 @@ impl Puller {
         }
 
         // A container restarts from this node's copy if its image was removed from the cluster.
-        let local = if existing.is_none() { self.has_run_from(pod, name, reference).await } else { None };
+        let local = if existing.is_none() { self.last_local_image(pod, name, reference).await } else { None };
         match (policy, local) {
             (PullPolicy::IfNotPresent | PullPolicy::Never, Some(local)) => return Ok(local),
             (PullPolicy::Never, None) => return Err(ImageError::Never { reference: reference.into() }),
@@ -249,7 +250,7 @@ impl Puller {
         }
 
         let image = completed.as_ref().unwrap_or(image);
-        let digest = self.host.images.ensure(image).await?;
+        let digest = self.host.images.ensure_unpacked(image).await?;
 
         if let Some(mismatch) = platforms::mismatch(image) {
             Report::warning(Pod::KIND, pod, "ImagePlatformMismatch", &mismatch.to_string())
@@ -283,8 +284,8 @@ impl Puller {
         };
 
         let last = self.pulling.denied.get(reference);
-        if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until) {
-            return Err(private(last.why.clone()));
+        if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until_ms) {
+            return Err(private(last.message.clone()));
         }
 
         let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
@@ -304,7 +305,7 @@ impl Puller {
             Some(pull) => pull,
             None => self.begin(pod, reference, known).await?,
         };
-        let Ok(pulled) = tokio::time::timeout(SLICE, &mut pull.task).await else {
+        let Ok(pulled) = tokio::time::timeout(POLL_INTERVAL, &mut pull.task).await else {
             self.pulling.running.insert(reference.into(), pull);
             return Err(ImageError::Pulling { reference: reference.into() });
         };
@@ -322,7 +323,7 @@ impl Puller {
 
     fn report_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
         if pull.before.as_deref() != Some(Image::of(image).spec().digest()) {
-            let took = Duration::from_millis(clock::millis().saturating_sub(pull.began));
+            let took = Duration::from_millis(clock::millis().saturating_sub(pull.started_ms));
             let message = format!("Successfully pulled image \"{}\" in {took:.1?}", pull.request.reference);
             Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
         }
@@ -336,12 +337,12 @@ impl Puller {
     ) -> Result<Pull, ImageError> {
         let refresh = known.is_some();
         let before = known.map(|known| Image::of(known).spec().digest().to_string());
-        named(reference)?;
+        parse_name(reference)?;
 
         let (keys, warnings) = self.pull_keys(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
         let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
-        if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
+        if let Some(error) = self.pulling.back_off_error(&request, clock::millis()) {
             return Err(error);
         }
 
@@ -359,11 +360,11 @@ impl Puller {
         let wanted = request.clone();
         let task = clock::spawn_in_span(async move { images.pull(&wanted).await });
 
-        Ok(Pull { request, began: clock::millis(), before, task })
+        Ok(Pull { request, started_ms: clock::millis(), before, task })
     }
 
     /// The credentials in the pod's pull secrets, and a warning for each unusable secret.
-    async fn pull_keys(&mut self, pod: &Object) -> (Vec<Key>, Vec<String>) {
+    async fn pull_keys(&mut self, pod: &Object) -> (Vec<Credential>, Vec<String>) {
         let mut keys = Vec::new();
         let mut warnings = Vec::new();
         let secrets = pull_secrets(pod, &self.cluster.store.view());
@@ -392,7 +393,7 @@ impl Puller {
     }
 
     /// The image of the container's last attempt, if it had this name and this node still has it.
-    async fn has_run_from(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+    async fn last_local_image(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
         let image = self.last_image(pod, name, reference).await?;
         self.is_local(image).await.then_some(image)
     }
@@ -417,28 +418,28 @@ mod tests {
     #[test]
     fn failed_pulls_back_off_unless_the_credentials_change() {
         let request = |refresh| PullRequest { reference: "a:1".into(), refresh, ..Default::default() };
-        let mut pulling = Pulling::default();
-        assert!(pulling.refuses(&request(false), 0).is_none());
+        let mut pulling = PullState::default();
+        assert!(pulling.back_off_error(&request(false), 0).is_none());
 
         pulling.failed(request(false), "gone", 0);
         assert!(
             pulling
-                .refuses(&request(false), 9_999)
+                .back_off_error(&request(false), 9_999)
                 .unwrap()
                 .to_string()
                 .starts_with("gone; image a:1 is not")
         );
 
-        assert!(pulling.refuses(&request(true), 0).is_none(), "another request");
-        assert!(pulling.refuses(&request(false), 10_000).is_none());
+        assert!(pulling.back_off_error(&request(true), 0).is_none(), "another request");
+        assert!(pulling.back_off_error(&request(false), 10_000).is_none());
 
         pulling.failed(request(false), "gone", 10_000);
-        assert!(pulling.refuses(&request(false), 29_999).is_some());
+        assert!(pulling.back_off_error(&request(false), 29_999).is_some());
 
         for _ in 0..10 {
             pulling.failed(request(false), "gone", 0);
         }
 
-        assert!(pulling.refuses(&request(false), WAIT_MAX_MS).is_none());
+        assert!(pulling.back_off_error(&request(false), MAX_BACK_OFF_MS).is_none());
     }
 }

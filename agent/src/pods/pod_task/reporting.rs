@@ -9,41 +9,45 @@ use runtime::state::PodState;
 use serde_json::Value;
 use tracing::{debug, warn};
 
-use super::{ActError, PodTask, failed};
+use super::{ActionError, PodTask, failed};
 use crate::clock;
 use crate::clock::comparison::Verdict;
 use crate::events::Report;
-use crate::pods::plan::{self, Facts};
+use crate::pods::plan::{self, ObservedPod};
 use crate::pods::status::{self, Observed, Reason, Waiting};
 use crate::store::{TransactError, read_object};
 
 /// A lasting failure is reported again after this time, because events expire.
-const REPEAT_MS: u64 = 300_000;
+const REPORT_INTERVAL_MS: u64 = 300_000;
 
 impl PodTask {
     /// Logs the failure of a step for one container or the whole pod, and records an event if it concerns the user.
-    pub(super) async fn record_failure(&mut self, container: Option<&str>, error: &ActError) {
-        if self.logged.insert(container.map(String::from), error.to_string()) != Some(error.to_string()) {
-            warn!(pod = %self.title(), container, %error, "pod sync failed; retrying");
+    pub(super) async fn record_failure(&mut self, container: Option<&str>, error: &ActionError) {
+        if self.logged_failures.insert(container.map(String::from), error.to_string())
+            != Some(error.to_string())
+        {
+            warn!(pod = %self.display_name(), container, %error, "pod sync failed; retrying");
         }
 
-        if let (ActError::Sandbox(_) | ActError::Network(_) | ActError::Rejected(_), Some(pod)) =
-            (error, &self.last)
+        if let (ActionError::Sandbox(_) | ActionError::Network(_) | ActionError::Rejected(_), Some(pod)) =
+            (error, &self.last_pod)
             && let message = error.to_string()
-            && self.refused.as_ref() != Some(&message)
+            && self.sandbox_failure.as_ref() != Some(&message)
         {
             Report::warning(Pod::KIND, pod, "FailedCreatePodSandBox", &message).send(&self.cluster).await;
-            self.refused = Some(message);
+            self.sandbox_failure = Some(message);
         }
 
-        let ActError::Container { name, reason, message } = error else { return };
+        let ActionError::Container { name, reason, message } = error else { return };
         let waiting = Waiting { reason: *reason, message: message.clone() };
 
-        let is_due =
-            self.reported_at.get(name).is_none_or(|reported| clock::millis() - reported >= REPEAT_MS);
+        let is_due = self
+            .reported_at
+            .get(name)
+            .is_none_or(|reported| clock::millis() - reported >= REPORT_INTERVAL_MS);
         let is_new = self.waiting.get(name) != Some(&waiting);
         if (is_due || is_new)
-            && let Some(pod) = &self.last
+            && let Some(pod) = &self.last_pod
         {
             let report = if *reason == Reason::ImagePullBackOff {
                 Report::normal(Pod::KIND, pod, "BackOff", message)
@@ -59,11 +63,11 @@ impl PodTask {
     }
 
     /// Records one event per restart attempt.
-    pub(super) fn report_back_off(&mut self, pod: &Object, facts: &Facts) {
+    pub(super) fn report_back_off(&mut self, pod: &Object, facts: &ObservedPod) {
         for (name, attempt) in plan::backing_off(pod, facts) {
             if self.backing_off.insert(name.into(), attempt) != Some(attempt) {
                 if let Some(fact) = facts.containers.iter().find(|fact| fact.name == name) {
-                    debug!(container = name, state = ?fact.state, consecutive_restarts = fact.streak, "backing off before a restart");
+                    debug!(container = name, state = ?fact.state, consecutive_restarts = fact.restart_streak, "backing off before a restart");
                 }
 
                 let pod_id = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
@@ -109,9 +113,9 @@ impl PodTask {
             waiting: &self.waiting,
             pod_ip,
             host_ip: &host_ip,
-            earlier: &self.earlier,
+            previous_exits: &self.previous_exits,
             probes: &self.probes,
-            health: first.and_then(|first| self.checking.as_ref()?.health_of(first)),
+            health: first.and_then(|first| self.health_checker.as_ref()?.health_of(first)),
             is_paused: first.is_some_and(|first| self.is_paused(first)),
             now: clock::agreed(),
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
@@ -142,13 +146,14 @@ impl PodTask {
     }
 
     /// Writes the status on top of the stored conditions, which others may have changed since `pod` was read.
-    async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActError> {
+    async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActionError> {
         let mut pod = pod.clone();
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let with_status = |entry: Option<&Entry>| {
             let mut current = read_object(entry?)?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
-            let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
+            let is_other = current.uid() != pod.uid()
+                || containers::current_run(&current) != containers::current_run(&pod);
             Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
 
             let status = self.status(&pod, state);

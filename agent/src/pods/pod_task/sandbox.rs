@@ -13,67 +13,67 @@ use control::features;
 use runtime::spec::PodSpec;
 use tracing::debug;
 
-use super::{ActError, PodTask, failed};
+use super::{ActionError, PodTask, failed};
 use crate::clock;
 use crate::network::{self, FabricError, resolv_conf};
 use crate::pods::fields::first_container;
-use crate::pods::host_ports::{self, OwnPorts};
+use crate::pods::host_ports::{self, AgentPorts};
 use crate::pods::rejection::{self, Rejection};
 use crate::pods::spec;
 use crate::pods::status::Reason;
 
 /// Attempts whose failure is not reported, because a container that has just stopped may still hold the
 /// ports.
-const SANDBOX_TRIES: u32 = 2;
+const QUIET_SANDBOX_ATTEMPTS: u32 = 2;
 const REGISTRY_PORT: u16 = 5000;
 
 impl PodTask {
-    pub(super) async fn sandbox(&mut self, pod: &Object) -> Result<(), ActError> {
+    pub(super) async fn create_sandbox(&mut self, pod: &Object) -> Result<(), ActionError> {
         self.attached = false;
-        rejection::check(pod).map_err(ActError::Rejected)?;
+        rejection::check(pod).map_err(ActionError::Rejected)?;
 
-        let sandbox = Sandbox::of(pod).map_err(ActError::Sandbox)?;
+        let sandbox = Sandbox::of(pod).map_err(ActionError::Sandbox)?;
         let before = self.host.addresses.leases(pod.uid());
 
-        let report = self.lease(pod, &sandbox).await;
+        let report = self.allocate_addresses(pod, &sandbox).await;
         if let Some(message) = report.failure {
-            return Err(ActError::Sandbox(message));
+            return Err(ActionError::Sandbox(message));
         }
 
-        let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
-        let mut spec = self.named_spec(pod, &sandbox).map_err(ActError::Sandbox)?;
-        self.join(pod, &sandbox, &mut spec).await.map_err(ActError::Sandbox)?;
+        let refused = |error: &dyn std::fmt::Display| ActionError::Sandbox(error.to_string());
+        let mut spec = self.sandbox_spec(pod, &sandbox).map_err(ActionError::Sandbox)?;
+        self.join_namespaces(pod, &sandbox, &mut spec).await.map_err(ActionError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
         spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
 
         let mesh = self.cluster.identity.member.address.port();
         let vxlan = self.cluster.network().vxlan_port;
-        let agent_ports = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
+        let agent_ports = AgentPorts { api: self.cluster.config.api_port, mesh, vxlan };
         spec.port_mappings = host_ports::mappings(pod, agent_ports).map_err(|error| refused(&error))?;
         self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
 
         let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
-        let created = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
+        let created = self.host.runtime.create_pod(spec.clone()).await.map_err(sandbox_error)?;
 
         let leases = self.host.addresses.leases(pod.uid());
-        if existed && (leases != before || containers::is(pod, containers::CONTAINER)) {
+        if existed && (leases != before || containers::annotation_is_true(pod, containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
         }
 
         if let Some(netns) = created.network_namespace {
             let interfaces = network::local_pods(&spec, &leases, &netns);
             let began = clock::millis();
-            self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActError::Network)?;
+            self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActionError::Network)?;
             debug!(took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
         }
 
-        self.record(pod, report);
+        self.record_networks(pod, report);
         self.attached = true;
         Ok(())
     }
 
     /// The sandbox of a pod on this node, with the names for its current addresses.
-    fn named_spec(&self, pod: &Object, sandbox: &Sandbox) -> Result<PodSpec, String> {
+    fn sandbox_spec(&self, pod: &Object, sandbox: &Sandbox) -> Result<PodSpec, String> {
         let leases = self.host.addresses.leases(pod.uid());
         let first = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
         let host_name = nix::unistd::gethostname().unwrap_or_default();
@@ -94,7 +94,7 @@ impl PodTask {
         spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node, vec![name.clone()])));
 
         // Older nodes would answer in this one's place without applying the container's settings.
-        if containers::is(pod, containers::CONTAINER)
+        if containers::annotation_is_true(pod, containers::CONTAINER)
             && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
             && self.cluster.store.view().version() >= features::CONTAINERS
         {
@@ -106,12 +106,12 @@ impl PodTask {
     }
 
     async fn update_hosts(&self, pod: &Object, sandbox: &Sandbox) -> Result<(), String> {
-        let spec = self.named_spec(pod, sandbox)?;
+        let spec = self.sandbox_spec(pod, sandbox)?;
         self.host.runtime.update_hosts(&spec).await.map_err(|error| error.to_string())
     }
 
     /// Why a host port is unavailable. Publishing it would silently take over another program's connections.
-    fn refusal(&self, port: ContainerPort<'_>) -> Option<String> {
+    fn host_port_error(&self, port: ContainerPort<'_>) -> Option<String> {
         // A program on another address, such as cluster DNS or systemd-resolved, is not in the way.
         let mut addresses = match port.host_ip().parse() {
             Ok(Ipv4Addr::UNSPECIFIED) | Err(_) => self.host.fabric.published.borrow().clone(),
@@ -123,22 +123,23 @@ impl PodTask {
     }
 
     /// Creates the sandbox. A rejected sandbox holds no ports.
-    pub(super) async fn sandbox_or_reason(&mut self, pod: &Object) -> Result<(), ActError> {
-        let mut error = match first_container(pod).ports().find_map(|port| self.refusal(port)) {
+    pub(super) async fn create_container_sandbox(&mut self, pod: &Object) -> Result<(), ActionError> {
+        let mut error = match first_container(pod).ports().find_map(|port| self.host_port_error(port)) {
             Some(message) => failed(message),
-            None => match self.sandbox(pod).await {
+            None => match self.create_sandbox(pod).await {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             },
         };
 
         self.host.fabric.detach(self.uid.as_str()).await;
-        if self.failures < SANDBOX_TRIES {
+        if self.failures < QUIET_SANDBOX_ATTEMPTS {
             return Err(failed(error));
         }
 
         // Users know a container by its name, not by its pod's UID.
-        if let ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) = &mut error
+        if let ActionError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) =
+            &mut error
             && let Some(other) =
                 self.host.runtime.pods().await.iter().find(|other| other.spec.uid.as_str() == owner)
         {
@@ -146,14 +147,18 @@ impl PodTask {
         }
 
         let name = first_container(pod).name().into();
-        Err(ActError::Container { name, reason: Reason::CreatePodSandboxError, message: error.to_string() })
+        Err(ActionError::Container {
+            name,
+            reason: Reason::CreatePodSandboxError,
+            message: error.to_string(),
+        })
     }
 }
 
-fn not_created(error: runtime::SandboxError) -> ActError {
-    let Some(cause) = error.refused_sysctl() else { return ActError::Sandbox(error.to_string()) };
+fn sandbox_error(error: runtime::SandboxError) -> ActionError {
+    let Some(cause) = error.refused_sysctl() else { return ActionError::Sandbox(error.to_string()) };
 
-    ActError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
+    ActionError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
 }
 
 fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {

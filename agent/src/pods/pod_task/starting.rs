@@ -10,9 +10,9 @@ use tracing::debug;
 
 use super::hooks::HookKind;
 use super::launch::{Launch, Outcome};
-use super::observing::ran_for;
+use super::observing::run_time_ms;
 use super::pulling::Puller;
-use super::{ActError, PodTask, retry_delay};
+use super::{ActionError, PodTask, retry_delay};
 use crate::clock;
 use crate::pods::plan::{self, Activity};
 use crate::pods::status;
@@ -23,7 +23,7 @@ pub(super) enum Work {
     Discard,
 }
 
-pub(super) struct Ended {
+pub(super) struct StartResult {
     launch: Launch,
     outcome: Outcome,
 }
@@ -136,7 +136,7 @@ impl PodTask {
             let took_ms = clock::millis().saturating_sub(started_ms);
             debug!(container = launch.name, ?work, took_ms, "a container's start has ended");
             // The pod's task outlives its starts, unless the agent is exiting.
-            let _ = ended.send(Box::new(Ended { launch, outcome }));
+            let _ = ended.send(Box::new(StartResult { launch, outcome }));
         });
     }
 
@@ -145,7 +145,7 @@ impl PodTask {
         &mut self,
         pod: &Object,
         name: &str,
-    ) -> Result<ContainerSpec, ActError> {
+    ) -> Result<ContainerSpec, ActionError> {
         let mut launch = self.launch(pod, name, self.failures);
         let spec = launch.container_spec(0).await;
 
@@ -170,8 +170,8 @@ impl PodTask {
         }
     }
 
-    pub(super) async fn finish_start(&mut self, ended: Ended) {
-        let Ended { launch: Launch { pod, name, puller, .. }, outcome } = ended;
+    pub(super) async fn finish_start(&mut self, ended: StartResult) {
+        let StartResult { launch: Launch { pod, name, puller, .. }, outcome } = ended;
         self.starts.pullers.insert(name.clone(), puller);
 
         let Some(start) = self.starts.in_flight.remove(&name) else { return };
@@ -181,13 +181,13 @@ impl PodTask {
                 self.count_restart(&pod, &start);
                 self.starts.failures.remove(&name);
                 self.waiting.remove(&name);
-                self.logged.remove(&Some(name.clone()));
+                self.logged_failures.remove(&Some(name.clone()));
 
                 if matches!(outcome, Outcome::Abandoned) {
                     self.abandon(&pod, &name).await;
                 }
             }
-            Outcome::Skipped | Outcome::NotPrepared(ActError::ImagePending) => {}
+            Outcome::Skipped | Outcome::NotPrepared(ActionError::ImagePending) => {}
             Outcome::NotPrepared(error) => self.retry_start_later(name, &start, error).await,
             Outcome::NotCreated(error) => {
                 self.count_restart(&pod, &start);
@@ -196,7 +196,7 @@ impl PodTask {
         }
     }
 
-    async fn retry_start_later(&mut self, name: String, start: &InFlight, error: &ActError) {
+    async fn retry_start_later(&mut self, name: String, start: &InFlight, error: &ActionError) {
         self.record_failure(Some(&name), error).await;
 
         let failures = self.starts.failures.entry(name.clone()).or_default();
@@ -216,14 +216,14 @@ impl PodTask {
         }
 
         let name = before.name.as_str();
-        self.earlier.insert(name.into(), exit.clone());
+        self.previous_exits.insert(name.into(), exit.clone());
 
         if exit.reason != ExitReason::ShimLost {
-            let streak = self.streaks.entry(name.into()).or_default();
+            let streak = self.restart_streaks.entry(name.into()).or_default();
             *streak = if status::is_replaced(pod, before) {
                 0
             } else {
-                plan::next_restart_streak(*streak, ran_for(exit))
+                plan::next_restart_streak(*streak, run_time_ms(exit))
             };
         }
     }

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use super::hooks::{Hook, HookKind};
 use super::observing::running_states;
-use super::{ActError, PodTask, failed, retry_delay};
+use super::{ActionError, PodTask, failed, retry_delay};
 use crate::clock;
 use crate::events::Report;
 use crate::network::draining;
@@ -24,7 +24,7 @@ use crate::pods::probes::Input;
 use crate::pods::{PodHost, fields};
 
 /// The minimum time between the stop signal and the kill, however long the hook took.
-const AFTER_HOOK: Duration = Duration::from_secs(2);
+const MIN_GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);
 
 /// When a container gets its stop signal, once its hook has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,21 +36,21 @@ pub(super) enum Turn {
 
 /// The terms of a stop, which can only become stricter.
 #[derive(Debug, Clone, Copy)]
-struct Order {
+struct StopTerms {
     turn: Turn,
     grace_seconds: i64,
     /// When the grace period ends, by the monotonic clock.
     deadline_ms: u64,
 }
 
-impl Order {
-    fn new(turn: Turn, grace_seconds: i64, now_ms: u64) -> Order {
+impl StopTerms {
+    fn new(turn: Turn, grace_seconds: i64, now_ms: u64) -> StopTerms {
         let grace_ms = u64::try_from(grace_seconds).unwrap_or(0).saturating_mul(1_000);
 
-        Order { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms) }
+        StopTerms { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms) }
     }
 
-    fn update(&mut self, pod: Option<&Object>, newer: Order) {
+    fn update(&mut self, pod: Option<&Object>, newer: StopTerms) {
         if newer.turn == Turn::Now {
             self.turn = Turn::Now;
         }
@@ -71,14 +71,14 @@ impl Order {
 
     /// The time from a stop signal that is sent now until the kill.
     fn until_kill(self, now_ms: u64) -> Duration {
-        self.remaining(now_ms).max(AFTER_HOOK.min(self.grace()))
+        self.remaining(now_ms).max(MIN_GRACE_AFTER_HOOK.min(self.grace()))
     }
 }
 
 /// Dropping it ends its task.
 struct Stop {
     attempt: u32,
-    order: watch::Sender<Order>,
+    order: watch::Sender<StopTerms>,
     /// The container's `postStart` hook did not succeed.
     is_abandoned: bool,
 }
@@ -126,7 +126,7 @@ impl PodTask {
         reason: StopReason,
     ) {
         let name = container.name.as_str();
-        let order = Order::new(turn, grace_seconds, clock::millis());
+        let order = StopTerms::new(turn, grace_seconds, clock::millis());
         if let Some(stop) = self.stops.by_name.get(name) {
             stop.order.send_modify(|current| current.update(pod, order));
             return;
@@ -187,7 +187,7 @@ struct StopTask {
     stored: watch::Receiver<Option<Object>>,
     hook: Option<Hook>,
     drained: Arc<OnceCell<()>>,
-    order: watch::Receiver<Order>,
+    order: watch::Receiver<StopTerms>,
 }
 
 impl StopTask {
@@ -215,11 +215,11 @@ impl StopTask {
         }
     }
 
-    fn order(&self) -> Order {
+    fn order(&self) -> StopTerms {
         *self.order.borrow()
     }
 
-    async fn until_order(&self, is_met: impl FnMut(&Order) -> bool) {
+    async fn until_order(&self, is_met: impl FnMut(&StopTerms) -> bool) {
         let is_closed = self.order.clone().wait_for(is_met).await.is_err();
         if is_closed {
             std::future::pending().await
@@ -245,8 +245,14 @@ impl StopTask {
 
         let drain = async {
             if plan::is_terminal(pod) {
-                let leave =
-                    || draining::left(&self.host.cluster, &self.host.fabric, pod, self.order().grace());
+                let leave = || {
+                    draining::wait_until_drained(
+                        &self.host.cluster,
+                        &self.host.fabric,
+                        pod,
+                        self.order().grace(),
+                    )
+                };
                 self.drained.get_or_init(leave).await;
             }
         };
@@ -283,7 +289,7 @@ impl StopTask {
         }
     }
 
-    async fn signal(&self, order: Order) -> Result<(), ActError> {
+    async fn signal(&self, order: StopTerms) -> Result<(), ActionError> {
         self.resume().await?;
 
         let grace = order.until_kill(clock::millis());
@@ -292,7 +298,7 @@ impl StopTask {
     }
 
     /// A paused container cannot handle a signal, and on cgroup v1 it cannot even be killed.
-    async fn resume(&self) -> Result<(), ActError> {
+    async fn resume(&self) -> Result<(), ActionError> {
         let runtime = &self.host.runtime;
         if !runtime.is_paused(&self.uid, &self.name) {
             return Ok(());
@@ -313,14 +319,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stop_is_shortened_by_a_new_grace_period_and_never_extended() {
+    fn stop_is_shortened_but_never_extended() {
         // A stop with 30 s of grace is updated by a deletion.
         let until_kill = |grace_seconds: i64, now_ms| {
             let metadata = json!({"deletionTimestamp": "2027-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace_seconds});
             let pod = Object(json!({"metadata": metadata}));
 
-            let mut order = Order::new(Turn::Now, 30, 0);
-            order.update(Some(&pod), Order::new(Turn::AfterOthers, grace_seconds, now_ms));
+            let mut order = StopTerms::new(Turn::Now, 30, 0);
+            order.update(Some(&pod), StopTerms::new(Turn::AfterOthers, grace_seconds, now_ms));
             assert_eq!(order.turn, Turn::Now);
             order.until_kill(now_ms).as_secs()
         };

@@ -13,8 +13,8 @@ const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 const DEFAULT_START_INTERVAL_MS: u64 = 5_000;
 const DEFAULT_RETRIES: u32 = 3;
 /// Limits the load that one container's checks can put on its node and on the store.
-const SHORTEST_INTERVAL_MS: u64 = 100;
-const LOG_LENGTH: usize = 5;
+const MIN_INTERVAL_MS: u64 = 100;
+const MAX_LOG_LENGTH: usize = 5;
 
 #[derive(Debug)]
 pub struct Monitor {
@@ -23,7 +23,7 @@ pub struct Monitor {
     /// When the next check is due; `None` while one is in flight.
     due: Option<u64>,
     /// When the last check began.
-    began: u64,
+    last_start_ms: u64,
     current: Health,
     /// `current` at the last change of status, so that a check that changes nothing causes no write.
     reported: Health,
@@ -38,8 +38,14 @@ impl Monitor {
     pub fn new(check: HealthCheck, known: Option<Health>, ran_for_ms: u64, now: u64) -> Monitor {
         let current = known.unwrap_or_else(|| Health { status: STARTING.into(), ..Health::default() });
         let start_period_end = now + millis(check.start_period, 0).saturating_sub(ran_for_ms);
-        let mut monitor =
-            Monitor { check, start_period_end, due: None, began: now, reported: current.clone(), current };
+        let mut monitor = Monitor {
+            check,
+            start_period_end,
+            due: None,
+            last_start_ms: now,
+            reported: current.clone(),
+            current,
+        };
         monitor.schedule(now);
         monitor
     }
@@ -55,16 +61,16 @@ impl Monitor {
     /// Returns the timeout of a check that is to run now.
     pub fn begin(&mut self, now: u64) -> Option<u64> {
         self.due.take_if(|due| *due <= now)?;
-        self.began = now;
+        self.last_start_ms = now;
         Some(millis(self.check.timeout, DEFAULT_TIMEOUT_MS))
     }
 
-    pub fn ended(&mut self, now: u64, result: HealthResult) {
+    pub fn record_result(&mut self, now: u64, result: HealthResult) {
         let retries = if self.check.retries == 0 { DEFAULT_RETRIES } else { self.check.retries };
         if result.exit_code == 0 {
             self.current.status = HEALTHY.into();
             self.current.failing_streak = 0;
-        } else if !self.is_in_start_period(self.began) {
+        } else if !self.is_in_start_period(self.last_start_ms) {
             self.current.failing_streak = self.current.failing_streak.saturating_add(1);
             if self.current.failing_streak >= retries {
                 self.current.status = UNHEALTHY.into();
@@ -72,7 +78,7 @@ impl Monitor {
         }
 
         self.current.log.push(result);
-        self.current.log.drain(..self.current.log.len().saturating_sub(LOG_LENGTH));
+        self.current.log.drain(..self.current.log.len().saturating_sub(MAX_LOG_LENGTH));
 
         if self.current.status != self.reported.status {
             self.reported = self.current.clone();
@@ -92,7 +98,7 @@ impl Monitor {
         } else {
             millis(self.check.interval, DEFAULT_INTERVAL_MS)
         };
-        self.due = Some(now + interval.max(SHORTEST_INTERVAL_MS));
+        self.due = Some(now + interval.max(MIN_INTERVAL_MS));
     }
 }
 
@@ -108,7 +114,7 @@ mod tests {
             let now = monitor.due().unwrap();
             assert_eq!(monitor.begin(now - 1), None);
             assert_eq!((monitor.begin(now), monitor.begin(now)), (Some(30_000), None), "one at a time");
-            monitor.ended(now, HealthResult { exit_code, ..HealthResult::default() });
+            monitor.record_result(now, HealthResult { exit_code, ..HealthResult::default() });
             format!("{} {}", now / 1000, monitor.health().status)
         });
 
@@ -116,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn three_failures_in_a_row_make_a_container_unhealthy_and_one_success_healthy() {
+    fn health_follows_three_failures_or_one_success() {
         let mut monitor = Monitor::new(HealthCheck::default(), None, 0, 0);
         assert_eq!(play(&mut monitor, &[1, 0, 1, 1]), "30 starting, 60 healthy, 90 healthy, 120 healthy");
         assert_eq!(monitor.health().log.len(), 2, "the report changes only with the status");
@@ -125,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_do_not_count_in_the_start_period_until_a_check_has_succeeded() {
+    fn start_period_ignores_failures_until_a_success() {
         let check = HealthCheck { start_period: 12 * SECOND, retries: 1, ..HealthCheck::default() };
         let monitor = |ran_for_ms| Monitor::new(check.clone(), None, ran_for_ms, 0);
         assert_eq!(play(&mut monitor(0), &[1, 1, 1]), "5 starting, 10 starting, 15 unhealthy");
@@ -134,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_agent_continues_from_the_reported_status() {
+    fn health_survives_an_agent_restart() {
         let known = Health { status: HEALTHY.into(), ..Health::default() };
         let mut monitor = Monitor::new(HealthCheck::default(), Some(known.clone()), 0, 0);
         play(&mut monitor, &[0, 1, 0]);

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_serving_status_is_healthy() {
+    async fn only_serving_status_is_healthy() {
         let target = Target {
             follows_redirects: true,
             uid: runtime::ids::PodUid::new("a-1").unwrap(),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_framed_and_names_its_service() {
+    fn request_is_framed_and_names_its_service() {
         assert_eq!(encode_request(""), [0, 0, 0, 0, 0]);
         assert_eq!(encode_request("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
         let long = encode_request(&"s".repeat(300));

@@ -112,7 +112,7 @@ async fn get(url: &Url, headers: &HeaderMap) -> Result<Response<()>, String> {
     let stream = TcpStream::connect((host, port)).await.map_err(|error| format!("{host}:{port}: {error}"))?;
 
     let response = if url.scheme() == "https" {
-        send(tls::over(stream, host).await?, request).await
+        send(tls::connect(stream, host).await?, request).await
     } else {
         send(stream, request).await
     };
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_response_on_the_same_host_decides() {
+    async fn last_response_on_the_same_host_decides() {
         for (path, expected) in [
             ("hops?0", Ok(Success::Plain)),
             ("/hops?10", Ok(Success::Plain)),
@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_redirect_to_another_host_is_not_followed() {
+    async fn redirect_to_another_host_is_not_followed() {
         let outcome = probe("/to?http://localhost:PORT/missing", Value::Null).await;
 
         assert!(matches!(outcome, Ok(Success::Warning(_))), "{outcome:?}");
     }
 
     #[tokio::test]
-    async fn the_host_header_is_kept_only_for_relative_redirects() {
+    async fn host_header_is_kept_for_relative_redirects() {
         for path in ["/to?/host?app.test", "/to?http://127.0.0.1:PORT/host?127.0.0.1:PORT"] {
             let headers = json!([{"name": "Host", "value": "app.test"}]);
             assert_eq!(probe(path, headers).await, Ok(Success::Plain), "{path}");

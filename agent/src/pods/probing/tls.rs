@@ -21,7 +21,7 @@ pub fn without_verification() -> Result<ClientConfig, Error> {
         .with_no_client_auth())
 }
 
-pub async fn over(stream: TcpStream, host: &str) -> Result<TlsStream<TcpStream>, String> {
+pub async fn connect(stream: TcpStream, host: &str) -> Result<TlsStream<TcpStream>, String> {
     let config = without_verification().map_err(|error| error.to_string())?;
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| format!("TLS: {error}"))

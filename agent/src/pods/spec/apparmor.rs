@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_overrides_its_annotation_which_overrides_the_pod() {
+    fn profile_precedence_is_container_annotation_pod() {
         let unset = json!({});
         let unconfined = json!({"appArmorProfile": {"type": "Unconfined"}});
         let named = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "field"}});
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_a_valid_name_is_an_error() {
+    fn profile_without_a_valid_name_is_an_error() {
         let unset = json!({});
         let nameless = json!({"appArmorProfile": {"type": "Localhost"}});
 

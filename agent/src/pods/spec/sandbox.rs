@@ -25,7 +25,7 @@ pub fn sandbox(
     let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
 
     let pod_spec = Pod::of(pod).spec();
-    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(pod_spec.hostname());
+    let hostname = containers::annotation(pod, containers::HOSTNAME).unwrap_or(pod_spec.hostname());
     let name = non_empty(hostname).unwrap_or(pod.name());
     spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
     spec.host_network = pod_spec.host_network();
@@ -45,7 +45,9 @@ pub fn sandbox(
     }
 
     match pod_ip.parse::<IpAddr>() {
-        _ if spec.host_network && containers::is(pod, containers::CONTAINER) && !hostname.is_empty() => {}
+        _ if spec.host_network
+            && containers::annotation_is_true(pod, containers::CONTAINER)
+            && !hostname.is_empty() => {}
         // A pod on the host's network has the node's host name.
         _ if spec.host_network => spec.hostname = host_name.into(),
         Ok(address) => spec.hosts.push((address, names)),
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_network_pod_has_the_nodes_name_and_no_own_address() {
+    fn host_network_pod_has_the_nodes_name() {
         let create = |host_network: bool| {
             let alias = json!({"ip": "10.0.0.9", "hostnames": ["alias"]});
             let spec = json!({"hostNetwork": host_network, "hostAliases": [alias]});

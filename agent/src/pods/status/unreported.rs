@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use runtime::state::{ContainerState, ContainerStatus};
 use serde_json::json;
 
-use super::{container_id, has_not_run, seconds, terminated, without_record};
+use super::{container_id, format_time, has_not_run, terminated, without_record};
 
 /// The pod with the states of its main containers taken from the runtime's `records`.
 pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Object {
@@ -23,7 +23,7 @@ pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Ob
 
         let state = match &record.status {
             ContainerStatus::Running(started) => {
-                json!({"running": {"startedAt": seconds(started.started_at)}})
+                json!({"running": {"startedAt": format_time(started.started_at)}})
             }
             ContainerStatus::Exited(exit) if !has_not_run(pod, record) => terminated(exit),
             _ => json!({"waiting": {"reason": super::Reason::ContainerCreating}}),

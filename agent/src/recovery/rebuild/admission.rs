@@ -21,7 +21,7 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
 use crate::members::duplicate_members;
 use crate::members::incarnations::{Incarnations, MayReplace};
-use crate::mesh::wire::{JoinAnswer, JoinRequest, Response};
+use crate::mesh::wire::{JoinRequest, JoinResponse, Response};
 use crate::store::{self, Attempts, TransactError, TransactionBuilder};
 
 /// A node's request to rejoin under a new key.
@@ -85,7 +85,7 @@ async fn replace(
     epoch: Epoch,
     from: NodeId,
     rejoin: &RejoinRequest,
-) -> Result<JoinAnswer, ReplaceError> {
+) -> Result<JoinResponse, ReplaceError> {
     let cluster = &keyring.cluster;
     let mut attempts = Attempts::default();
     while attempts.next().await.is_some() {
@@ -106,7 +106,7 @@ async fn replace(
 
         listed[index] = new.clone();
 
-        let answer = JoinAnswer::Welcome {
+        let answer = JoinResponse::Welcome {
             cluster: cluster.identity.cluster.clone(),
             epoch: cluster.identity.epoch,
             certificate,

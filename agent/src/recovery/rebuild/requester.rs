@@ -14,7 +14,7 @@ use crate::clock;
 use crate::identity::credential::Credential;
 use crate::identity::roster::{Member, Roster, id_of_key};
 use crate::identity::{Identity, pki};
-use crate::mesh::wire::{JoinAnswer, Request, Response};
+use crate::mesh::wire::{JoinResponse, Request, Response};
 use crate::mesh::{Mesh, MeshError};
 use crate::timing;
 
@@ -29,7 +29,7 @@ enum Reply {
     NotYet,
     Refused(String),
     Duplicate(String),
-    Welcome(JoinAnswer),
+    Welcome(JoinResponse),
 }
 
 /// The next step.
@@ -41,7 +41,7 @@ enum Next {
     GiveUp,
     Refused(String),
     Duplicate(String),
-    Welcome(JoinAnswer),
+    Welcome(JoinResponse),
 }
 
 /// Decides the next step. `waited_ms` is the time since the last response that indicated progress.
@@ -114,7 +114,7 @@ pub(super) async fn request_rejoin(
 fn conclude(next: Next, identity: &Identity, key: &str) -> Result<Identity, RebuildError> {
     let invalid = |error: serde_json::Error| RebuildError::InvalidResponse(error.to_string());
     match next {
-        Next::Welcome(JoinAnswer::Welcome {
+        Next::Welcome(JoinResponse::Welcome {
             cluster,
             epoch,
             certificate,
@@ -133,7 +133,7 @@ fn conclude(next: Next, identity: &Identity, key: &str) -> Result<Identity, Rebu
             ca_certificate,
             known: serde_json::from_str(&members).map_err(invalid)?,
         }),
-        Next::Welcome(JoinAnswer::Refused(why)) | Next::Refused(why) => Err(RebuildError::Refused(why)),
+        Next::Welcome(JoinResponse::Refused(why)) | Next::Refused(why) => Err(RebuildError::Refused(why)),
         Next::Duplicate(locations) => Err(RebuildError::Duplicate(locations)),
         Next::GiveUp => Err(RebuildError::NoLeader(timing::REJOIN_TIMEOUT.as_secs())),
         Next::Welcome(_) | Next::Retry | Next::SwitchKey => {
@@ -144,7 +144,7 @@ fn conclude(next: Next, identity: &Identity, key: &str) -> Result<Identity, Rebu
 
 /// This node's future identity, for members that already list it. Members check only the key of a certificate.
 fn with_new_key(identity: &Identity, key: &str) -> Result<Identity, RebuildError> {
-    let certificate = pki::own_certificate(key)?;
+    let certificate = pki::self_signed_certificate(key)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
     let member = Member { id: id_of_key(&hash), key: pki::hex(&hash), ..identity.member.clone() };
     Ok(Identity { member, key: key.to_owned(), certificate, ..identity.clone() })
@@ -178,14 +178,15 @@ async fn request_from_all(mesh: &Mesh, others: &[Member], request: &Request) -> 
         let mesh = mesh.clone();
         let to = other.node_id();
         let request = request.clone();
-        tasks.spawn(async move { (to, mesh.request_for(to, request, timing::LEADER_REQUEST).await) });
+        tasks
+            .spawn(async move { (to, mesh.request_with_timeout(to, request, timing::LEADER_REQUEST).await) });
     }
 
     let mut replies = Vec::new();
     while let Some(answer) = tasks.join_next().await {
         replies.push(match answer {
             Ok((_, Ok(Response::Admitted(answer)))) => Reply::Welcome(answer),
-            Ok((_, Ok(Response::Doubled(locations)))) => Reply::Duplicate(locations),
+            Ok((_, Ok(Response::DuplicateIdentity(locations)))) => Reply::Duplicate(locations),
             Ok((_, Ok(Response::Refused(why)))) => Reply::Refused(why),
             Ok((_, Ok(Response::NotYet))) => Reply::NotYet,
             Ok((_, Ok(_))) => Reply::NotLeader,
@@ -213,7 +214,7 @@ mod tests {
         assert_eq!(next(SOON, &[Reply::NotLeader, refused.clone()]), Next::Refused("no".into()));
         assert_eq!(next(LATE, &[Reply::Unreachable, refused]), Next::Refused("no".into()));
 
-        let welcome = JoinAnswer::Refused("stands for any".into());
+        let welcome = JoinResponse::Refused("stands for any".into());
         let replies = [Reply::NotLeader, Reply::Welcome(welcome.clone())];
         assert_eq!(next(SOON, &replies), Next::Welcome(welcome));
 

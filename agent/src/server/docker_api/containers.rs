@@ -44,7 +44,7 @@ pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
     let all = summaries(call, &call.view().await?).await.into_iter();
     let shown = all.filter(|(row, details)| {
         (include_stopped || !matches!(row["State"].as_str(), Some("exited" | "created")))
-            && filters.hold(|field, value| engine::matches(details, field, value))
+            && filters.matches(|field, value| engine::matches(details, field, value))
     });
 
     Ok(shown.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
@@ -103,7 +103,7 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
             // Clients use only its difference between samples.
             let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
             last = json!({
-                "id": containers::id(&pod.0), "name": format!("/{}", names::shown(&pod.0)), "read": now.to_string(), "preread": last["read"],
+                "id": containers::id(&pod.0), "name": format!("/{}", names::display_name(&pod.0)), "read": now.to_string(), "preread": last["read"],
                 "cpu_stats": {"cpu_usage": {"total_usage": sample.cpu_ns}, "system_cpu_usage": elapsed, "online_cpus": cpus},
                 "precpu_stats": last["cpu_stats"], "pids_stats": {"current": sample.processes.len()},
                 "memory_stats": {"usage": sample.memory_bytes, "limit": sample.memory_limit_bytes.unwrap_or(memory), "stats": {}},

@@ -1,6 +1,6 @@
 //! Docker's routes for images. They act on the cluster's images. Transfers use the handlers of skein's own API.
 
-use ::images::registry::Key;
+use ::images::registry::Credential;
 use api::Object;
 use api::errors::ApiError;
 use api::skein_v1::RemovedImage;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, unsupported};
 use crate::docker;
-use crate::server::http::{self, Answer, Reply};
+use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::skein_api::images as transfers;
 
 /// Clients recognize a missing image by these words.
@@ -27,7 +27,7 @@ fn failure(error: ApiError) -> Failure {
 }
 
 pub(super) fn find_one(view: &View, name: &str) -> Outcome<Object> {
-    docker::images::one(view, name).map_err(failure)
+    docker::images::find_one(view, name).map_err(failure)
 }
 
 fn json_or_null(bytes: &[u8]) -> Value {
@@ -43,9 +43,9 @@ pub(super) async fn response_json(reply: Reply) -> Outcome<Value> {
 
 /// Translates a response of which each frame is a line of JSON.
 pub(super) fn translate_lines(
-    response: Answer,
+    response: HttpResponse,
     mut translate: impl FnMut(Value) -> Vec<Value> + Send + Sync + 'static,
-) -> Answer {
+) -> HttpResponse {
     let body = response.into_body().map_frame(move |frame| {
         let messages = translate(json_or_null(&frame.into_data().unwrap_or_default()));
         Frame::data(messages.iter().map(|message| format!("{message}\r\n")).collect::<String>().into())
@@ -62,11 +62,11 @@ pub(super) fn json_header(request: &Request<Incoming>, name: &str) -> Value {
 }
 
 /// Converts Docker's credentials, by registry.
-pub(super) fn keys(auths: &Value) -> Vec<Key> {
-    Key::of_config(json!({"auths": auths}).to_string().as_bytes()).unwrap_or_default()
+pub(super) fn keys(auths: &Value) -> Vec<Credential> {
+    Credential::from_docker_config(json!({"auths": auths}).to_string().as_bytes()).unwrap_or_default()
 }
 
-fn keys_for(request: &Request<Incoming>, image: &str) -> Vec<Key> {
+fn keys_for(request: &Request<Incoming>, image: &str) -> Vec<Credential> {
     let registry = api::reference::Reference::parse(image).map(|reference| reference.registry().to_string());
     keys(&json!({registry.unwrap_or_default(): json_header(request, "x-registry-auth")}))
 }
@@ -195,7 +195,7 @@ async fn list(call: &Call) -> Outcome {
         }
     }
 
-    rows.retain(|row| filters.hold(|field, value| image::matches(row, field, value)));
+    rows.retain(|row| filters.matches(|field, value| image::matches(row, field, value)));
     ok(&json!(rows))
 }
 

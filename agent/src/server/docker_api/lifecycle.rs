@@ -18,7 +18,7 @@ use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, WriteOptions};
 use crate::server::http;
 use crate::server::skein_api::containers::events::Selection;
-use crate::server::skein_api::containers::send;
+use crate::server::skein_api::containers::send_signal;
 use crate::server::skein_api::new_containers::Options;
 use crate::store::shared_object;
 use crate::{clock, docker};
@@ -105,7 +105,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
     let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(NO_TIMEOUT_S));
 
     match (verb, call.parameter("signal").map(signal).transpose()?) {
-        ("start", _) if is_up(pod) && containers::stopped(pod).is_none() && !is_paused(pod) => {
+        ("start", _) if is_up(pod) && containers::stop_grace_seconds(pod).is_none() && !is_paused(pod) => {
             return empty(304);
         }
         ("stop", _) if matches!(status_of(&pod.0), Status::Ended(_) | Status::Created) => return empty(304),
@@ -113,14 +113,14 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
             return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
         }
         ("kill", None | Some(nix::libc::SIGKILL)) => stop(call, pod, Action::Kill).await?,
-        ("kill", Some(signal)) => send(&call.server.access, NAMESPACE, pod.name(), signal).await?,
+        ("kill", Some(signal)) => send_signal(&call.server.access, NAMESPACE, pod.name(), signal).await?,
         (_, Some(_)) => {
             return Err(invalid(format!(
                 "{verb} --signal is not supported: use kill, or create the container with --stop-signal"
             )));
         }
         ("start", _) => {
-            let attached = call.sessions.terminals.has(&containers::id(&pod.0));
+            let attached = call.sessions.terminals.is_attached(&containers::id(&pod.0));
             start(call, pod, Action::Start { attached }).await?;
         }
         ("restart", _) => start(call, pod, Action::Restart { seconds }).await?,
@@ -142,7 +142,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let pod = match submit_action(call, pod, action).await {
-        Err(refusal @ Failure(403, _)) if containers::is(pod, REMOVE) && !is_up(pod) => {
+        Err(refusal @ Failure(403, _)) if containers::annotation_is_true(pod, REMOVE) && !is_up(pod) => {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
         }
@@ -165,7 +165,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let Some(Err(failure)) = started.await? else { return Ok(()) };
 
     // The reason matters more than a failed cleanup.
-    if containers::is(&pod, REMOVE) {
+    if containers::annotation_is_true(&pod, REMOVE) {
         let _ = remove(call, &pod, true, true).await;
     } else {
         let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0) }).await;
@@ -197,7 +197,7 @@ pub(super) async fn release(call: &Call, pod: &Object) {
 pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes: bool) -> Outcome<()> {
     match (is_up(pod), force) {
         (true, false) => {
-            let name = names::shown(&pod.0);
+            let name = names::display_name(&pod.0);
             return Err(Failure(
                 409,
                 format!(
@@ -223,7 +223,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         Err(error) => return Err(error.into()),
     }
 
-    if with_volumes || containers::is(pod, REMOVE) {
+    if with_volumes || containers::annotation_is_true(pod, REMOVE) {
         docker::volumes::remove_anonymous(call.context(), pod).await?;
     }
 
@@ -231,7 +231,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
 }
 
 pub(super) async fn prune(call: &Call) -> Outcome {
-    let pruned = docker::containers::prune(call.context(), &call.filters(&filters::OF_PRUNE)?).await?;
+    let pruned = docker::containers::prune(call.context(), &call.filters(&filters::PRUNE_FIELDS)?).await?;
     ok(&json!({"ContainersDeleted": completed(pruned)?, "SpaceReclaimed": 0}))
 }
 

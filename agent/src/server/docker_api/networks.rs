@@ -47,7 +47,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             Ok(http::json(201, &json!({"Id": id, "Warning": created.warnings.join("; ")})))
         }
         ("POST", ["prune"]) => {
-            let pruned = networks::prune(cx, &call.filters(&filters::OF_PRUNE)?).await?;
+            let pruned = networks::prune(cx, &call.filters(&filters::PRUNE_FIELDS)?).await?;
             ok(&json!({"NetworksDeleted": completed(pruned)?}))
         }
         ("DELETE", [name_or_id]) => {

@@ -24,7 +24,7 @@ use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
-use crate::server::http::{self, Answer};
+use crate::server::http::{self, HttpResponse};
 use crate::server::pod_streams::sessions::{self, Session};
 use crate::server::pod_streams::{ending, locate_container, logs};
 
@@ -49,7 +49,7 @@ impl Terminals {
         terminal
     }
 
-    pub fn has(&self, id: &str) -> bool {
+    pub fn is_attached(&self, id: &str) -> bool {
         Arc::strong_count(&self.open(id)) > 1
     }
 }
@@ -58,7 +58,7 @@ pub(super) fn resize(call: &Call, id: &str) -> Outcome {
     let size = |name| call.parameter(name).and_then(|text| text.parse().ok());
     let size = size("w").zip(size("h")).ok_or_else(|| invalid("w and h must be numbers from 0 to 65535"))?;
 
-    if !call.sessions.terminals.has(id) {
+    if !call.sessions.terminals.is_attached(id) {
         return Err(Failure(409, "no client is attached to this terminal".into()));
     }
 
@@ -87,7 +87,7 @@ pub(super) fn upgrade(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
 }
 
 /// Without an upgrade, the output is the response's body, and there is no input.
-pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, Client) {
+pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (HttpResponse, Client) {
     let content_type = if streams.tty {
         "application/vnd.docker.raw-stream"
     } else {
@@ -406,7 +406,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         drop(terminal);
 
         // A client that left before the start must not end the hold of one that came after it.
-        let is_superseded = started.is_none() && call.sessions.terminals.has(&containers::id(&pod.0));
+        let is_superseded = started.is_none() && call.sessions.terminals.is_attached(&containers::id(&pod.0));
         if was_idle && !is_superseded {
             lifecycle::release(&call, &pod).await;
         }

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::{Call, NAMESPACE, Outcome, VERSION, VERSIONS, containers, invalid, ok};
 use crate::docker::{images, volumes};
-use crate::server::http::{self, Answer};
+use crate::server::http::{self, HttpResponse};
 use crate::server::skein_api::containers::events::{self, Selection};
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-pub(super) fn ping() -> Answer {
+pub(super) fn ping() -> HttpResponse {
     let mut response = http::plain(200, "OK");
     for (name, value) in [("builder-version", "1"), ("swarm", "inactive"), ("cache-control", "no-store")] {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -66,7 +66,7 @@ impl Channels {
     }
 
     /// Whether the client has opened all streams that it requested.
-    pub fn complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.awaited.is_empty()
     }
 
@@ -99,7 +99,7 @@ impl Channels {
             Event::Ended(stream) | Event::Reset(stream) => {
                 (self.streams.get(&stream) == Some(&Channel::Stdin)).then_some(ExecFrame::StdinEnd)
             }
-            Event::Answer(_) => None,
+            Event::Reply(_) => None,
         }
     }
 
@@ -191,12 +191,12 @@ mod tests {
     fn streams_are_known_by_the_type_that_the_client_names() {
         let mut channels = Channels::awaited(vec![Channel::Error, Channel::Stdin], true);
         for (stream, kind) in [(1, "error"), (3, "other"), (5, "stdin")] {
-            assert!(!channels.complete());
+            assert!(!channels.is_complete());
             let headers = [("streamtype".to_string(), kind.to_string())].into();
             assert_eq!(channels.input_for(Event::Opened { stream, headers }), None);
         }
 
-        assert!(channels.complete());
+        assert!(channels.is_complete());
         assert_eq!(channels.input_for(data(5, "in")), Some(ExecFrame::Stdin(b"in".into())));
         assert_eq!(channels.output_for(ExecFrame::Exit(0)).unwrap().0, 1);
     }

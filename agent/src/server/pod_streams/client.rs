@@ -28,7 +28,7 @@ use super::ending::{self, InfallibleWriter, OutputEnd};
 use super::multiplex::{Event, channel_data, channel_message};
 use super::spdy;
 use crate::clock::spawn;
-use crate::server::http::{self, Answer};
+use crate::server::http::{self, HttpResponse};
 
 /// Where a client of SPDY names its protocols.
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
@@ -100,11 +100,11 @@ impl Negotiated {
     }
 
     /// Upgrades the connection and passes the client to `session`.
-    pub fn begin<F>(
+    pub fn upgrade<F>(
         self,
         request: Request<Incoming>,
         session: impl FnOnce(Client) -> F + Send + 'static,
-    ) -> Answer
+    ) -> HttpResponse
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -177,7 +177,7 @@ impl Client {
     pub async fn next(&mut self) -> Option<Event> {
         loop {
             match self.events.pop_front() {
-                Some(Event::Answer(bytes)) => self.sender.send_message(bytes).await,
+                Some(Event::Reply(bytes)) => self.sender.send_message(bytes).await,
                 Some(event) => return Some(event),
                 None => {
                     let bytes = self.incoming.recv().await?;

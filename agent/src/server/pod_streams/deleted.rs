@@ -82,7 +82,7 @@ async fn list_on_node(
     let cluster = &access.cluster;
     let id = member.node_id();
     if id == cluster.me() {
-        return Some(here(&access.runtime, namespace_uid, name));
+        return Some(list_local(&access.runtime, namespace_uid, name));
     }
     if !keeps_logs(cluster, member) {
         return Some(Vec::new());
@@ -99,7 +99,7 @@ async fn list_on_node(
 }
 
 /// The deleted pods of this node.
-pub fn here(runtime: &Runtime, namespace_uid: &str, name: &str) -> Vec<DeletedPod> {
+pub fn list_local(runtime: &Runtime, namespace_uid: &str, name: &str) -> Vec<DeletedPod> {
     let pods = runtime
         .deleted_pods(|pod| pod.namespace_uid == namespace_uid && (name.is_empty() || pod.name == name));
 

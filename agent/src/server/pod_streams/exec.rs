@@ -77,7 +77,7 @@ pub(crate) async fn exec_or_attach(
         Framing::Spdy => Channels::awaited(channels, exit_as_status),
     };
 
-    Ok(negotiated.begin(request, move |client| relay(client, channels, session, is_attach)))
+    Ok(negotiated.upgrade(request, move |client| relay(client, channels, session, is_attach)))
 }
 
 /// Runs until the process's exit has been reported, or the client has disconnected and its input is passed on.
@@ -85,7 +85,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
     let Session { input, output } = session;
     let sender = client.sender();
 
-    while !channels.complete() {
+    while !channels.is_complete() {
         let Ok(Some(event)) = tokio::time::timeout(OPEN_TIMEOUT, client.next()).await else { return };
         if let Some(frame) = channels.input_for(event) {
             let _ = input.send(frame).await;

@@ -48,7 +48,7 @@ pub(crate) async fn begin(
 
     let is_first =
         Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == location.container);
-    if !containers::is(&pod, containers::CONTAINER)
+    if !containers::annotation_is_true(&pod, containers::CONTAINER)
         || !is_first
         || !sessions::has_container_modes(access, &location)
     {
@@ -174,7 +174,7 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     let stored = access.cluster.store.view().get(key.as_bytes()).and_then(read_object);
 
     let pod = stored.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
-    let pod = claims::located(&access.objects, &access.runtime, &pod).await?;
+    let pod = claims::resolve(&access.objects, &access.runtime, &pod).await?;
     let spec = spec::stopped_container(&pod).map_err(|error| error.to_string())?;
 
     access.runtime.files(uid, spec).await.map_err(|error| error.to_string())

@@ -49,7 +49,7 @@ pub(crate) async fn forward(
     };
     let pod = Arc::new(Pod { access: access.clone(), location, name: name.into() });
 
-    Ok(negotiated.begin(request, |client| relay(client, pod, ports)))
+    Ok(negotiated.upgrade(request, |client| relay(client, pod, ports)))
 }
 
 /// `ports=80&ports=81`, or `ports=80,81`.
@@ -83,7 +83,7 @@ enum NewStream {
     Connection(StreamPair),
     /// Its data stream is to come.
     Errors,
-    Nothing,
+    Invalid,
 }
 
 /// Error streams without their data streams, by the client's numbers for connections.
@@ -103,9 +103,9 @@ impl UnpairedStreams {
             }
             "data" if port > 0 => match self.0.remove(id) {
                 Some(error) => NewStream::Connection(StreamPair { port, data: stream, error }),
-                None => NewStream::Nothing,
+                None => NewStream::Invalid,
             },
-            _ => NewStream::Nothing,
+            _ => NewStream::Invalid,
         }
     }
 }
@@ -203,7 +203,7 @@ async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u
             Event::Reset(stream) => {
                 connections.remove(&stream);
             }
-            Event::Answer(_) => {}
+            Event::Reply(_) => {}
         }
     }
 }
@@ -314,10 +314,10 @@ mod tests {
             opened(5, "data", "80", "0"),
             NewStream::Connection(StreamPair { port: 80, data: 5, error: 1 })
         );
-        assert_eq!(opened(7, "data", "80", "0"), NewStream::Nothing, "it has its data stream");
+        assert_eq!(opened(7, "data", "80", "0"), NewStream::Invalid, "it has its data stream");
 
         for (kind, port) in [("error", "0"), ("data", "70000"), ("stdin", "80")] {
-            assert_eq!(opened(9, kind, port, "1"), NewStream::Nothing);
+            assert_eq!(opened(9, kind, port, "1"), NewStream::Invalid);
         }
 
         assert_eq!(

@@ -16,7 +16,7 @@ use super::sessions::{self, Session};
 use super::{files, locate_container, locate_pod, logs};
 use crate::clock::spawn;
 use crate::mesh::wire::{self, ExecFrame, FileAction, SessionMode};
-use crate::server::http::{self, Answer, Reply};
+use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::local_pods;
 use crate::server::path::Query;
 use crate::server::pod_streams::PodAccess;
@@ -139,7 +139,7 @@ fn upgrade<F: Future<Output = ()> + Send>(
     request: Request<Incoming>,
     protocol: &'static str,
     serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
-) -> Answer {
+) -> HttpResponse {
     let upgrade = hyper::upgrade::on(request);
     spawn(async move {
         if let Ok(upgraded) = upgrade.await {

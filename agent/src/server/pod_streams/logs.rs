@@ -20,7 +20,7 @@ use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Response, SessionMode};
 use crate::objects::Freshness;
-use crate::server::http::{self, Answer, Reply};
+use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::local_pods;
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
@@ -51,13 +51,13 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let response = stream(access, location, Source::Live, &query).await?;
 
     Ok(match negotiated {
-        Some(negotiated) => negotiated.begin(request, |client| send_messages(response, client)),
+        Some(negotiated) => negotiated.upgrade(request, |client| send_messages(response, client)),
         None => response,
     })
 }
 
 /// Sends a log as binary WebSocket messages, until it ends or the client disconnects.
-async fn send_messages(log: Answer, mut client: Client) {
+async fn send_messages(log: HttpResponse, mut client: Client) {
     let mut body = log.into_body();
     let sender = client.sender();
     let sending = async {
@@ -111,7 +111,7 @@ pub(crate) async fn begin(
         return Err(ApiError::NoSuchPath);
     }
 
-    let all_runs = containers::is(&pod, containers::CONTAINER) && !selection.previous;
+    let all_runs = containers::annotation_is_true(&pod, containers::CONTAINER) && !selection.previous;
     let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
     sessions::begin(
         access,

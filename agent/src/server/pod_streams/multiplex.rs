@@ -25,7 +25,7 @@ pub enum Event {
     /// The client has also stopped reading it.
     Reset(u32),
     /// Must be sent back before anything else.
-    Answer(Bytes),
+    Reply(Bytes),
 }
 
 /// A message of `channel.k8s.io`: its first byte is the channel's number.

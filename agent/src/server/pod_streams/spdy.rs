@@ -119,7 +119,7 @@ impl Decoder {
                     return Err(ProtocolError::Stream);
                 }
 
-                events.push(Event::Answer(self.reply(number)));
+                events.push(Event::Reply(self.reply(number)));
                 self.last_stream = number;
                 events.push(Event::Opened { stream: number, headers });
 
@@ -132,7 +132,7 @@ impl Decoder {
                 self.headers.read(&body)?;
             }
             RST_STREAM => events.push(Event::Reset(number)),
-            _ if number % 2 == 1 => events.push(Event::Answer(control(PING, &number.to_be_bytes()))),
+            _ if number % 2 == 1 => events.push(Event::Reply(control(PING, &number.to_be_bytes()))),
             _ => {}
         }
 
@@ -201,7 +201,7 @@ mod tests {
             events.extend(decoder.feed(&[*byte]).unwrap());
         }
 
-        let replies = events.extract_if(.., |event| matches!(event, Event::Answer(_)));
+        let replies = events.extract_if(.., |event| matches!(event, Event::Reply(_)));
         assert_eq!(replies.count(), 2, "each stream is replied to");
 
         let data = |text: &str| Event::Data { stream: 3, bytes: text.to_string().into() };
@@ -214,7 +214,7 @@ mod tests {
     fn pings_are_answered_and_irrelevant_frames_are_skipped() {
         let mut decoder = Decoder::new();
         let ping = control(PING, &[0, 0, 0, 1]);
-        assert_eq!(decoder.feed(&ping), Ok(vec![Event::Answer(ping)]));
+        assert_eq!(decoder.feed(&ping), Ok(vec![Event::Reply(ping)]));
 
         let window_update = control(9, &[0; 8]);
         assert_eq!(decoder.feed(&[&window_update[..], &control(PING, &[0, 0, 0, 2])].concat()), Ok(vec![]));

@@ -15,14 +15,16 @@ use hyper::header::{
     RANGE,
 };
 use hyper::{Request, StatusCode};
-use images::distribution::{Call, Fault, Mount, Uploading, Uploads, Verb, byte_range, follows};
+use images::distribution::{
+    ActiveUpload, DistributionError, Mount, RegistryRequest, Uploads, Verb, byte_range, check_chunk_range,
+};
 use images::{Digest, PutError};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use super::{DIGEST, Outcome, Permission, RegistryRequest, empty, header};
 use crate::clock;
-use crate::images::manifests::disk;
+use crate::images::manifests::disk_fault;
 use crate::server::http;
 
 /// Idle timeout of a request body.
@@ -35,7 +37,12 @@ pub(super) fn put_range(headers: &mut HeaderMap, size: u64) {
     headers.insert(RANGE, header(&format!("0-{}", size.saturating_sub(1))));
 }
 
-fn upload_status(status: StatusCode, repository: &str, id: &str, size: u64) -> crate::server::http::Answer {
+fn upload_status(
+    status: StatusCode,
+    repository: &str,
+    id: &str,
+    size: u64,
+) -> crate::server::http::HttpResponse {
     let mut response = empty(status);
     let headers = response.headers_mut();
     headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/uploads/{id}")));
@@ -44,7 +51,7 @@ fn upload_status(status: StatusCode, repository: &str, id: &str, size: u64) -> c
     response
 }
 
-fn created(repository: &str, digest: &Digest) -> crate::server::http::Answer {
+fn created(repository: &str, digest: &Digest) -> crate::server::http::HttpResponse {
     let mut response = empty(StatusCode::CREATED);
     let headers = response.headers_mut();
     headers.insert(LOCATION, header(&format!("/v2/{repository}/blobs/{digest}")));
@@ -53,15 +60,17 @@ fn created(repository: &str, digest: &Digest) -> crate::server::http::Answer {
 }
 
 impl RegistryRequest<'_> {
-    pub(super) async fn blobs(&self, call: Call, request: Request<Incoming>) -> Outcome {
+    pub(super) async fn blobs(&self, call: RegistryRequest, request: Request<Incoming>) -> Outcome {
         let uploads = &self.images.catalog.uploads;
         match call {
-            Call::Blob { verb: Verb::Delete, repository, digest } => self.delete(&repository, &digest),
-            Call::Blob { verb, repository, digest } => {
+            RegistryRequest::Blob { verb: Verb::Delete, repository, digest } => {
+                self.delete(&repository, &digest)
+            }
+            RegistryRequest::Blob { verb, repository, digest } => {
                 let range = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
                 self.serve_blob(verb, &repository, &digest, range).await
             }
-            Call::BeginUpload { repository, whole, mount } => {
+            RegistryRequest::BeginUpload { repository, digest: whole, mount } => {
                 if let Some(mount) = mount
                     && self.mount(&repository, &mount).await
                 {
@@ -78,21 +87,23 @@ impl RegistryRequest<'_> {
                     None => Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, 0)),
                 }
             }
-            Call::UploadStatus { repository, id } => {
+            RegistryRequest::UploadStatus { repository, id } => {
                 let size = uploads.size(&repository, &id)?;
                 Ok(upload_status(StatusCode::NO_CONTENT, &repository, &id, size))
             }
-            Call::Append { repository, id } => {
+            RegistryRequest::Append { repository, id } => {
                 let size = append(uploads, &repository, &id, request).await?;
                 Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, size))
             }
-            Call::Finish { repository, id, digest } => self.finish(&repository, &id, &digest, request).await,
-            Call::Cancel { repository, id } => {
+            RegistryRequest::Finish { repository, id, digest } => {
+                self.finish(&repository, &id, &digest, request).await
+            }
+            RegistryRequest::Cancel { repository, id } => {
                 uploads.size(&repository, &id)?;
                 uploads.forget(&id);
                 Ok(empty(StatusCode::NO_CONTENT))
             }
-            _ => Err(Fault::Unsupported("this method is not supported for blobs".into())),
+            _ => Err(DistributionError::Unsupported("this method is not supported for blobs".into())),
         }
     }
 
@@ -109,7 +120,7 @@ impl RegistryRequest<'_> {
 
         let is_held = images.is_held(digest).await;
         if is_held {
-            images.catalog.uploads.bring(repository, *digest, size, clock::millis());
+            images.catalog.uploads.link_blob(repository, *digest, size, clock::millis());
         }
 
         is_held
@@ -117,15 +128,15 @@ impl RegistryRequest<'_> {
 
     fn delete(&self, repository: &str, digest: &Digest) -> Outcome {
         let images = self.images;
-        if images.catalog.ask(&self.view, |shelf| shelf.blob(repository, digest).is_some()) {
+        if images.catalog.query(&self.view, |shelf| shelf.blob(repository, digest).is_some()) {
             let why = "the blob is in use by an image: it is deleted with the last image that uses it";
-            return Err(Fault::Unsupported(why.into()));
+            return Err(DistributionError::Unsupported(why.into()));
         }
 
-        if images.catalog.uploads.take_away(repository, digest) {
+        if images.catalog.uploads.unlink_blob(repository, digest) {
             Ok(empty(StatusCode::ACCEPTED))
         } else {
-            Err(Fault::NoBlob(*digest, repository.into()))
+            Err(DistributionError::NoBlob(*digest, repository.into()))
         }
     }
 
@@ -137,7 +148,7 @@ impl RegistryRequest<'_> {
         range: Option<&str>,
     ) -> Outcome {
         let images = self.images;
-        let missing = || Fault::NoBlob(*digest, repository.into());
+        let missing = || DistributionError::NoBlob(*digest, repository.into());
         let size = images.size_in(&self.view, repository, digest).ok_or_else(missing)?;
         let range = range.map(|range| byte_range(range, size)).transpose()?.flatten();
         let (first, last) = range.unwrap_or((0, size.saturating_sub(1)));
@@ -150,10 +161,13 @@ impl RegistryRequest<'_> {
             empty(StatusCode::OK)
         } else {
             if !images.fetch_from_any_node(digest, size).await {
-                return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
+                return Err(DistributionError::Unavailable(format!("no reachable node has {digest}")));
             }
 
-            let file = images.store.read(digest).map_err(|error| Fault::Unavailable(error.to_string()))?;
+            let file = images
+                .store
+                .read(digest)
+                .map_err(|error| DistributionError::Unavailable(error.to_string()))?;
             let (sender, chunks) = http::chunks(1);
 
             let is_whole = length == size;
@@ -206,14 +220,16 @@ impl RegistryRequest<'_> {
 
         let expected = *digest;
         let finished = clock::blocking(move || uploading.upload.finish(&expected)).await;
-        let size = finished.map_err(|error| Fault::Unavailable(error.to_string()))?;
+        let size = finished.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
         let size = size.map_err(|error| match error {
-            PutError::WrongDigest { digest, got } => Fault::OtherDigest { said: digest, got },
-            PutError::Store { source, .. } => disk(&source),
-            other => Fault::Unavailable(other.to_string()),
+            PutError::WrongDigest { digest, got } => {
+                DistributionError::DigestMismatch { expected: digest, got }
+            }
+            PutError::Store { source, .. } => disk_fault(&source),
+            other => DistributionError::Unavailable(other.to_string()),
         })?;
 
-        uploads.bring(repository, *digest, size, clock::millis());
+        uploads.link_blob(repository, *digest, size, clock::millis());
         Ok(created(repository, digest))
     }
 }
@@ -251,11 +267,12 @@ async fn append(
     repository: &str,
     id: &str,
     request: Request<Incoming>,
-) -> Result<u64, Fault> {
+) -> Result<u64, DistributionError> {
     let uploading = uploads.take(repository, id)?;
     let size = uploading.upload.size();
     if let Some(range) = request.headers().get(CONTENT_RANGE)
-        && let Err(fault) = follows(range.to_str().unwrap_or(""), request.body().size_hint().exact(), size)
+        && let Err(fault) =
+            check_chunk_range(range.to_str().unwrap_or(""), request.body().size_hint().exact(), size)
     {
         uploads.put_back(uploading, clock::millis());
         super::drain(request).await;
@@ -263,11 +280,15 @@ async fn append(
     }
 
     let writing = clock::spawn(write_body(uploads.clone(), uploading, request.into_body()));
-    writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?
+    writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?
 }
 
 /// The next chunk is received while the previous one is written.
-async fn write_body(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) -> Result<u64, Fault> {
+async fn write_body(
+    uploads: Arc<Uploads>,
+    uploading: ActiveUpload,
+    mut body: Incoming,
+) -> Result<u64, DistributionError> {
     let id = uploading.id.clone();
     let mut writing = clock::blocking(move || Ok(uploading));
     let mut is_over = false;
@@ -289,27 +310,27 @@ async fn write_body(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incom
             }
         }
 
-        let written: Result<Uploading, std::io::Error> =
-            writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?;
+        let written: Result<ActiveUpload, std::io::Error> =
+            writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
         let mut uploading = match written {
             Ok(uploading) => uploading,
             Err(error) => {
                 // It is unknown how much was written, so the upload restarts. A client that is still sending gets the error.
                 uploads.forget(&id);
                 http::drain(body).await;
-                return Err(disk(&error));
+                return Err(disk_fault(&error));
             }
         };
 
         writing = clock::blocking(move || uploading.upload.write(&chunk).map(|()| uploading));
     }
 
-    let written = writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?;
+    let written = writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
     let uploading = written.map_err(|error| {
         uploads.forget(&id);
-        disk(&error)
+        disk_fault(&error)
     })?;
     let size = uploading.upload.size();
     uploads.put_back(uploading, clock::millis());
-    if is_interrupted { Err(Fault::Size) } else { Ok(size) }
+    if is_interrupted { Err(DistributionError::SizeMismatch) } else { Ok(size) }
 }

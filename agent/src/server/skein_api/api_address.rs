@@ -28,8 +28,10 @@ fn service_key() -> String {
 pub fn status(view: &View) -> ApiAddress {
     let Setting { address, names } = setting(view);
     let service = view.get(service_key().as_bytes()).and_then(shared_object);
-    let assigned =
-        service.as_deref().and_then(balancer::given).filter(|(assigned, _)| Some(*assigned) == address);
+    let assigned = service
+        .as_deref()
+        .and_then(balancer::assigned_address)
+        .filter(|(assigned, _)| Some(*assigned) == address);
     ApiAddress { address, holder: assigned.map(|(_, holder)| holder.into()), names }
 }
 
@@ -118,7 +120,7 @@ fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), S
             return Err(format!("the API address needs the name of {}: delete or rename it", title()));
         }
 
-        if balancer::given(&service).is_some_and(|(assigned, _)| assigned == address) {
+        if balancer::assigned_address(&service).is_some_and(|(assigned, _)| assigned == address) {
             return Err(format!(
                 "{address} belongs to {}: choose one that 'skein address-pool ls' does not show in use",
                 title()

@@ -10,7 +10,7 @@ use api::skein_v1::{
 use api::typed::Pod;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use images::build::{LineError, Recipe};
+use images::build::{BuildPlan, LineError};
 use serde_json::json;
 
 use super::read_json;
@@ -20,7 +20,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::disks;
 use crate::images::build_cache;
-use crate::images::named;
+use crate::images::parse_name;
 use crate::mesh::wire::{Request, Response};
 use crate::objects::{Freshness, Target, write_error};
 use crate::server::http::{self, Reply};
@@ -31,7 +31,7 @@ use crate::server::pod_streams::{ContainerLocation, locate_container, node_of};
 const BUFFERED_LINES: usize = 64;
 
 pub fn check_tag(tag: &str) -> Result<(), ApiError> {
-    match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
+    match parse_name(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
         Some(_) => Err(ApiError::BadRequest(format!(
             "{tag}: the name of a new image must be NAME:TAG, without a digest"
         ))),
@@ -42,7 +42,7 @@ pub fn check_tag(tag: &str) -> Result<(), ApiError> {
 fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
     match result {
         Ok(value) => BuildOutcome::Done(value),
-        Err(LineError { line, why }) => BuildOutcome::Failed { error: why, line },
+        Err(LineError { line, message: why }) => BuildOutcome::Failed { error: why, line },
     }
 }
 
@@ -58,7 +58,8 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
         return Err(ApiError::BadRequest(format!("{}: {why}", options.context)));
     }
 
-    let plan = Recipe::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused });
+    let plan =
+        BuildPlan::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused_args });
     http::reply(200, &outcome(plan))
 }
 
@@ -82,8 +83,8 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
 pub async fn prune(builder: &Builder) -> Reply {
     let Builder { images, runtime, .. } = builder;
     let view = images.objects.view(Freshness::Linearizable).await?;
-    let steps = build_cache::forget(&images.cluster.store, &view).await.map_err(write_error)?;
-    disks::collect(runtime, images, false).await;
+    let steps = build_cache::clear(&images.cluster.store, &view).await.map_err(write_error)?;
+    disks::collect_garbage(runtime, images, false).await;
     http::reply(200, &PrunedCache { steps })
 }
 

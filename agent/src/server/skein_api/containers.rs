@@ -28,14 +28,19 @@ pub async fn kill(access: &PodAccess, namespace: &str, name: &str, signal_name: 
     match signal_name.map(signal).transpose()? {
         None | Some(KILL) => act(access, namespace, name, Action::Kill).await,
         Some(signal) => {
-            send(access, namespace, name, signal).await?;
+            send_signal(access, namespace, name, signal).await?;
             Ok(http::json(200, &json!({"signalled": name})))
         }
     }
 }
 
 /// Sends a signal to a container's first process, on any node.
-pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) -> Result<(), ApiError> {
+pub async fn send_signal(
+    access: &PodAccess,
+    namespace: &str,
+    name: &str,
+    signal: i32,
+) -> Result<(), ApiError> {
     let cluster = &access.cluster;
     let location = locate_container(&access.objects, namespace, name, None).await?;
     let node = node_of(&cluster.roster, &location)?;
@@ -48,7 +53,7 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
             .await;
 
     let response = if node == cluster.me() {
-        here(&access.runtime, &uid, &container, signal).await
+        signal_local(&access.runtime, &uid, &container, signal).await
     } else {
         let result = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
         result.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
@@ -61,7 +66,7 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
 }
 
 /// Signals a container on this node.
-pub async fn here(runtime: &Runtime, uid: &str, container: &str, signal: i32) -> Response {
+pub async fn signal_local(runtime: &Runtime, uid: &str, container: &str, signal: i32) -> Response {
     let names = (runtime::ids::PodUid::new(uid), runtime::ids::ContainerName::new(container));
     let (Ok(uid), Ok(container)) = names else { return Response::Refused("no such container".into()) };
 

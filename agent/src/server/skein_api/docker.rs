@@ -3,7 +3,7 @@
 
 use api::errors::ApiError;
 use api::typed::Pod;
-use docker_compat::filters::{Filters, OF_PRUNE};
+use docker_compat::filters::{Filters, PRUNE_FIELDS};
 use serde_json::{Value, json};
 
 use crate::docker::{Context, containers, endpoints, images, networks, volumes};
@@ -61,7 +61,7 @@ pub async fn remove_network(cx: Context<'_>, query: &Query) -> Reply {
 }
 
 pub async fn prune_networks(cx: Context<'_>, query: &Query) -> Reply {
-    http::reply(200, &networks::prune(cx, &filters(query, &OF_PRUNE)?).await?)
+    http::reply(200, &networks::prune(cx, &filters(query, &PRUNE_FIELDS)?).await?)
 }
 
 /// The request has the fields `Network` and, as in Docker, `EndpointConfig`.
@@ -85,7 +85,7 @@ fn network_of(request: &Value) -> Result<&str, ApiError> {
 }
 
 pub async fn prune_containers(cx: Context<'_>, query: &Query) -> Reply {
-    http::reply(200, &containers::prune(cx, &filters(query, &OF_PRUNE)?).await?)
+    http::reply(200, &containers::prune(cx, &filters(query, &PRUNE_FIELDS)?).await?)
 }
 
 pub async fn prune_images(cx: Context<'_>, images: &Images, query: &Query) -> Reply {

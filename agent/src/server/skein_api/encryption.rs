@@ -76,7 +76,7 @@ pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<Str
     }
 
     let checks = in_view(&view).into_iter().map(async |member| {
-        let follows = draining::follows(cluster, fabric, member.node_id(), view.revision());
+        let follows = draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), follows).await.is_err().then_some(member.name)
     });
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::images::registry::{Key, PLACES, Registry, RegistryError};
-use ::images::{Digest, Saved};
+use ::images::registry::{CONFIG_DIRECTORY, Credential, Registry, RegistryError};
+use ::images::{Digest, ImageToSave};
 use api::errors::ApiError;
 use api::reference::OWN_REGISTRY;
 use api::skein_v1::{LoadedImages, Mirrors, PulledImage, PushedImage, TransferEvent};
@@ -31,7 +31,7 @@ use crate::images::Images;
 use crate::images::progress::Progress;
 use crate::images::pulls::PullRequest;
 use crate::objects::{Freshness, Objects};
-use crate::server::http::{self, Answer, Reply};
+use crate::server::http::{self, HttpResponse, Reply};
 use crate::server::passwords::Passwords;
 
 /// Interval between a transfer's progress lines.
@@ -58,7 +58,7 @@ async fn newest_view(objects: &Objects) -> Result<View, ApiError> {
 }
 
 pub async fn load(images: &Images, name: Option<String>, request: Request<Incoming>) -> Reply {
-    if let Some(Err(error)) = name.as_deref().map(images::named) {
+    if let Some(Err(error)) = name.as_deref().map(images::parse_name) {
         return http::refuse(request, image_error(error)).await;
     }
 
@@ -106,24 +106,26 @@ impl std::io::Read for ChunkReader {
 }
 
 /// Reads credentials from a body that is Docker's `config.json` or empty.
-pub async fn read_keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
+pub async fn read_keys(request: Request<Incoming>) -> Result<Vec<Credential>, ApiError> {
     let body = http::body(request).await?;
     if body.is_empty() {
         return Ok(Vec::new());
     }
-    Key::of_config(&body).map_err(|error| ApiError::BadRequest(format!("invalid credentials: {error}")))
+    Credential::from_docker_config(&body)
+        .map_err(|error| ApiError::BadRequest(format!("invalid credentials: {error}")))
 }
 
 /// The mirrors of an image's registry, whose credentials a client must send too.
 pub fn mirrors(name: &str) -> Reply {
-    let reference = images::named(name).map_err(image_error)?;
+    let reference = images::parse_name(name).map_err(image_error)?;
     // An invalid configuration is reported by the pull.
-    let mirrors = ::images::registry::mirrors(Path::new(PLACES), reference.registry()).unwrap_or_default();
+    let mirrors =
+        ::images::registry::mirrors(Path::new(CONFIG_DIRECTORY), reference.registry()).unwrap_or_default();
     http::reply(200, &Mirrors { mirrors })
 }
 
-pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, keys: Vec<Key>) -> Reply {
-    if let Some(why) = images::lacks_port(registry) {
+pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, keys: Vec<Credential>) -> Reply {
+    if let Some(why) = images::wrong_port_error(registry) {
         return Err(image_error(why));
     }
 
@@ -132,11 +134,11 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     let checked = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
         let view = newest_view(objects).await?;
-        let value = HeaderValue::from_str(&key.basic()).map_err(|_| missing_credentials())?;
-        let user = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
-        user.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
+        let value = HeaderValue::from_str(&key.basic_authorization()).map_err(|_| missing_credentials())?;
+        let user = passwords.authenticate(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
+        user.map(drop).map_err(|_| RegistryError::InvalidCredentials { registry: registry.into() })
     } else {
-        Registry::check_user(registry, Path::new(PLACES), key).await
+        Registry::check_login(registry, Path::new(CONFIG_DIRECTORY), key).await
     };
 
     checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
@@ -144,7 +146,12 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
 }
 
 /// Contacts the registry even if the cluster has an image of this name, because the tag may have moved.
-pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, keys: Vec<Key>) -> Reply {
+pub async fn pull(
+    images: &Arc<Images>,
+    reference: &str,
+    with_progress: bool,
+    keys: Vec<Credential>,
+) -> Reply {
     let pull_request =
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
 
@@ -172,8 +179,9 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
     }))
 }
 
-pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
-    let mut found = images::meant(&newest_view(&images.objects).await?, name).map_err(image_error)?;
+pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Credential>) -> Reply {
+    let mut found =
+        images::resolve_argument(&newest_view(&images.objects).await?, name).map_err(image_error)?;
     if found.len() > 1 {
         let names: Vec<&str> = found.iter().map(|image| image.text("/spec/reference")).collect();
         let why = format!("image {name} has several names: push it by one of them ({})", names.join(", "));
@@ -181,7 +189,7 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
     }
 
     let image = found.swap_remove(0);
-    let reference = images::named(image.text("/spec/reference")).map_err(image_error)?;
+    let reference = images::parse_name(image.text("/spec/reference")).map_err(image_error)?;
     if reference.digest().is_some() {
         let why = format!("{reference} is a digest, but pushing requires a name: add one with 'skein tag'");
         return Err(ApiError::BadRequest(why));
@@ -205,7 +213,7 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
 fn with_progress_lines<P>(
     work: P,
     progress: impl Fn() -> BoxFuture<'static, Value> + Send + Sync + 'static,
-) -> Answer
+) -> HttpResponse
 where
     P: Future<Output = Result<Value, ApiError>> + Send + 'static,
 {
@@ -243,7 +251,7 @@ pub async fn save(images: &Images, names: &str) -> Reply {
     let view = newest_view(&images.objects).await?;
     let mut saved = BTreeMap::<Digest, Vec<String>>::new();
     for name in names.split(',') {
-        let found = images::meant(&view, name).map_err(image_error)?;
+        let found = images::resolve_argument(&view, name).map_err(image_error)?;
         let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
         let image_names = saved.entry(digest).or_default();
 
@@ -256,7 +264,8 @@ pub async fn save(images: &Images, names: &str) -> Reply {
         }
     }
 
-    let saved: Vec<Saved> = saved.into_iter().map(|(manifest, names)| Saved { manifest, names }).collect();
+    let saved: Vec<ImageToSave> =
+        saved.into_iter().map(|(manifest, names)| ImageToSave { manifest, names }).collect();
     let store = images.store.clone();
     let archive = clock::blocking(move || store.save(&saved)).await;
     let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;

@@ -9,17 +9,17 @@ use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
 use crate::server::http::{self, Reply};
 
-pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
+pub async fn handle(cluster: &Cluster, name: &str) -> Reply {
     let Some(member) = cluster.roster.by_name(name) else {
         return Err(ApiError::BadRequest(format!("{name} is not a member of the cluster")));
     };
 
     let node = member.node_id();
     if node == cluster.me() {
-        return Ok(http::text(200, "application/json", here()));
+        return Ok(http::text(200, "application/json", local_usage()));
     }
 
-    match cluster.mesh.request(node, Request::MachineUsage).await {
+    match cluster.mesh.request(node, Request::NodeUsage).await {
         Ok(Response::Usage(usage)) => Ok(http::text(200, "application/json", usage)),
         Ok(_) => Err(ApiError::Unavailable(format!("{name} did not report its resource usage"))),
         Err(error) => Err(ApiError::Unavailable(format!("{name} is unreachable: {error}"))),
@@ -27,7 +27,7 @@ pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
 }
 
 /// This node's usage, as JSON.
-pub fn here() -> Vec<u8> {
-    let (used, _) = crate::monitor::usage::machine();
+pub fn local_usage() -> Vec<u8> {
+    let (used, _) = crate::monitor::usage::read_machine();
     json!(ResourceUsage { cpu_ns: used.cpu_ns, memory_bytes: used.memory_bytes }).to_string().into_bytes()
 }

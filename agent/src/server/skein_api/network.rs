@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::identity::roster::in_view;
 use crate::mesh::wire::{Request, Response};
 use crate::network::FabricHandle;
-use crate::objects::network::own_subnets;
+use crate::objects::network::local_subnets;
 use crate::server::http::{self, Reply};
 use crate::store::Store;
 use crate::timing;
@@ -25,10 +25,10 @@ pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
     let revision = view.revision().0;
     let nodes = in_view(&view).into_iter().map(async |member| {
         let differences = if member.node_id() == cluster.me() {
-            here(&cluster.store, fabric, revision).await
+            local_differences(&cluster.store, fabric, revision).await
         } else {
             let request = Request::CheckNetwork { revision };
-            match cluster.mesh.request_for(member.node_id(), request, timing::NETWORK_CHECK).await {
+            match cluster.mesh.request_with_timeout(member.node_id(), request, timing::NETWORK_CHECK).await {
                 Ok(Response::Differences(differences)) => differences,
                 _ => vec!["not checked: its agent is unreachable or too old (see 'skein node ls')".into()],
             }
@@ -41,7 +41,7 @@ pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
 }
 
 /// This node's differences, once it has applied `revision`.
-pub async fn here(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<String> {
+pub async fn local_differences(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<String> {
     if store.at_least(Revision(revision)).await.is_none() {
         return vec![
             "its copy of the cluster state is out of date (run 'skein cluster status' on that node)".into(),
@@ -59,5 +59,5 @@ pub async fn here(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<St
 
 /// The subnets of this node's interfaces.
 pub fn subnets() -> Reply {
-    Ok(http::json(200, &own_subnets().iter().map(|(_, subnet)| subnet.to_string()).collect()))
+    Ok(http::json(200, &local_subnets().iter().map(|(_, subnet)| subnet.to_string()).collect()))
 }

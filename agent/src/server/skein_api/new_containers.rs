@@ -262,7 +262,7 @@ impl ContainerApi<'_> {
         let pod = new.pod.0.clone().into();
         match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete).await {
             Err(ApiError::AlreadyExists { .. }) => {
-                Err(container_claims::name_in_use(names::shown(&new.pod.0)))
+                Err(container_claims::name_in_use(names::display_name(&new.pod.0)))
             }
             written => written,
         }
@@ -343,10 +343,12 @@ impl ContainerApi<'_> {
         let new_name = new_name.trim_start_matches('/');
         let refusal = match names::of_object(new_name) {
             Err(why) => why,
-            _ if !containers::is(&pod, containers::CONTAINER) => {
+            _ if !containers::annotation_is_true(&pod, containers::CONTAINER) => {
                 format!("{name} was not created by 'skein run', and a pod cannot be renamed")
             }
-            _ if names::shown(&pod.0) == new_name => format!("the container already has the name {new_name}"),
+            _ if names::display_name(&pod.0) == new_name => {
+                format!("the container already has the name {new_name}")
+            }
             _ if objects.store.view().version() < features::CONTAINERS => {
                 "renaming needs every node to run this release: finish the upgrade ('skein cluster status')"
                     .into()

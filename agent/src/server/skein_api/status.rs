@@ -23,7 +23,7 @@ use crate::server::http::{self, Reply};
 use crate::store::own_disk::OwnDiskFault;
 use crate::store::{full_disks, read_json, read_object};
 
-pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
+pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let replica =
         cluster.store.status().await.ok_or_else(|| ApiError::Internal("the store has stopped".into()))?;
     let view = cluster.store.view();

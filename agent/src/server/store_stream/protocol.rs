@@ -20,13 +20,13 @@ pub const ENTRIES: usize = 10_000;
 
 /// A request with an ID chosen by the client. Responses carry the ID and arrive in any order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Question {
+pub struct StoreRequest {
     pub id: u64,
-    pub ask: Ask,
+    pub operation: Operation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Ask {
+pub enum Operation {
     /// Commits a transaction exactly once.
     Transact(Transaction),
     /// Reads one key.
@@ -65,7 +65,7 @@ pub enum Answer {
     },
     Entry {
         revision: Revision,
-        entry: Option<Held>,
+        entry: Option<KeylessEntry>,
     },
     Entries {
         revision: Revision,
@@ -81,10 +81,10 @@ pub enum Answer {
 
 /// An entry without its key, which the client already knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held(pub Entry);
+pub struct KeylessEntry(pub Entry);
 
 /// Value, create_revision, mod_revision.
-impl Encode for Held {
+impl Encode for KeylessEntry {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.0.value().encode(encoder)?;
         self.0.create_revision().encode(encoder)?;
@@ -92,16 +92,16 @@ impl Encode for Held {
     }
 }
 
-impl<C> Decode<C> for Held {
-    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Held, DecodeError> {
+impl<C> Decode<C> for KeylessEntry {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<KeylessEntry, DecodeError> {
         let value = Value::decode(decoder)?;
         let create = Revision::decode(decoder)?;
         let modified = Revision::decode(decoder)?;
-        Ok(Held(Entry::new(&[], &value.0, create, modified)))
+        Ok(KeylessEntry(Entry::new(&[], &value.0, create, modified)))
     }
 }
 
-bincode::impl_borrow_decode!(Held);
+bincode::impl_borrow_decode!(KeylessEntry);
 
 /// Appends a message with its length.
 pub fn put_frame<T: Encode>(message: &T, bytes: &mut Vec<u8>) {
@@ -114,7 +114,7 @@ pub fn put_frame<T: Encode>(message: &T, bytes: &mut Vec<u8>) {
 pub fn take_frame<T: wire::Fuzzed>(bytes: &[u8]) -> Result<Option<(T, usize)>, FrameError> {
     let Some(length) = bytes.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
-    if length > wire::FRAME_LIMIT {
+    if length > wire::MAX_FRAME_BYTES {
         return Err(FrameError::TooLong(length));
     }
 
@@ -130,20 +130,20 @@ mod tests {
 
     #[test]
     fn frames_are_taken_whole_and_garbage_is_refused() {
-        let operation = Ask::Get { key: Key::from("stream/a"), read: Read::Linearizable };
-        let request = Question { id: 7, ask: operation };
+        let operation = Operation::Get { key: Key::from("stream/a"), read: Read::Linearizable };
+        let request = StoreRequest { id: 7, operation };
         let mut bytes = Vec::new();
         put_frame(&request, &mut bytes);
 
         let whole = bytes.len();
         bytes.extend_from_slice(&[0, 0]);
-        assert_eq!(take_frame::<Question>(&bytes).unwrap(), Some((request, whole)));
+        assert_eq!(take_frame::<StoreRequest>(&bytes).unwrap(), Some((request, whole)));
 
         for cut in 0..whole {
-            assert_eq!(take_frame::<Question>(&bytes[..cut]).unwrap(), None);
+            assert_eq!(take_frame::<StoreRequest>(&bytes[..cut]).unwrap(), None);
         }
 
-        assert!(take_frame::<Question>(&[0, 0, 0, 2, 0xff, 0xff]).is_err());
-        assert!(take_frame::<Question>(&[0xff; 8]).is_err());
+        assert!(take_frame::<StoreRequest>(&[0, 0, 0, 2, 0xff, 0xff]).is_err());
+        assert!(take_frame::<StoreRequest>(&[0xff; 8]).is_err());
     }
 }

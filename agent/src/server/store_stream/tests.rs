@@ -20,7 +20,7 @@ fn client(store: &Store) -> Client {
 }
 
 impl Client {
-    async fn send(&mut self, operations: &[Ask]) {
+    async fn send(&mut self, operations: &[Operation]) {
         let bytes = frames(operations);
         self.stream.write_all(&bytes).await.unwrap();
     }
@@ -37,27 +37,27 @@ impl Client {
         }
     }
 
-    async fn call(&mut self, operation: Ask) -> Answer {
+    async fn call(&mut self, operation: Operation) -> Answer {
         self.send(&[operation]).await;
         self.receive().await
     }
 }
 
-fn frames(operations: &[Ask]) -> Vec<u8> {
+fn frames(operations: &[Operation]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (id, operation) in (0..).zip(operations) {
-        protocol::put_frame(&Question { id, ask: operation.clone() }, &mut bytes);
+        protocol::put_frame(&StoreRequest { id, operation: operation.clone() }, &mut bytes);
     }
     bytes
 }
 
-fn get(key: &str) -> Ask {
-    Ask::Get { key: Key::from(key), read: Read::Linearizable }
+fn get(key: &str) -> Operation {
+    Operation::Get { key: Key::from(key), read: Read::Linearizable }
 }
 
-fn put(key: &str, bytes: usize) -> Ask {
+fn put(key: &str, bytes: usize) -> Operation {
     let op = Op::Put { key: Key::from(key), value: vec![7; bytes].into() };
-    Ask::Transact(Transaction { compares: Vec::new(), ops: vec![op] })
+    Operation::Transact(Transaction { compares: Vec::new(), ops: vec![op] })
 }
 
 /// A connection that is never polled, on a single node.
@@ -76,12 +76,12 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
     let range = || {
         let start = Key::from("stream/");
         let end = Key::from("stream/z");
-        Ask::Range { start, end, limit: u32::MAX, read: Read::Linearizable }
+        Operation::Range { start, end, limit: u32::MAX, read: Read::Linearizable }
     };
 
     let mut connection = idle(&alone.store);
     for id in 0..100 {
-        let completion = Completion::Look(range());
+        let completion = Completion::DeferredRead(range());
         connection.request_bytes += 10;
         connection.ready.push_back(Ready { id, request_bytes: 10, completion });
     }

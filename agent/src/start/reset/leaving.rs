@@ -39,12 +39,12 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
                 data.display()
             )];
         }
-        Err(error) => return vec![unchecked(&error.to_string())],
+        Err(error) => return vec![unchecked_warning(&error.to_string())],
     };
 
     let mesh = connect(data, &identity);
     let mut warnings =
-        last_copies(data, &identity, mesh.as_ref()).await.unwrap_or_else(|why| vec![unchecked(&why)]);
+        last_copies(data, &identity, mesh.as_ref()).await.unwrap_or_else(|why| vec![unchecked_warning(&why)]);
     if let Some(mesh) = mesh {
         if is_final && !announce(&mesh, &identity).await {
             let name = &identity.member.name;
@@ -59,14 +59,14 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
     warnings
 }
 
-fn unchecked(why: &str) -> String {
+fn unchecked_warning(why: &str) -> String {
     format!("could not check whether this node has the last copy of an image or a volume: {why}")
 }
 
 /// A mesh with this member's key, if there are other members. A copy of a disk must not pose as the member it was copied from.
 fn connect(data: &Path, identity: &Identity) -> Option<Mesh> {
     let has_address = UdpSocket::bind((identity.local_ip(), 0)).is_ok();
-    if others(identity).next().is_none()
+    if other_members(identity).next().is_none()
         || !has_address
         || duplicate_members::recorded_on_disk(data).is_some()
     {
@@ -81,7 +81,7 @@ fn connect(data: &Path, identity: &Identity) -> Option<Mesh> {
     Mesh::start(identity, &Credential::new(identity).ok()?, roster, incoming).ok()
 }
 
-fn others(identity: &Identity) -> impl Iterator<Item = NodeId> {
+fn other_members(identity: &Identity) -> impl Iterator<Item = NodeId> {
     identity.known.iter().map(|member| member.node_id()).filter(|id| *id != identity.member.node_id())
 }
 
@@ -134,7 +134,7 @@ async fn announce(mesh: &Mesh, identity: &Identity) -> bool {
         is_written
     };
 
-    join_all(others(identity).map(write_through)).await.contains(&true)
+    join_all(other_members(identity).map(write_through)).await.contains(&true)
 }
 
 async fn propose(mesh: &Mesh, member: NodeId, command: &Command) -> bool {

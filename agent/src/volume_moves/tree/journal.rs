@@ -18,7 +18,7 @@ pub struct Journal {
 
 impl Journal {
     /// The journal of the following pass, which is written to `directory` if there is one.
-    pub fn turn(self, directory: Option<&Path>) -> Journal {
+    pub fn rotate(self, directory: Option<&Path>) -> Journal {
         let written = self.next.and_then(|writer| writer.into_inner().ok());
         Journal {
             previous: written.and_then(|mut file| file.rewind().is_ok().then(|| BufReader::new(file))),
@@ -28,7 +28,7 @@ impl Journal {
     }
 
     /// Whether the previous pass sent this version. Paths must be given in ascending order.
-    pub fn has(&mut self, path: &[u8], stamp: u128) -> bool {
+    pub fn contains(&mut self, path: &[u8], stamp: u128) -> bool {
         while self.path.as_slice() < path {
             if self.read().is_err() {
                 self.previous = None;

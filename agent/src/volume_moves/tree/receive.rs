@@ -24,12 +24,13 @@ use rustix::fs::{Advice, FallocateFlags};
 use xattr::FileExt;
 
 use super::{
-    CHUNK, Channel, CopyError, Message, Meta, Summary, WINDOW, check_depth, hashes, joined, kind, links,
-    lost, names, open, path_in, status, survey, unexpected, xattr_names,
+    CHUNK_BYTES, Channel, CopyError, Message, Meta, Summary, WINDOW_BYTES, block_hashes, check_depth,
+    file_type, invalid_message, join_path, link_count, list_names, open, path_in, stat_at, stream_lost,
+    survey, xattr_names,
 };
 
 /// The bytes after which the free space is checked and writeback is started.
-const BATCH: u64 = 4 << 20;
+const BATCH_BYTES: u64 = 4 << 20;
 /// What an entry is assumed to take on disk.
 const ENTRY_BYTES: u64 = 4096;
 
@@ -52,7 +53,7 @@ pub struct Receiver {
     buffer: Vec<u8>,
 }
 
-fn is_valid(name: &[u8]) -> bool {
+fn is_valid_name(name: &[u8]) -> bool {
     !matches!(name, b"" | b"." | b"..") && !name.iter().any(|byte| matches!(byte, b'/' | 0))
 }
 
@@ -63,20 +64,20 @@ fn remove(parent: &File, name: &[u8]) -> io::Result<()> {
     }
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 impl Receiver {
     pub fn new(channel: Channel, root: File, reserve: u64, progress: Arc<Progress>) -> Receiver {
-        Receiver { channel, root, reserve, progress, unchecked_bytes: 0, buffer: vec![0; CHUNK] }
+        Receiver { channel, root, reserve, progress, unchecked_bytes: 0, buffer: vec![0; CHUNK_BYTES] }
     }
 
     /// The summaries of the source and of the copy, which are computed at the same time.
     pub fn survey(&mut self) -> Result<(Summary, Summary), CopyError> {
         self.channel.send_now(&Message::Survey)?;
         let copy = survey(&self.root)?;
-        let Message::Summary(source) = self.channel.receive()? else { return Err(unexpected()) };
+        let Message::Summary(source) = self.channel.receive()? else { return Err(invalid_message()) };
         Ok((source, copy))
     }
 
@@ -88,9 +89,9 @@ impl Receiver {
             return Ok(());
         }
 
-        let needed = size(needed);
-        let free = size(free);
-        let reserve = size(self.reserve);
+        let needed = format_size(needed);
+        let free = format_size(free);
+        let reserve = format_size(self.reserve);
 
         Err(CopyError::Failed(format!(
             "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
@@ -101,23 +102,23 @@ impl Receiver {
     pub fn pass(&mut self, is_final: bool) -> Result<(), CopyError> {
         self.channel.send_now(&Message::Pass { is_final })?;
         let root = self.root.try_clone()?;
-        self.directory(&root, b"", 0).map_err(|error| error.at(b""))?;
+        self.receive_directory(&root, b"", 0).map_err(|error| error.at(b""))?;
         Ok(nix::unistd::syncfs(&root)?)
     }
 
     fn account(&mut self, bytes: u64) -> Result<(), CopyError> {
         self.unchecked_bytes += bytes;
-        if self.unchecked_bytes < BATCH {
+        if self.unchecked_bytes < BATCH_BYTES {
             return Ok(());
         }
 
         self.unchecked_bytes = 0;
-        self.check_space(BATCH)
+        self.check_space(BATCH_BYTES)
     }
 
-    fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
+    fn receive_directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
         check_depth(depth)?;
-        let mut old = names(directory)?.into_iter().peekable();
+        let mut old = list_names(directory)?.into_iter().peekable();
         let mut last = Vec::new();
         loop {
             let message = self.channel.receive()?;
@@ -130,11 +131,11 @@ impl Receiver {
                     old.try_for_each(|name| remove(directory, &name))?;
                     return Ok(meta.apply(directory)?);
                 }
-                _ => return Err(unexpected()),
+                _ => return Err(invalid_message()),
             };
 
-            if !is_valid(name) || *name <= last {
-                return Err(unexpected());
+            if !is_valid_name(name) || *name <= last {
+                return Err(invalid_message());
             }
 
             last.clone_from(name);
@@ -143,12 +144,12 @@ impl Receiver {
             }
 
             let exists = old.next_if(|old| **old == *last).is_some();
-            let path = joined(path, name);
-            self.entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
+            let path = join_path(path, name);
+            self.receive_entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
         }
     }
 
-    fn entry(
+    fn receive_entry(
         &mut self,
         parent: &File,
         message: Message,
@@ -156,7 +157,7 @@ impl Receiver {
         path: &[u8],
         depth: usize,
     ) -> Result<(), CopyError> {
-        let old = |name: &[u8]| exists.then(|| status(parent, name)).transpose();
+        let old = |name: &[u8]| exists.then(|| stat_at(parent, name)).transpose();
         let clear = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
         self.account(ENTRY_BYTES)?;
 
@@ -164,16 +165,16 @@ impl Receiver {
             Message::Keep(_) if exists => {}
             Message::Keep(_) => return Err(io::Error::other("it was removed from the copy").into()),
             Message::Enter(name) => {
-                if old(&name)?.is_none_or(|old| kind(old.st_mode) != SFlag::S_IFDIR) {
+                if old(&name)?.is_none_or(|old| file_type(old.st_mode) != SFlag::S_IFDIR) {
                     clear(&name)?;
                     mkdirat(parent, &*name, Mode::S_IRWXU)?;
                 }
-                return self.directory(&open(parent, &name, OFlag::O_DIRECTORY)?, path, depth + 1);
+                return self.receive_directory(&open(parent, &name, OFlag::O_DIRECTORY)?, path, depth + 1);
             }
             Message::File { name, size, is_delta } => {
                 // The file's other names may no longer share its content at the source.
                 let is_unshared_file =
-                    |old: FileStat| kind(old.st_mode) == SFlag::S_IFREG && links(&old) == 1;
+                    |old: FileStat| file_type(old.st_mode) == SFlag::S_IFREG && link_count(&old) == 1;
                 let is_new = !is_delta || !old(&name)?.is_some_and(is_unshared_file);
                 let file = if is_new {
                     clear(&name)?;
@@ -185,11 +186,11 @@ impl Receiver {
                     file
                 };
 
-                self.content(&file, size, is_new)?;
+                self.receive_content(&file, size, is_new)?;
             }
             Message::Special { name, target, device, meta } => {
                 clear(&name)?;
-                match kind(meta.mode) {
+                match file_type(meta.mode) {
                     SFlag::S_IFLNK => symlinkat(&*target, parent, &*name)?,
                     other => mknodat(parent, &*name, other, Mode::empty(), device)?,
                 }
@@ -197,13 +198,13 @@ impl Receiver {
             }
             Message::Link { name, first } => {
                 let (directory, first) = self.parent_of(&first)?;
-                let inode = status(&directory, first)?.st_ino;
+                let inode = stat_at(&directory, first)?.st_ino;
                 if old(&name)?.is_none_or(|old| old.st_ino != inode) {
                     clear(&name)?;
                     linkat(&directory, first, parent, &*name, AtFlags::empty())?;
                 }
             }
-            _ => return Err(unexpected()),
+            _ => return Err(invalid_message()),
         }
 
         self.progress.files.fetch_add(1, Relaxed);
@@ -213,8 +214,8 @@ impl Receiver {
     /// The directory of an earlier entry, and its name.
     fn parent_of<'a>(&self, path: &'a [u8]) -> Result<(File, &'a [u8]), CopyError> {
         let mut parts = path.split(|byte| *byte == 0);
-        if !parts.clone().all(is_valid) {
-            return Err(unexpected());
+        if !parts.clone().all(is_valid_name) {
+            return Err(invalid_message());
         }
 
         let name = parts.next_back().unwrap_or_default();
@@ -222,23 +223,23 @@ impl Receiver {
         Ok((parts.try_fold(self.root.try_clone()?, enter)?, name))
     }
 
-    fn content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
+    fn receive_content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
         let end_of = |offset: u64, length| offset.checked_add(length).filter(|end| *end <= size);
         let mut written = 0;
         let mut flushed = 0;
         loop {
             match self.channel.receive()? {
                 Message::Data { offset, length } => {
-                    written = end_of(offset, length.into()).ok_or_else(unexpected)?;
+                    written = end_of(offset, length.into()).ok_or_else(invalid_message)?;
                     self.account(length.into())?;
 
-                    let bytes = self.buffer.get_mut(..length as usize).ok_or_else(unexpected)?;
-                    self.channel.input.read_exact(bytes).map_err(lost)?;
+                    let bytes = self.buffer.get_mut(..length as usize).ok_or_else(invalid_message)?;
+                    self.channel.input.read_exact(bytes).map_err(stream_lost)?;
                     file.write_all_at(bytes, offset)?;
                     self.progress.bytes.fetch_add(length.into(), Relaxed);
 
                     // This starts the writeback. A large backlog would delay the store's syncs on the same disk.
-                    if is_new && written >= flushed + BATCH {
+                    if is_new && written >= flushed + BATCH_BYTES {
                         let length = NonZeroU64::new(written - flushed);
                         let _ = rustix::fs::fadvise(file, flushed, length, Advice::DontNeed);
                         flushed = written;
@@ -249,10 +250,10 @@ impl Receiver {
                     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                     rustix::fs::fallocate(file, flags, offset, length).map_err(io::Error::from)?;
                 }
-                Message::Compare { offset, length } if length <= WINDOW => {
-                    let end = end_of(offset, length).ok_or_else(unexpected)?;
+                Message::Compare { offset, length } if length <= WINDOW_BYTES => {
+                    let end = end_of(offset, length).ok_or_else(invalid_message)?;
                     let local_hashes =
-                        if is_new { Vec::new() } else { hashes(file, offset, end, &mut self.buffer)? };
+                        if is_new { Vec::new() } else { block_hashes(file, offset, end, &mut self.buffer)? };
                     self.channel.send_now(&Message::Hashes(local_hashes))?;
                 }
                 Message::Close(meta) => {
@@ -261,7 +262,7 @@ impl Receiver {
                     }
                     return Ok(meta.apply(file)?);
                 }
-                _ => return Err(unexpected()),
+                _ => return Err(invalid_message()),
             }
         }
     }
@@ -271,7 +272,7 @@ impl Meta {
     /// The owner comes first, because changing it clears setuid bits and capabilities.
     fn apply(&self, file: &File) -> io::Result<()> {
         fchown(file, Some(self.owner.0.into()), Some(self.owner.1.into()))?;
-        for name in self.stale(xattr_names(file.list_xattr())?) {
+        for name in self.stale_xattrs(xattr_names(file.list_xattr())?) {
             file.remove_xattr(name)?;
         }
         for (name, value) in &self.xattrs {
@@ -289,14 +290,14 @@ impl Meta {
         let path = path_in(parent, name);
         fchownat(parent, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW)?;
 
-        for name in self.stale(xattr_names(xattr::list(&path))?) {
+        for name in self.stale_xattrs(xattr_names(xattr::list(&path))?) {
             xattr::remove(&path, name)?;
         }
         for (name, value) in &self.xattrs {
             xattr::set(&path, OsStr::from_bytes(name), value)?;
         }
 
-        if kind(self.mode) != SFlag::S_IFLNK {
+        if file_type(self.mode) != SFlag::S_IFLNK {
             fchmodat(parent, name, Mode::from_bits_truncate(self.mode), FchmodatFlags::FollowSymlink)?;
         }
 
@@ -305,7 +306,7 @@ impl Meta {
     }
 
     /// The attributes that the source does not have, such as an inherited ACL.
-    fn stale(&self, present: Vec<OsString>) -> impl Iterator<Item = OsString> {
+    fn stale_xattrs(&self, present: Vec<OsString>) -> impl Iterator<Item = OsString> {
         present.into_iter().filter(|name| !self.xattrs.iter().any(|(wanted, _)| wanted == name.as_bytes()))
     }
 

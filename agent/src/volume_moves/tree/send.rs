@@ -2,7 +2,7 @@
 //!
 //! A file is skipped only if its inode and change time are those that the previous pass sent. A container
 //! cannot set either. Two kinds of writes leave the change time alone, and are covered separately: one in the
-//! same clock tick as an earlier write ([`SETTLE`]), and one to a mapped page that is dirty already (each pass
+//! same clock tick as an earlier write ([`SETTLE_TIME`]), and one to a mapped page that is dirty already (each pass
 //! first writes back all dirty pages).
 
 use std::collections::HashMap;
@@ -24,16 +24,17 @@ use xattr::FileExt;
 
 use super::journal::Journal;
 use super::{
-    BLOCK, CHUNK, Channel, CopyError, Message, Meta, WINDOW, check_depth, hashes, if_present, joined, kind,
-    links, lost, names, next_data, open, path_in, read_at, status, survey, unexpected, xattr_names,
+    BLOCK_BYTES, CHUNK_BYTES, Channel, CopyError, Message, Meta, WINDOW_BYTES, block_hashes, check_depth,
+    file_type, if_present, invalid_message, join_path, link_count, list_names, next_data, open, path_in,
+    read_at, stat_at, stream_lost, survey, xattr_names,
 };
 use crate::clock;
 use crate::mesh::wire;
 
 /// A file that changed less than this before a pass began is sent again by the next one.
-pub const SETTLE: Duration = Duration::from_secs(2);
+pub const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Smaller files are sent whole, which saves a round trip.
-const MIN_DELTA: u64 = 1 << 20;
+const MIN_DELTA_BYTES: u64 = 1 << 20;
 
 struct Sender {
     channel: Channel,
@@ -52,9 +53,10 @@ pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settl
         journal: Journal::default(),
         settled_before: 0,
         linked: HashMap::new(),
-        buffer: vec![0; CHUNK],
+        buffer: vec![0; CHUNK_BYTES],
     };
-    let served = root.map_err(CopyError::Failed).and_then(|root| sender.answer(&root, scratch, settle));
+    let served =
+        root.map_err(CopyError::Failed).and_then(|root| sender.serve_requests(&root, scratch, settle));
     if let Err(CopyError::Failed(reason)) = served.map_err(|error| error.at(b"")) {
         let _ = sender.channel.send_now(&Message::Failed(reason));
     }
@@ -97,7 +99,7 @@ fn meta_of(file: &File, stat: &FileStat) -> io::Result<Meta> {
 }
 
 impl Sender {
-    fn answer(&mut self, root: &File, scratch: &Path, settle: Duration) -> Result<(), CopyError> {
+    fn serve_requests(&mut self, root: &File, scratch: &Path, settle: Duration) -> Result<(), CopyError> {
         loop {
             match self.channel.receive()? {
                 Message::Survey => self.channel.send(&Message::Summary(survey(root)?))?,
@@ -108,36 +110,36 @@ impl Sender {
                         nix::unistd::syncfs(root)?;
                     }
 
-                    self.journal = std::mem::take(&mut self.journal).turn(keeps_journal.then_some(scratch));
+                    self.journal = std::mem::take(&mut self.journal).rotate(keeps_journal.then_some(scratch));
                     self.linked = HashMap::new();
-                    self.directory(root, b"", 0)?;
+                    self.send_directory(root, b"", 0)?;
                 }
-                _ => return Err(unexpected()),
+                _ => return Err(invalid_message()),
             }
 
-            self.channel.output.flush().map_err(lost)?;
+            self.channel.output.flush().map_err(stream_lost)?;
         }
     }
 
-    fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
+    fn send_directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
         check_depth(depth)?;
         let meta = meta_of(directory, &fstat(directory)?)?;
 
-        for name in names(directory)? {
-            let path = joined(path, &name);
-            self.entry(directory, &name, &path, depth).map_err(|error| error.at(&path))?;
+        for name in list_names(directory)? {
+            let path = join_path(path, &name);
+            self.send_entry(directory, &name, &path, depth).map_err(|error| error.at(&path))?;
         }
 
         self.channel.send(&Message::Leave(meta))
     }
 
     /// Sends nothing for an entry that has vanished.
-    fn entry(&mut self, parent: &File, name: &[u8], path: &[u8], depth: usize) -> Result<(), CopyError> {
-        let Some(mut stat) = if_present(status(parent, name))? else { return Ok(()) };
-        if kind(stat.st_mode) == SFlag::S_IFDIR {
+    fn send_entry(&mut self, parent: &File, name: &[u8], path: &[u8], depth: usize) -> Result<(), CopyError> {
+        let Some(mut stat) = if_present(stat_at(parent, name))? else { return Ok(()) };
+        if file_type(stat.st_mode) == SFlag::S_IFDIR {
             let Some(child) = if_present(open(parent, name, OFlag::O_DIRECTORY))? else { return Ok(()) };
             self.channel.send(&Message::Enter(name.into()))?;
-            return self.directory(&child, path, depth + 1);
+            return self.send_directory(&child, path, depth + 1);
         }
 
         let inode = (stat.st_dev, stat.st_ino);
@@ -149,7 +151,7 @@ impl Sender {
             return Ok(());
         }
 
-        if self.journal.has(path, stamp(&stat)) {
+        if self.journal.contains(path, stamp(&stat)) {
             self.channel.send(&Message::Keep(name.into()))?;
         } else {
             // Opening it for reading could open a device that has just taken its place.
@@ -157,10 +159,10 @@ impl Sender {
 
             stat = fstat(&handle)?;
 
-            match kind(stat.st_mode) {
+            match file_type(stat.st_mode) {
                 SFlag::S_IFDIR => return Ok(()),
-                SFlag::S_IFREG => self.file(&handle, name, &stat)?,
-                _ => match special(parent, name, &handle, &stat) {
+                SFlag::S_IFREG => self.send_file(&handle, name, &stat)?,
+                _ => match special_message(parent, name, &handle, &stat) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                     message => self.channel.send(&message?)?,
                 },
@@ -170,58 +172,60 @@ impl Sender {
         if i128::from(stat.st_ctime) * 1_000_000_000 + i128::from(stat.st_ctime_nsec) < self.settled_before {
             self.journal.record(path, stamp(&stat));
         }
-        if links(&stat) > 1 {
-            self.linked.insert((stat.st_dev, stat.st_ino), (path.into(), links(&stat) - 1));
+        if link_count(&stat) > 1 {
+            self.linked.insert((stat.st_dev, stat.st_ino), (path.into(), link_count(&stat) - 1));
         }
 
         Ok(())
     }
 
-    fn file(&mut self, handle: &File, name: &[u8], stat: &FileStat) -> Result<(), CopyError> {
+    fn send_file(&mut self, handle: &File, name: &[u8], stat: &FileStat) -> Result<(), CopyError> {
         let path = format!("/proc/self/fd/{}", handle.as_raw_fd());
         let file = OpenOptions::new().read(true).custom_flags(OFlag::O_NOATIME.bits()).open(path)?;
         let size = stat.st_size.unsigned_abs();
-        let is_delta = size >= MIN_DELTA;
+        let is_delta = size >= MIN_DELTA_BYTES;
         self.channel.send(&Message::File { name: name.into(), size, is_delta })?;
 
         let is_sparse = stat.st_blocks * 512 < stat.st_size;
         if is_delta {
-            self.delta(&file, size)?;
+            self.send_delta(&file, size)?;
         } else if is_sparse {
-            self.range(&file, 0, size, false)?;
+            self.send_range(&file, 0, size, false)?;
         } else {
-            self.data(&file, 0, size)?;
+            self.send_data(&file, 0, size)?;
         }
 
         self.channel.send(&Message::Close(meta_of(&file, stat)?))
     }
 
     /// Sends the blocks that differ. Both sides hash each window at the same time.
-    fn delta(&mut self, file: &File, size: u64) -> Result<(), CopyError> {
+    fn send_delta(&mut self, file: &File, size: u64) -> Result<(), CopyError> {
         let mut offset = 0;
         while offset < size {
-            let start = (next_data(file, offset)? / BLOCK * BLOCK).clamp(offset, size);
+            let start = (next_data(file, offset)? / BLOCK_BYTES * BLOCK_BYTES).clamp(offset, size);
             if start > offset {
                 self.channel.send(&Message::Hole { offset, length: start - offset })?;
             }
 
             // The first window is small, because it is hashed in vain if the file is new.
-            let end = (start + if offset == 0 { BLOCK } else { WINDOW }).min(size);
+            let end = (start + if offset == 0 { BLOCK_BYTES } else { WINDOW_BYTES }).min(size);
             if start == end {
                 break;
             }
 
             self.channel.send_now(&Message::Compare { offset: start, length: end - start })?;
-            let local_hashes = hashes(file, start, end, &mut self.buffer)?;
-            let Message::Hashes(remote_hashes) = self.channel.receive()? else { return Err(unexpected()) };
+            let local_hashes = block_hashes(file, start, end, &mut self.buffer)?;
+            let Message::Hashes(remote_hashes) = self.channel.receive()? else {
+                return Err(invalid_message());
+            };
 
             if remote_hashes.is_empty() {
-                return self.range(file, start, size, false);
+                return self.send_range(file, start, size, false);
             }
 
-            for (index, block) in (start..end).step_by(BLOCK as usize).enumerate() {
+            for (index, block) in (start..end).step_by(BLOCK_BYTES as usize).enumerate() {
                 if local_hashes.get(index) != remote_hashes.get(index) {
-                    self.range(file, block, (block + BLOCK).min(end), true)?;
+                    self.send_range(file, block, (block + BLOCK_BYTES).min(end), true)?;
                 }
             }
 
@@ -232,7 +236,13 @@ impl Sender {
     }
 
     /// Sends the data in a range, and its holes if the receiver may have data there.
-    fn range(&mut self, file: &File, mut offset: u64, end: u64, with_holes: bool) -> Result<(), CopyError> {
+    fn send_range(
+        &mut self,
+        file: &File,
+        mut offset: u64,
+        end: u64,
+        with_holes: bool,
+    ) -> Result<(), CopyError> {
         while offset < end {
             let start = next_data(file, offset)?.min(end);
             if with_holes && start > offset {
@@ -248,29 +258,30 @@ impl Sender {
                 hole => hole.map_err(io::Error::from)?.clamp(start + 1, end),
             };
 
-            self.data(file, start, offset)?;
+            self.send_data(file, start, offset)?;
         }
 
         Ok(())
     }
 
-    fn data(&mut self, file: &File, start: u64, end: u64) -> Result<(), CopyError> {
-        for offset in (start..end).step_by(CHUNK) {
-            let bytes = read_at(file, &mut self.buffer[..(end - offset).min(CHUNK as u64) as usize], offset)?;
+    fn send_data(&mut self, file: &File, start: u64, end: u64) -> Result<(), CopyError> {
+        for offset in (start..end).step_by(CHUNK_BYTES) {
+            let bytes =
+                read_at(file, &mut self.buffer[..(end - offset).min(CHUNK_BYTES as u64) as usize], offset)?;
             if bytes.is_empty() {
                 break;
             }
 
             self.channel.send(&Message::Data { offset, length: bytes.len() as u32 })?;
-            self.channel.output.write_all(bytes).map_err(lost)?;
+            self.channel.output.write_all(bytes).map_err(stream_lost)?;
         }
 
         Ok(())
     }
 }
 
-fn special(parent: &File, name: &[u8], handle: &File, stat: &FileStat) -> io::Result<Message> {
-    let is_symlink = kind(stat.st_mode) == SFlag::S_IFLNK;
+fn special_message(parent: &File, name: &[u8], handle: &File, stat: &FileStat) -> io::Result<Message> {
+    let is_symlink = file_type(stat.st_mode) == SFlag::S_IFLNK;
     let target = if is_symlink { readlinkat(handle, "")?.into_vec() } else { Vec::new() };
     let path = path_in(parent, name);
     let meta = meta(stat, xattr::list(&path), |name| xattr::get(&path, name))?;

@@ -225,7 +225,7 @@ fn random_trees_are_equal_after_every_pass() {
 }
 
 #[test]
-fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
+fn concurrent_changes_arrive_with_the_next_pass() {
     let pair = Pair::new();
     let is_done = Arc::new(AtomicBool::new(false));
 
@@ -269,12 +269,12 @@ fn only_data_and_changed_blocks_are_sent() {
     assert!(resent == 0 || resent == 5 && !send::reports_mapped_writes(&large), "{resent}");
 
     overwrite(&pair.path("from/large"), (1 << 30) + 100_000, b"x").unwrap();
-    assert_eq!(pair.pass(&mut receiver), BLOCK + resent);
+    assert_eq!(pair.pass(&mut receiver), BLOCK_BYTES + resent);
     assert_eq!(pair.pass(&mut pair.connect()), 5, "a new stream continues with what is there");
 }
 
 #[test]
-fn swapped_directories_with_files_of_equal_size_and_time_are_noticed() {
+fn swapped_directories_are_noticed() {
     let pair = Pair::new();
     for name in ["a", "b"] {
         let path = pair.path("from").join(name).join("file");
@@ -328,7 +328,7 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
 }
 
 #[test]
-fn a_copy_stops_at_the_reserve_and_at_the_depth_limit() {
+fn copy_stops_at_the_reserve_and_the_depth_limit() {
     let pair = Pair::new();
     fs::write(pair.path("from/large"), vec![1; 8 << 20]).unwrap();
 

@@ -26,7 +26,7 @@ fn is_volume_exposed(volume: &Path) -> bool {
 }
 
 /// Whether a directory with one of skein's names is skein's, and not an administrator's mount point or link.
-fn is_own(directory: &Path) -> bool {
+fn is_owned_by_skein(directory: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
     let is_mount_point = runtime::mount_points_below(directory)
         .is_ok_and(|points| fs::canonicalize(directory).is_ok_and(|path| points.contains(&path)));
@@ -36,14 +36,14 @@ fn is_own(directory: &Path) -> bool {
 
 /// Closes one of skein's directories to other accounts.
 pub fn restrict(directory: &Path) -> io::Result<()> {
-    if is_exposed(directory) && is_own(directory) {
+    if is_exposed(directory) && is_owned_by_skein(directory) {
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     }
     Ok(())
 }
 
 /// Where the files of a volume are once it has been relocated.
-pub fn relocated(volume: &Path) -> PathBuf {
+pub fn relocated_path(volume: &Path) -> PathBuf {
     volume.with_file_name(PRIVATE_DIRECTORY).join(volume.file_name().unwrap_or_default())
 }
 
@@ -51,7 +51,7 @@ pub fn relocated(volume: &Path) -> PathBuf {
 fn relocate(volume: &Path) -> io::Result<()> {
     let private = volume.with_file_name(PRIVATE_DIRECTORY);
     durable::create_directory(&private, 0o700)?;
-    if !is_own(&private) {
+    if !is_owned_by_skein(&private) {
         return Err(io::Error::other(format!("{} is not skein's own directory", private.display())));
     }
     restrict(&private)?;
@@ -61,7 +61,7 @@ fn relocate(volume: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    let destination = relocated(volume);
+    let destination = relocated_path(volume);
     let link = Path::new(PRIVATE_DIRECTORY).join(volume.file_name().unwrap_or_default());
     if fs::read_link(&destination).ok().as_ref() != Some(&link) {
         symlink(&link, &destination)?;
@@ -141,15 +141,15 @@ mod tests {
     use crate::volumes::jobs::Remove;
 
     #[test]
-    fn a_relocated_volume_keeps_its_path_and_is_removed_through_it() {
+    fn relocated_volume_keeps_its_path() {
         let disk = tempfile::tempdir().unwrap();
         let volume = disk.path().join("pvc-1_a_b");
         fs::create_dir(&volume).unwrap();
         fs::write(volume.join("file"), "data").unwrap();
 
         // As an interrupted relocation leaves it.
-        images::files::private_dir(&disk.path().join(PRIVATE_DIRECTORY)).unwrap();
-        symlink("skein-volumes/pvc-1_a_b", relocated(&volume)).unwrap();
+        images::files::create_private_dir(&disk.path().join(PRIVATE_DIRECTORY)).unwrap();
+        symlink("skein-volumes/pvc-1_a_b", relocated_path(&volume)).unwrap();
 
         for _ in 0..2 {
             relocate(&volume).unwrap();
@@ -158,11 +158,11 @@ mod tests {
         }
 
         Remove(volume.clone()).run().unwrap();
-        assert!(!volume.is_symlink() && !relocated(&volume).exists());
+        assert!(!volume.is_symlink() && !relocated_path(&volume).exists());
     }
 
     #[test]
-    fn a_volume_is_not_moved_through_a_link_or_over_other_files() {
+    fn relocation_refuses_links_and_existing_files() {
         let disk = tempfile::tempdir().unwrap();
         let volume = disk.path().join("pvc-1_a_b");
         let private = disk.path().join(PRIVATE_DIRECTORY);
@@ -172,7 +172,7 @@ mod tests {
         assert!(relocate(&volume).unwrap_err().to_string().contains("not skein's own"));
 
         fs::remove_file(private).unwrap();
-        fs::create_dir_all(relocated(&volume)).unwrap();
+        fs::create_dir_all(relocated_path(&volume)).unwrap();
         assert_eq!(relocate(&volume).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert!(!volume.is_symlink());
     }

@@ -80,7 +80,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
         }
 
         let listener: TcpListener = socket.listen(16).unwrap();
-        start(async move {
+        spawn(async move {
             if node == Node::Frozen {
                 std::future::pending::<()>().await;
             }
@@ -91,7 +91,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
                 let service = service_fn(move |request| respond(node, index, log.clone(), request));
                 let serving = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service);
-                start(async { _ = serving.await });
+                spawn(async { _ = serving.await });
             }
         });
     }
@@ -117,21 +117,21 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
 /// Sends one request. Returns the error, if any, and what the nodes received.
 async fn send(nodes: &[Node], request: hyper::http::request::Builder) -> (String, Vec<String>) {
     let (remote, log) = cluster(nodes).await;
-    let error = remote.send(request.body(full("")).unwrap()).await.err().map(text).unwrap_or_default();
+    let error = remote.send(request.body(full("")).unwrap()).await.err().map(error_text).unwrap_or_default();
     (error, log.lock().clone())
 }
 
 #[tokio::test]
-async fn a_request_goes_only_to_a_ready_node_without_waiting_for_the_others() {
+async fn selection_does_not_wait_for_unready_nodes() {
     let nodes = [Node::Refusing, Node::Frozen, Node::Removed, Node::NoQuorum, Node::Ready];
-    let sent = timeout(SELECTION, send(&nodes, build(Method::POST, "/"))).await.unwrap();
+    let sent = timeout(SELECTION_TIMEOUT, send(&nodes, request_builder(Method::POST, "/"))).await.unwrap();
     assert_eq!(sent, (String::new(), vec!["4 POST".into()]));
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_member_is_used_and_a_removed_node_never() {
-    assert_eq!(send(&[Node::Removed, Node::NoQuorum], build(Method::GET, "/")).await.1, ["1 GET"]);
-    let (error, received) = send(&[Node::Removed, Node::Refusing], build(Method::GET, "/")).await;
+async fn selection_falls_back_to_members_not_removed_nodes() {
+    assert_eq!(send(&[Node::Removed, Node::NoQuorum], request_builder(Method::GET, "/")).await.1, ["1 GET"]);
+    let (error, received) = send(&[Node::Removed, Node::Refusing], request_builder(Method::GET, "/")).await;
     assert!(
         received.is_empty() && error.contains("has been removed") && error.contains("refused"),
         "{error}"
@@ -141,16 +141,18 @@ async fn without_a_quorum_a_member_is_used_and_a_removed_node_never() {
 #[tokio::test]
 async fn a_read_is_repeated_on_another_node() {
     for failing in [Node::Crashing, Node::Freezing] {
-        let (error, received) = send(&[failing, Node::Ready], build(Method::GET, "/")).await;
+        let (error, received) = send(&[failing, Node::Ready], request_builder(Method::GET, "/")).await;
         assert_eq!((error.as_str(), received.last().unwrap().as_str()), ("", "1 GET"));
     }
 }
 
 #[tokio::test]
-async fn a_write_or_an_upgrade_with_an_unknown_outcome_is_not_repeated() {
-    for request in
-        [build(Method::POST, "/"), build(Method::DELETE, "/"), build(Method::GET, "/").header(UPGRADE, "x")]
-    {
+async fn writes_and_upgrades_are_not_repeated() {
+    for request in [
+        request_builder(Method::POST, "/"),
+        request_builder(Method::DELETE, "/"),
+        request_builder(Method::GET, "/").header(UPGRADE, "x"),
+    ] {
         let (error, received) = send(&[Node::Crashing, Node::Crashing], request).await;
         assert!(error.contains("may have completed") && received.len() == 1, "{error} {received:?}");
     }

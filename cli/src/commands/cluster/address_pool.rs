@@ -61,7 +61,7 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
     let name = name.or(first_addresses.first().map(ToString::to_string)).unwrap_or("pool".into());
     let body = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}}).to_string();
     let kind = resources::kind("addresspools")?;
-    client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
+    client.request_json(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
     println!("{} created", resources::title(kind, &name));
 
     let subnets: Vec<String> = client.fetch(&Endpoint::Subnets.path()).await?;
@@ -82,7 +82,7 @@ async fn list(client: &Client) -> Result<(), CommandError> {
     let mut rows = Vec::new();
     for pool in &pools {
         let mut used = services.iter().filter_map(|service| {
-            let (address, holder) = balancer::given(service)?;
+            let (address, holder) = balancer::assigned_address(service)?;
             let is_in_pool = balancer::ranges(pool).any(|range| range.contains(&address));
             is_in_pool.then(|| {
                 [address.to_string(), format!("{}/{}", service.namespace(), service.name()), holder.into()]

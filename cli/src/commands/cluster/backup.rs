@@ -32,11 +32,11 @@ pub async fn repository_warning(client: &Client, name: &str) -> Option<String> {
     ))
 }
 
-const POLL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the cluster may be unavailable before a command stops waiting.
-const PATIENCE_MS: u64 = 60_000;
+const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;
 /// The exit code for a partial backup, as restic has it.
-const PARTIAL: u8 = 3;
+const EXIT_PARTIAL: u8 = 3;
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
@@ -184,7 +184,8 @@ fn print_settings(status: &BackupStatus) {
         status.node.as_ref().map_or(String::new(), |node| format!(" on {node}"))
     );
 
-    let every = recovery::interval(status.every_s).map_or("off".into(), |every| format!("every {every}"));
+    let every =
+        recovery::format_interval(status.every_s).map_or("off".into(), |every| format!("every {every}"));
     println!("Schedule:   {every}; the last {} are kept", status.keep);
 }
 
@@ -257,13 +258,14 @@ async fn wait_for(
         match client.poll(&Endpoint::BackupStatus.path()).await.and_then(client::decode) {
             Ok(status) if is_done(&status) => return Ok(status),
             Ok(_) => last_response_ms = clock::millis(),
-            Err(error) if is_transient(&error) && clock::millis() - last_response_ms < PATIENCE_MS => {}
+            Err(error)
+                if is_transient(&error) && clock::millis() - last_response_ms < UNAVAILABLE_TIMEOUT_MS => {}
             Err(error) => {
                 return Err(CommandError::Failed(format!("{error}. See 'skein backup status'")));
             }
         }
 
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -298,7 +300,7 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
 
     println!("Backup {id} is {}.", run.result.as_str());
     print_lines("Problem:", &run.problems);
-    Ok(if run.result == BackupResult::Partial { PARTIAL.into() } else { ExitCode::SUCCESS })
+    Ok(if run.result == BackupResult::Partial { EXIT_PARTIAL.into() } else { ExitCode::SUCCESS })
 }
 
 async fn restore(client: &Client, request: &ClusterRestore) -> Result<(), CommandError> {

@@ -197,7 +197,7 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
         return stop_through_agent(client, node).await;
     };
 
-    let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_claimed);
+    let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_locked);
     local::end(run)
         .map_err(|error| CommandError::Failed(format!("cannot end this node's drill: {error}")))?;
 
@@ -215,7 +215,7 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
 }
 
 /// Whether an agent holds the lock of this socket.
-fn is_claimed(socket: &Path) -> bool {
+fn is_locked(socket: &Path) -> bool {
     std::fs::File::open(socket.with_extension("lock")).is_ok_and(|lock| lock.try_lock_shared().is_err())
 }
 

@@ -75,18 +75,18 @@ impl Credential {
                                 "credential {id} not found: list them with 'skein credential ls'"
                             )))
                         }
-                        Err(error) => failures.push(explained(error)),
+                        Err(error) => failures.push(explain_old_agent(error)),
                     }
                 }
 
-                containers::outcome(failures)
+                containers::report_failures(failures)
             }
         }
     }
 }
 
 /// Explains the response of an agent that lacks these routes.
-pub fn explained(error: ClientError) -> CommandError {
+pub fn explain_old_agent(error: ClientError) -> CommandError {
     match error {
         ClientError::Api { code: 404, object: None, .. } => CommandError::Failed(
             "the agent is too old for revocable credentials: upgrade the cluster with 'skein upgrade FILE'"
@@ -97,7 +97,7 @@ pub fn explained(error: ClientError) -> CommandError {
 }
 
 async fn list(client: &Client, path: &str, user: Option<&str>) -> Result<CredentialList, CommandError> {
-    let mut list: CredentialList = client.fetch(path).await.map_err(explained)?;
+    let mut list: CredentialList = client.fetch(path).await.map_err(explain_old_agent)?;
     list.items.retain(|credential| user.is_none_or(|user| credential.user == user));
     list.accepts_legacy &= user.is_none_or(|user| user == ADMIN);
     Ok(list)

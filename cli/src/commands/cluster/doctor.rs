@@ -39,7 +39,7 @@ impl Doctor {
             ));
         }
 
-        let member = self.address.as_deref().map(super::member_at).transpose()?;
+        let member = self.address.as_deref().map(super::resolve_mesh_address).transpose()?;
         if let Some(path) = &self.bundle {
             let checks =
                 async { Ok(report(&Self::check(client, member).await.map_err(|error| error.to_string())?)) };
@@ -59,7 +59,7 @@ impl Doctor {
         member: Option<SocketAddr>,
     ) -> Result<Vec<(String, Vec<Finding>)>, CommandError> {
         let config = agent::Config::default();
-        let mut nodes = match of_members(client, false).await {
+        let mut nodes = match check_members(client, false).await {
             Ok(nodes) => nodes,
             Err(error) if client.is_remote() => return Err(error.into()),
             Err(error) if error.code() == Some(404) => {
@@ -100,7 +100,7 @@ fn report(nodes: &[(String, Vec<Finding>)]) -> String {
                 (false, true) => "note",
                 (false, false) => "ok",
             };
-            report += &format!("  {verdict:<5} {topic:<9} {}\n", with_line_apart(text));
+            report += &format!("  {verdict:<5} {topic:<9} {}\n", break_before_command(text));
         }
     }
 
@@ -109,20 +109,20 @@ fn report(nodes: &[(String, Vec<Finding>)]) -> String {
 
 /// Warns about problems between a newly joined node and the others.
 pub async fn after_joining(client: &Client) {
-    for (name, findings) in of_members(client, true).await.unwrap_or_default() {
+    for (name, findings) in check_members(client, true).await.unwrap_or_default() {
         let is_urgent =
             |finding: &&Finding| finding.is_fault || (finding.is_note && finding.topic == "latency");
         for finding in findings.iter().filter(is_urgent) {
-            output::warn(&format!("seen from {name}: {}", with_line_apart(&finding.text)))
+            output::warn(&format!("seen from {name}: {}", break_before_command(&finding.text)))
         }
     }
 }
 
 /// Puts a long command on its own line, so that it can be copied.
-fn with_line_apart(text: &str) -> String {
+fn break_before_command(text: &str) -> String {
     text.replacen(" with: ", " with:\n        ", 1)
 }
 
-async fn of_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
+async fn check_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
     client.fetch(&Endpoint::Doctor.with_query(&format!("joined={is_new}"))).await
 }

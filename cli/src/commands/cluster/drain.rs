@@ -33,7 +33,7 @@ impl NodeNames {
         for name in self.names() {
             let patch = json!({"spec": {"unschedulable": true}}).to_string().into_bytes();
             let path = resources::path(resources::kind("node")?, "", name);
-            client.ask(Method::PATCH, &path, "application/merge-patch+json", patch).await?;
+            client.request_json(Method::PATCH, &path, "application/merge-patch+json", patch).await?;
             println!("node/{name} cordoned");
         }
 
@@ -42,7 +42,7 @@ impl NodeNames {
 
     pub async fn uncordon(self, client: &Client) -> Result<(), CommandError> {
         for name in self.names() {
-            mark(client, name, false).await?;
+            set_drained(client, name, false).await?;
             println!("node/{name} uncordoned");
         }
         Ok(())
@@ -89,13 +89,15 @@ impl Drain {
 }
 
 /// Sets or clears a node's drain mark.
-pub(super) async fn mark(client: &Client, name: &str, drained: bool) -> Result<(), CommandError> {
+pub(super) async fn set_drained(client: &Client, name: &str, drained: bool) -> Result<(), CommandError> {
     let patch = json!({
         "metadata": {"annotations": {"skein.dev/drain": if drained { json!("true") } else { Value::Null }}},
         "spec": {"unschedulable": if drained { json!(true) } else { Value::Null }},
     });
     let path = format!("/api/v1/nodes/{name}");
-    client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.to_string().into_bytes()).await?;
+    client
+        .request_json(Method::PATCH, &path, "application/merge-patch+json", patch.to_string().into_bytes())
+        .await?;
 
     Ok(())
 }
@@ -117,13 +119,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long after its grace period a pod may take to be reported as terminated.
 const STALL_SECONDS: i64 = 15;
 /// Delay before an eviction that a disruption budget blocked is retried.
-const BUDGET_PAUSE: Duration = Duration::from_secs(1);
+const BUDGET_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Seconds that copying images may take without `--timeout`.
-const IMAGE_TIMEOUT: u64 = 30 * 60;
+const IMAGE_TIMEOUT_SECONDS: u64 = 30 * 60;
 /// How long failed copies are retried: long enough for a failed node to be noticed and replaced as a target.
-const RETRY_MS: u64 = 10_000;
+const COPY_RETRY_MS: u64 = 10_000;
 /// Pause before failed copies are retried.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const COPY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Result<(), CommandError> {
     let started_ms = clock::millis();
@@ -175,7 +177,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, remaining(seconds)),
-            None => (IMAGE_TIMEOUT, Duration::from_secs(IMAGE_TIMEOUT)),
+            None => (IMAGE_TIMEOUT_SECONDS, Duration::from_secs(IMAGE_TIMEOUT_SECONDS)),
         };
         let copied = tokio::time::timeout(time, copy_images(client, name)).await;
         copied.map_err(|_| timed_out(seconds, "not all of its images are on other nodes yet"))??;
@@ -193,7 +195,7 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
     let mut failing_since = None;
     let mut shown = 0;
     loop {
-        let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > RETRY_MS);
+        let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > COPY_RETRY_MS);
         let progress: DrainProgress = match client.post(&Endpoint::CopyImages(name).path(), &()).await {
             Ok(progress) => progress,
             Err(error) if error.code() == Some(404) => {
@@ -205,7 +207,7 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
             // For example during a leader election.
             Err(error) if error.code() >= Some(500) && !is_last_try => {
                 failing_since.get_or_insert(clock::millis());
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(COPY_RETRY_DELAY).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -237,16 +239,16 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
 
         if progress.copied == 0 {
             if is_last_try && progress.failures.len() == progress.remaining {
-                return give_up(name, progress.failures);
+                return report_copy_failures(name, progress.failures);
             }
 
             failing_since.get_or_insert(clock::millis());
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(COPY_RETRY_DELAY).await;
         }
     }
 }
 
-fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
+fn report_copy_failures(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
     let list = |failures: &[CopyFailure]| -> String {
         failures.iter().map(|failure| format!("\n  {} ({})", failure.image, failure.reason)).collect()
     };
@@ -269,25 +271,29 @@ fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
     )))
 }
 
-fn text(pod: &Value, field: &str) -> String {
+fn metadata_field(pod: &Value, field: &str) -> String {
     pod["metadata"][field].as_str().unwrap_or("").into()
 }
 
-fn ended(pod: &Value) -> bool {
+fn has_ended(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
 /// Unless forced, fails if an eviction would delete a pod that nothing recreates.
 async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
     let mut pods = pods_of(client, name).await?;
-    pods.retain(|pod| !ended(pod) && pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty));
+    pods.retain(|pod| {
+        !has_ended(pod) && pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty)
+    });
 
     if pods.is_empty() || force {
         return Ok(());
     }
 
-    let names: Vec<_> =
-        pods.iter().map(|pod| format!("{}/{}", text(pod, "namespace"), text(pod, "name"))).collect();
+    let names: Vec<_> = pods
+        .iter()
+        .map(|pod| format!("{}/{}", metadata_field(pod, "namespace"), metadata_field(pod, "name")))
+        .collect();
 
     let hint =
         if pods.iter().any(|pod| pod["metadata"]["annotations"][api::containers::RESCHEDULE].is_string()) {
@@ -305,17 +311,22 @@ async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(
 /// Cordons the node and evicts its pods. Returns the number evicted.
 async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, CommandError> {
     check_controllers(client, name, force).await?;
-    mark(client, name, true).await?;
+    set_drained(client, name, true).await?;
 
     // The pods are listed after cordoning, so the list includes every pod bound before that.
     let mut evicted = 0;
     let mut has_reported_wait = false;
-    for pod in pods_of(client, name).await?.iter().filter(|pod| !ended(pod)) {
-        let path = format!("/api/v1/namespaces/{}/pods/{}", text(pod, "namespace"), text(pod, "name"));
+    for pod in pods_of(client, name).await?.iter().filter(|pod| !has_ended(pod)) {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}",
+            metadata_field(pod, "namespace"),
+            metadata_field(pod, "name")
+        );
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"}).to_string().into_bytes();
 
         let eviction_path = format!("{path}/eviction");
-        let evict = || client.ask(Method::POST, &eviction_path, "application/json", eviction.clone());
+        let evict =
+            || client.request_json(Method::POST, &eviction_path, "application/json", eviction.clone());
         let mut response = evict().await;
         while let Err(error) = &response
             && error.code() == Some(429)
@@ -325,13 +336,13 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
                 println!("Waiting for disruption budgets ('skein get poddisruptionbudgets -A'): {error}");
             }
 
-            tokio::time::sleep(BUDGET_PAUSE).await;
+            tokio::time::sleep(BUDGET_RETRY_DELAY).await;
             response = evict().await;
         }
 
         // An older agent without the eviction API also returns 404.
         if response.as_ref().is_err_and(|error| error.code() == Some(404)) {
-            response = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+            response = client.request_json(Method::DELETE, &path, "application/json", Vec::new()).await;
         }
 
         match response {
@@ -342,12 +353,12 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
         }
     }
 
-    wait_until_left(client, name).await?;
+    wait_for_termination(client, name).await?;
     Ok(evicted)
 }
 
 /// Waits for the pods to terminate, each for its grace period plus a margin.
-async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError> {
+async fn wait_for_termination(client: &Client, name: &str) -> Result<(), CommandError> {
     let mut has_reported_wait = false;
     loop {
         let mut terminating = pods_of(client, name).await?;

@@ -12,7 +12,7 @@ use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node's error may be that of an earlier attempt, so it ends the wait only after this many polls.
-const FAILED_POLLS: u32 = 8;
+const MAX_FAILED_POLLS: u32 = 8;
 
 #[derive(Debug, Subcommand)]
 pub enum Encryption {
@@ -83,7 +83,7 @@ impl Encryption {
 async fn wait(client: &Client, status: &mut EncryptionStatus) {
     let target = status.generation;
     let mut failed = 0;
-    while status.phase.is_some() && status.generation == target && failed < FAILED_POLLS {
+    while status.phase.is_some() && status.generation == target && failed < MAX_FAILED_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
 
         // The change survives an election or a restart of this node's agent.

@@ -13,7 +13,7 @@ use crate::commands::{CommandError, Output};
 use crate::output::{self, Format};
 
 /// The exit code if a node has one of the selected risks.
-const AT_RISK: u8 = 3;
+const EXIT_AT_RISK: u8 = 3;
 
 #[derive(Debug, Args)]
 pub struct CheckFailover {
@@ -51,7 +51,7 @@ impl CheckFailover {
 
         let is_at_risk =
             check.nodes.iter().flat_map(|node| &node.risks).any(|risk| self.fail_on.contains(risk));
-        Ok(if is_at_risk { AT_RISK.into() } else { ExitCode::SUCCESS })
+        Ok(if is_at_risk { EXIT_AT_RISK.into() } else { ExitCode::SUCCESS })
     }
 }
 

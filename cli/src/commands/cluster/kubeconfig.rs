@@ -45,7 +45,7 @@ fn namespace(name: &str) -> Result<String, String> {
 
 impl Kubeconfig {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut new = named(self.issue(client).await?, &self.name, self.user.as_deref());
+        let mut new = with_names(self.issue(client).await?, &self.name, self.user.as_deref());
         if let Some((context, namespace)) = new.pointer_mut("/contexts/0/context").zip(self.default_namespace)
         {
             context["namespace"] = json!(namespace);
@@ -90,12 +90,12 @@ impl Kubeconfig {
         };
 
         let request = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
-        client.post(&endpoint.path(), &request).await.map_err(credentials::explained)
+        client.post(&endpoint.path(), &request).await.map_err(credentials::explain_old_agent)
     }
 }
 
 /// A user's entries get their own names, so that merging them keeps the administrator's.
-fn named(mut new: Value, name: &str, user: Option<&str>) -> Value {
+fn with_names(mut new: Value, name: &str, user: Option<&str>) -> Value {
     let (context, user) = match user {
         Some(user) => (format!("{user}@{name}"), format!("{user}@{name}")),
         None => (name.into(), format!("{name}-admin")),
@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    fn ours(certificate: &str) -> Value {
+    fn skein_config(certificate: &str) -> Value {
         json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "skein",
             "clusters": [{"name": "skein", "cluster": {"server": "s", CERTIFICATE: certificate}}],
@@ -199,26 +199,31 @@ mod tests {
     #[test]
     fn other_clusters_are_preserved_and_never_overwritten() {
         let other = "clusters:\n- name: work\n  cluster: {server: w}\ncurrent-context: work\npreferences: {colors: true}\n";
-        let merged = merge(read(other).unwrap(), ours("a")).unwrap();
+        let merged = merge(read(other).unwrap(), skein_config("a")).unwrap();
         assert_eq!(merged["clusters"][0]["cluster"]["server"], "w");
 
         assert_eq!(
             (&merged["current-context"], &merged["preferences"]["colors"]),
             (&json!("skein"), &json!(true))
         );
-        assert_eq!(merge(merged.clone(), ours("a")).unwrap(), merged, "a second time changes nothing");
-        assert!(merge(merged.clone(), ours("b")).unwrap_err().contains("--name"));
+        assert_eq!(
+            merge(merged.clone(), skein_config("a")).unwrap(),
+            merged,
+            "a second time changes nothing"
+        );
+        assert!(merge(merged.clone(), skein_config("b")).unwrap_err().contains("--name"));
 
-        let both = merge(merged, named(ours("b"), "second", None)).unwrap();
+        let both = merge(merged, with_names(skein_config("b"), "second", None)).unwrap();
         assert_eq!(both["clusters"].as_array().unwrap().len(), 3);
         assert_eq!(both["contexts"][1]["context"], json!({"cluster": "second", "user": "second-admin"}));
 
-        let with_user = merge(ours("a"), named(ours("a"), "skein", Some("admin"))).unwrap();
+        let with_user =
+            merge(skein_config("a"), with_names(skein_config("a"), "skein", Some("admin"))).unwrap();
         assert_eq!(
             (&with_user["users"][0], &with_user["contexts"][1]["name"]),
-            (&ours("a")["users"][0], &json!("admin@skein"))
+            (&skein_config("a")["users"][0], &json!("admin@skein"))
         );
-        assert_eq!(merge(read("").unwrap(), ours("a")).unwrap(), ours("a"));
+        assert_eq!(merge(read("").unwrap(), skein_config("a")).unwrap(), skein_config("a"));
         assert!(read("a: [").is_err() && read("text").is_err());
     }
 

@@ -10,8 +10,8 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::drain::{Options, drain, mark, pods_of};
-use super::{ClusterStatus, members};
+use super::drain::{Options, drain, pods_of, set_drained};
+use super::{ClusterStatus, member_table};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
@@ -19,7 +19,7 @@ use crate::output;
 /// The taint with which Kubernetes marks a node that is known to be powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Attempts to update a Node that the leader updates too.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
@@ -88,12 +88,12 @@ impl Node {
                     Some(_) => Some(client.get("/api/v1/nodes?resourceVersion=0").await?),
                     None => None,
                 };
-                output::print(&members(&status, nodes.as_ref()));
+                output::print(&member_table(&status, nodes.as_ref()));
             }
             Node::Rm { name, force } => remove(client, &name, force).await?,
             Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
-                mark(client, &name, false).await?;
+                set_drained(client, &name, false).await?;
                 println!("\"{name}\" is schedulable again.");
             }
             Node::ConfirmDead { name: Some(name) } => confirm_dead(client, &name).await?,
@@ -139,13 +139,13 @@ async fn preview_reset(config: &agent::Config) -> Vec<String> {
     let client = Client::local(config.socket());
     match reset::preview(config).await {
         Ok(warnings) => warnings,
-        Err(ResetError::AgentRuns) => {
+        Err(ResetError::AgentRunning) => {
             match client.fetch::<ClusterStatus>(&Endpoint::ClusterStatus.path()).await {
                 Ok(status) => last_copies(&client, &status.node).await,
-                Err(error) => vec![unchecked(&error)],
+                Err(error) => vec![unchecked_warning(&error)],
             }
         }
-        Err(error) => vec![unchecked(&error)],
+        Err(error) => vec![unchecked_warning(&error)],
     }
 }
 
@@ -157,9 +157,9 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
         // There is no such member.
         Err(ClientError::Api { code: 400, .. }) => return Vec::new(),
         Err(ClientError::Api { code: 404, .. }) => {
-            return vec![unchecked(&"the agent is older than this command")];
+            return vec![unchecked_warning(&"the agent is older than this command")];
         }
-        Err(error) => return vec![unchecked(&error)],
+        Err(error) => return vec![unchecked_warning(&error)],
     };
 
     let mut warnings = data.last_copies.warnings(name);
@@ -172,7 +172,7 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
     warnings
 }
 
-fn unchecked(reason: &dyn std::fmt::Display) -> String {
+fn unchecked_warning(reason: &dyn std::fmt::Display) -> String {
     format!("could not check for the last copies of images and volumes: {reason}")
 }
 
@@ -245,7 +245,7 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
 
 async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
     let path = format!("/api/v1/nodes/{}", escape(name));
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let node = client.get(&path).await?;
         let Some(taints) = out_of_service_taints(&node) else {
             return Err(CommandError::Failed(format!(
@@ -256,7 +256,10 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
         // With the resource version, the patch fails if the node has returned in the meantime.
         let version = &node["metadata"]["resourceVersion"];
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}}).to_string();
-        match client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.into_bytes()).await {
+        match client
+            .request_json(Method::PATCH, &path, "application/merge-patch+json", patch.into_bytes())
+            .await
+        {
             Err(error) if error.code() == Some(409) => continue,
             written => written?,
         };

@@ -17,7 +17,7 @@ use crate::commands::error::if_allowed;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const ATTEMPTS: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 
 #[derive(Debug, Args)]
 pub struct Rebalance {
@@ -58,7 +58,8 @@ impl Rebalance {
         let mut failures = 0;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let status: RebalancingStatus = fetch_patiently(client, &Endpoint::GetRebalancing.path()).await?;
+            let status: RebalancingStatus =
+                fetch_with_retries(client, &Endpoint::GetRebalancing.path()).await?;
 
             for (is_failure, text) in new_events(client, &mut seen).await? {
                 failures += usize::from(is_failure);
@@ -76,7 +77,7 @@ impl Rebalance {
 
         // A leader that fails during a move leaves no event.
         if let Some(status) =
-            if_allowed(fetch_patiently::<ClusterStatus>(client, &Endpoint::ClusterStatus.path()).await)?
+            if_allowed(fetch_with_retries::<ClusterStatus>(client, &Endpoint::ClusterStatus.path()).await)?
         {
             let mut failed = status.members.iter().filter(|member| member.state == MemberState::Dead);
             if let Some(member) =
@@ -89,7 +90,7 @@ impl Rebalance {
             }
         }
 
-        let remaining: RebalancePlan = fetch_patiently(client, &Endpoint::PreviewRebalance.path()).await?;
+        let remaining: RebalancePlan = fetch_with_retries(client, &Endpoint::PreviewRebalance.path()).await?;
         match remaining.moves.len().max(failures) {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!(
@@ -100,8 +101,8 @@ impl Rebalance {
 }
 
 /// Retries while the agent restarts or the cluster elects a leader.
-async fn fetch_patiently<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, ClientError> {
-    for _ in 1..ATTEMPTS {
+async fn fetch_with_retries<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, ClientError> {
+    for _ in 1..MAX_ATTEMPTS {
         match client.poll(path).await {
             Err(error) if error.code().is_none_or(|code| code >= 500) => {
                 tokio::time::sleep(POLL_INTERVAL).await
@@ -121,7 +122,7 @@ async fn new_events(
     let mut events = Vec::new();
     for (reason, is_failure) in [("Rebalanced", false), ("RebalanceFailed", true)] {
         let path = format!("/api/v1/events?fieldSelector=reason%3D{reason}");
-        let list = match fetch_patiently::<Value>(client, &path).await {
+        let list = match fetch_with_retries::<Value>(client, &path).await {
             // Progress is optional.
             Err(error) if error.code() == Some(403) => continue,
             list => list?,

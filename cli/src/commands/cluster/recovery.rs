@@ -68,7 +68,7 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
 }
 
 /// Formats one entry of the recovery log.
-pub fn audit(recovery: &Value) -> String {
+pub fn format_recovery(recovery: &Value) -> String {
     let text = |field: &str| recovery[field].as_str().unwrap_or("?").to_string();
     if recovery["from"] == "backup" {
         return format!("{} from a backup of cluster {}", text("at"), text("cluster"));
@@ -82,13 +82,13 @@ pub fn audit(recovery: &Value) -> String {
 }
 
 /// Formats the snapshot schedule.
-pub fn schedule(Schedule { every_s, keep }: Schedule) -> String {
-    let Some(every) = interval(every_s) else { return "Snapshots: off.".into() };
+pub fn format_schedule(Schedule { every_s, keep }: Schedule) -> String {
+    let Some(every) = format_interval(every_s) else { return "Snapshots: off.".into() };
     format!("Snapshots: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
 }
 
 /// Formats the interval between backups. `None` if they are off.
-pub fn interval(seconds: u64) -> Option<String> {
+pub fn format_interval(seconds: u64) -> Option<String> {
     Some(match seconds {
         0 => return None,
         s if s % 86_400 == 0 => format!("{}d", s / 86_400),
@@ -150,7 +150,7 @@ async fn download(client: &Client, temporary: &Path) -> Result<u64, CommandError
         }
 
         // Sync periodically, because the node's store may be on the same disk.
-        if bytes - synced >= ::agent::identity::SYNC_EVERY as u64 {
+        if bytes - synced >= ::agent::identity::SYNC_INTERVAL_BYTES as u64 {
             out.sync_data()?;
             synced = bytes;
         }
@@ -203,14 +203,15 @@ pub async fn restore(
     let bytes = Bytes::from(bytes);
     let key = recovery_key.map(read_recovery_key).transpose()?;
     let make_request = || {
-        let mut request = client::build(Method::POST, &Endpoint::RestoreSnapshot.with_query(&query));
+        let mut request =
+            client::request_builder(Method::POST, &Endpoint::RestoreSnapshot.with_query(&query));
         if let Some(key) = &key {
             request = request.header(agent::start::RECOVERY_KEY_HEADER, key);
         }
         request.body(full(bytes.clone()))
     };
 
-    let body = client.send_patiently(make_request).await?.into_body();
+    let body = client.send_with_retries(make_request).await?.into_body();
     let restored: SetupResponse<ImageHealth> = client::decode(client::read_json(body).await?)?;
     println!("{} objects of cluster {} restored.", restored.objects.unwrap_or(0), restored.from);
 

@@ -62,7 +62,7 @@ impl Schedule {
             client.put(&Endpoint::SetSnapshotSchedule.path(), &change).await?
         };
 
-        println!("{}", recovery::schedule(schedule));
+        println!("{}", recovery::format_schedule(schedule));
         Ok(())
     }
 }

@@ -26,9 +26,9 @@ const PODS: &str = "/api/v1/namespaces/kube-system/pods";
 /// All steps use the same pod name, so two upgrades cannot work on two nodes at once.
 const POD: &str = "skein-upgrade";
 /// From this cluster version on, a node whose agent is down does not count as dead. Older clusters need a stand-in.
-const KNOWS_AWAY: u32 = 4;
+const AGENT_AWAY_VERSION: u32 = 4;
 /// Seconds allowed for pulling the image and for a rollback.
-const EXTRA_S: u64 = 180;
+const EXTRA_SECONDS: u64 = 180;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -46,34 +46,40 @@ pub struct Upgrade {
 
 impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let binaries = self.files.iter().map(|file| image::binary(file)).collect::<Result<Vec<_>, _>>()?;
+        let binaries =
+            self.files.iter().map(|file| image::read_binary(file)).collect::<Result<Vec<_>, _>>()?;
         let refused = |reason| CommandError::Failed(format!("nothing was upgraded: {reason}"));
-        make_way(client).await.map_err(refused)?;
+        remove_finished_pod(client).await.map_err(refused)?;
 
-        let status = within(10, async || healthy_status(client).await).await.map_err(refused)?;
+        let status = retry_for(10, async || healthy_status(client).await).await.map_err(refused)?;
         let architectures = architectures(client, &status).await?;
 
         let mut archives = BTreeMap::new();
-        for (architecture, binary) in self.assign(&architectures, &binaries).map_err(refused)? {
+        for (architecture, binary) in self.assign_binaries(&architectures, &binaries).map_err(refused)? {
             // The stand-in is this command's own binary, which is known to work.
             let stand_in = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
             let stand_in = stand_in
-                .filter(|stand_in| stand_in != binary && image::fits(stand_in, architecture))
+                .filter(|stand_in| stand_in != binary && image::matches_architecture(stand_in, architecture))
                 .map(|stand_in| ("own", stand_in));
             let mut programs =
                 vec![("skein", binary.to_vec()), ("step.sh", include_bytes!("upgrade/step.sh").into())];
             programs.extend(stand_in);
-            archives.insert(architecture, image::of(architecture, &programs)?);
+            archives.insert(architecture, image::build(architecture, &programs)?);
         }
 
-        self.back_up(client, archives.values().next().map_or("", |(id, _)| id)).await?;
+        self.take_snapshot(client, archives.values().next().map_or("", |(id, _)| id)).await?;
         let local = &status.node;
         let mut images = BTreeMap::new();
         for (architecture, (id, archive)) in archives {
             let image = format!("localhost/{POD}:{id:.12}");
             self.mark(client, local).await.map_err(refused)?;
             let loaded = client
-                .ask(Method::POST, &image_path(Endpoint::LoadImages, &image), "application/x-tar", archive)
+                .request_json(
+                    Method::POST,
+                    &image_path(Endpoint::LoadImages, &image),
+                    "application/x-tar",
+                    archive,
+                )
                 .await;
             unmark(client, local).await;
             loaded?;
@@ -85,7 +91,7 @@ impl Upgrade {
             self.pod(client, (node, architecture), &images[architecture], needs_stand_in(&status))
         };
         let result = tokio::select! {
-            result = self.roll(client, &status, pod) => result,
+            result = self.upgrade_nodes(client, &status, pod) => result,
             Ok(()) = tokio::signal::ctrl_c() => {
                 let reason = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
                 return Err(CommandError::Failed(reason.into()));
@@ -93,7 +99,7 @@ impl Upgrade {
         };
 
         // Otherwise another upgrade is running and needs its image.
-        if make_way(client).await.is_ok() {
+        if remove_finished_pod(client).await.is_ok() {
             remove_images(client).await;
         }
 
@@ -101,7 +107,7 @@ impl Upgrade {
     }
 
     /// The binary for each architecture of these nodes.
-    fn assign<'a>(
+    fn assign_binaries<'a>(
         &self,
         nodes: &'a BTreeMap<String, String>,
         binaries: &'a [Vec<u8>],
@@ -109,7 +115,7 @@ impl Upgrade {
         let mut assigned = BTreeMap::new();
         for (node, architecture) in nodes {
             let matching: Vec<_> =
-                binaries.iter().filter(|binary| image::fits(binary, architecture)).collect();
+                binaries.iter().filter(|binary| image::matches_architecture(binary, architecture)).collect();
             match matching[..] {
                 [binary] => assigned.insert(architecture.as_str(), binary.as_slice()),
                 [] => {
@@ -130,7 +136,7 @@ impl Upgrade {
         Ok(assigned)
     }
 
-    async fn back_up(&self, client: &Client, id: &str) -> Result<(), CommandError> {
+    async fn take_snapshot(&self, client: &Client, id: &str) -> Result<(), CommandError> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
         let suffix = format!("-{id:.12}");
         let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
@@ -145,7 +151,7 @@ impl Upgrade {
         Ok(())
     }
 
-    async fn roll(
+    async fn upgrade_nodes(
         &self,
         client: &Client,
         status: &ClusterStatus,
@@ -169,8 +175,8 @@ impl Upgrade {
             self.mark(client, name).await.map_err(stopped)?;
 
             let upgraded = async {
-                println!("{name}: {}", self.step(client, &pod).await?);
-                within(self.recovery_timeout(), async || healthy_status(client).await).await
+                println!("{name}: {}", self.run_step(client, &pod).await?);
+                retry_for(self.recovery_timeout(), async || healthy_status(client).await).await
             };
             let upgraded = upgraded.await;
             unmark(client, name).await;
@@ -186,7 +192,7 @@ impl Upgrade {
 
     /// Seconds to wait for a node's upgrade pod.
     fn step_timeout(&self) -> u64 {
-        2 * self.timeout + EXTRA_S
+        2 * self.timeout + EXTRA_SECONDS
     }
 
     /// Seconds to wait for a healthy cluster after that.
@@ -203,18 +209,18 @@ impl Upgrade {
     }
 
     /// Runs a node's upgrade pod and returns its output.
-    async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
+    async fn run_step(&self, client: &Client, pod: &Value) -> Result<String, String> {
         let path = &format!("{PODS}/{POD}");
-        make_way(client).await?;
+        remove_finished_pod(client).await?;
 
         let created: Value = match client.post(PODS, pod).await {
             Ok(created) => created,
-            Err(error) => return make_way(client).await.and(Err(error.to_string())),
+            Err(error) => return remove_finished_pod(client).await.and(Err(error.to_string())),
         };
-        let ended = within(self.step_timeout(), async || match client.poll(path).await {
+        let ended = retry_for(self.step_timeout(), async || match client.poll(path).await {
             Ok(pod) if pod["metadata"]["uid"] != created["metadata"]["uid"] => Ok(None),
             Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
-            Ok(pod) => Err(pods::trouble(&pod)
+            Ok(pod) => Err(pods::startup_problem(&pod)
                 .unwrap_or("timed out waiting for the node: check 'journalctl -u skein' on it".into())),
             Err(error) if error.code() == Some(404) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -223,12 +229,12 @@ impl Upgrade {
         let pod = ended.await?.ok_or(
             "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
-        let log = within(10, async || {
+        let log = retry_for(10, async || {
             client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
         })
         .await;
         let log = log.map_or_else(|reason| reason, |log| String::from_utf8_lossy(&log).trim().into());
-        let _ = make_way(client).await;
+        let _ = remove_finished_pod(client).await;
 
         match pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str() {
             _ if pod["status"]["phase"] == "Succeeded" => Ok(log),
@@ -287,7 +293,7 @@ async fn architectures(
 
 /// Removes the mark, unless an upgrade pod is still running and may need it.
 async fn unmark(client: &Client, node: &str) {
-    if make_way(client).await.is_ok() {
+    if remove_finished_pod(client).await.is_ok() {
         // If this fails, the mark expires.
         let _ = annotate(client, node, Value::Null).await;
     }
@@ -296,8 +302,9 @@ async fn unmark(client: &Client, node: &str) {
 async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), String> {
     let path = format!("/api/v1/nodes/{}", escape(node));
     let patch = json!({"metadata": {"annotations": {upgrading::UNTIL: until}}}).to_string();
-    within(10, async || {
-        let patched = client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
+    retry_for(10, async || {
+        let patched =
+            client.request_json(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
         patched.await.map(drop).map_err(|error| error.to_string())
     })
     .await
@@ -318,7 +325,12 @@ async fn remove_images(client: &Client) {
 
     for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
         let _ = client
-            .ask(Method::DELETE, &image_path(Endpoint::RemoveImage, name), "application/json", Vec::new())
+            .request_json(
+                Method::DELETE,
+                &image_path(Endpoint::RemoveImage, name),
+                "application/json",
+                Vec::new(),
+            )
             .await;
     }
 }
@@ -328,7 +340,7 @@ fn has_ended(pod: &Value) -> bool {
 }
 
 /// Removes the pod of a finished step. Fails if a step is still running.
-async fn make_way(client: &Client) -> Result<(), String> {
+async fn remove_finished_pod(client: &Client) -> Result<(), String> {
     let Ok(pod) = client.poll(&format!("{PODS}/{POD}")).await else { return Ok(()) };
     if !has_ended(&pod) {
         return Err(format!(
@@ -338,12 +350,12 @@ async fn make_way(client: &Client) -> Result<(), String> {
     }
 
     let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
-    let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+    let _ = client.request_json(Method::DELETE, &path, "application/json", Vec::new()).await;
     Ok(())
 }
 
 fn needs_stand_in(status: &ClusterStatus) -> bool {
-    status.version.cluster < KNOWS_AWAY
+    status.version.cluster < AGENT_AWAY_VERSION
 }
 
 /// The cluster's status, if it is healthy enough to restart an agent.
@@ -378,7 +390,7 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
 }
 
 /// Retries until the timeout. Returns the first success, or else the last failure.
-async fn within<T>(seconds: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+async fn retry_for<T>(seconds: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let deadline_ms = clock::millis() + seconds * 1000;
     loop {
         match attempt().await {

@@ -17,7 +17,7 @@ use crate::commands::kubernetes::resources;
 use crate::{output, terminal};
 
 /// The certificate directories of Podman, skopeo and Buildah, and of Docker.
-const TRUSTED: [&str; 2] = ["/etc/containers/certs.d", "/etc/docker/certs.d"];
+const CERTIFICATE_DIRECTORIES: [&str; 2] = ["/etc/containers/certs.d", "/etc/docker/certs.d"];
 const HOSTS: &str = "/etc/hosts";
 
 #[derive(Debug, Subcommand)]
@@ -58,7 +58,7 @@ impl User {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             User::Add { name, password_stdin, no_password, admin } => {
-                let password = if no_password { String::new() } else { password(password_stdin)? };
+                let password = if no_password { String::new() } else { read_password(password_stdin)? };
                 let user = NewUser { name: name.clone(), password, administrator: admin, no_password };
                 client.post::<Value>(&Endpoint::AddUser.path(), &user).await?;
 
@@ -76,7 +76,7 @@ impl User {
                 }
             }
             User::Passwd { name, password_stdin } => {
-                let new = NewPassword { password: password(password_stdin)? };
+                let new = NewPassword { password: read_password(password_stdin)? };
                 client.put::<Value>(&Endpoint::SetPassword(&name).path(), &new).await?;
                 println!("password of user {name} changed");
             }
@@ -97,7 +97,7 @@ impl User {
 }
 
 /// Reads a password: twice from a terminal, because it is hidden, or once from a pipe.
-fn password(from_stdin: bool) -> Result<String, CommandError> {
+fn read_password(from_stdin: bool) -> Result<String, CommandError> {
     if from_stdin {
         let mut text = String::new();
         std::io::stdin().read_to_string(&mut text)?;
@@ -227,7 +227,7 @@ impl Registry {
             return Ok(());
         }
 
-        for directory in TRUSTED {
+        for directory in CERTIFICATE_DIRECTORIES {
             let path = Path::new(directory).join(OWN_REGISTRY).join("ca.crt");
             write(&path, &ca)?;
             println!("wrote {}", path.display());

@@ -21,12 +21,12 @@ use tokio::net::TcpListener;
 use super::guard::{self, Sessions};
 use super::routes::{self, Transport};
 use super::{assets, stream};
-use crate::client::{self, Body, Client, ClientError, full, start};
+use crate::client::{self, Body, Client, ClientError, full, spawn};
 
 const JSON: &str = "application/json";
 /// The API's own limit.
-const BODY_BYTES: usize = 3 << 20;
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const MAX_BODY_BYTES: usize = 3 << 20;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Sent with every response.
 const HEADERS: [(&str, &str); 6] = [
@@ -65,7 +65,7 @@ impl Server {
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         loop {
             let Ok((connection, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
 
@@ -85,7 +85,7 @@ impl Server {
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(connection), service);
-            start(async move {
+            spawn(async move {
                 let _ = connection.with_upgrades().await;
             });
         }
@@ -140,12 +140,12 @@ impl Server {
     /// renders a response.
     async fn forward(&self, target: &str, request: Request<Incoming>) -> Result<Response<Body>, ClientError> {
         let (head, body) = request.into_parts();
-        let Ok(body) = Limited::new(body, BODY_BYTES).collect().await else {
+        let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
             return Ok(failure(StatusCode::PAYLOAD_TOO_LARGE, "the request is larger than 3 MiB"));
         };
 
         let media = head.headers.get(CONTENT_TYPE).cloned().unwrap_or(HeaderValue::from_static(JSON));
-        let request = client::build(head.method, target).header(ACCEPT, routes::accept(target));
+        let request = client::request_builder(head.method, target).header(ACCEPT, routes::accept(target));
         let request = request.header(CONTENT_TYPE, media);
 
         let request = request.body(full(body.to_bytes()));

@@ -23,12 +23,12 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 
 use super::routes::{self, Transport};
-use crate::client::{self, Body, Client, ClientError, full, start};
+use crate::client::{self, Body, Client, ClientError, full, spawn};
 
 /// RFC 6455, section 1.3.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// A long paste is split into frames of this size.
-const INPUT_BYTES: usize = 16 << 10;
+const MAX_INPUT_FRAME_BYTES: usize = 16 << 10;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 type Output = SplitSink<Socket, Message>;
@@ -54,14 +54,14 @@ pub fn accept(
     request: Request<Incoming>,
 ) -> Option<Response<Body>> {
     let key = [request.headers().get(SEC_WEBSOCKET_KEY)?.as_bytes(), KEY_SUFFIX].concat();
-    start(async move {
+    spawn(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
         let (mut output, mut input) = socket.split();
         let result = match transport {
-            Transport::Terminal => terminal(&client, &target, &mut output, &mut input).await,
+            Transport::Terminal => relay_terminal(&client, &target, &mut output, &mut input).await,
             _ => tokio::select! {
-                result = body(&client, &target, &mut output) => result,
+                result = relay_body(&client, &target, &mut output) => result,
                 () = async { while let Some(Ok(_)) = input.next().await {} } => return,
             },
         };
@@ -81,8 +81,8 @@ pub fn accept(
     response.header(SEC_WEBSOCKET_PROTOCOL, "skein").header(SEC_WEBSOCKET_ACCEPT, proof).body(full("")).ok()
 }
 
-async fn body(client: &Client, target: &str, output: &mut Output) -> Result<i32, ClientError> {
-    let request = client::build(Method::GET, target).header(ACCEPT, routes::accept(target));
+async fn relay_body(client: &Client, target: &str, output: &mut Output) -> Result<i32, ClientError> {
+    let request = client::request_builder(Method::GET, target).header(ACCEPT, routes::accept(target));
     let request = request.body(full("")).map_err(broken)?;
     let mut body = client.send(request).await?.into_body();
     send_json(output, json!({"open": true})).await?;
@@ -96,7 +96,7 @@ async fn body(client: &Client, target: &str, output: &mut Output) -> Result<i32,
     Ok(0)
 }
 
-async fn terminal(
+async fn relay_terminal(
     client: &Client,
     target: &str,
     output: &mut Output,
@@ -141,7 +141,7 @@ async fn terminal(
 fn frames(message: &Message) -> Vec<ExecFrame> {
     match message {
         Message::Binary(bytes) => {
-            bytes.chunks(INPUT_BYTES).map(|chunk| ExecFrame::Stdin(chunk.into())).collect()
+            bytes.chunks(MAX_INPUT_FRAME_BYTES).map(|chunk| ExecFrame::Stdin(chunk.into())).collect()
         }
         Message::Text(text) => {
             let size = serde_json::from_str(text).ok();

@@ -30,9 +30,9 @@ use destination::{Destination, Kind};
 use progress::{Progress, Style};
 
 /// The size limit of a Dockerfile, a `.dockerignore` or a secret.
-const FILE_MAX: u64 = 500 << 10;
+const MAX_FILE_BYTES: u64 = 500 << 10;
 /// Interval between redraws on a terminal.
-const TICK: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub struct Build {
@@ -166,10 +166,10 @@ impl Build {
             .iter()
             .any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
 
-        let context = Context::of(&self.context, keeps_git).await?;
+        let context = Context::open(&self.context, keeps_git).await?;
         let dockerfile = self.dockerfile(&context)?;
         let mut request = self.request(&context, &dockerfile)?;
-        let _named = self.name_contexts(&mut request.options.contexts, keeps_git).await?;
+        let _named = self.add_named_contexts(&mut request.options.contexts, keeps_git).await?;
 
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
         request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
@@ -181,7 +181,8 @@ impl Build {
         }
 
         for (image, line) in plan.images {
-            let ready = images::ready(client, &image, if self.pull { "always" } else { "missing" }, false);
+            let ready =
+                images::ensure_present(client, &image, if self.pull { "always" } else { "missing" }, false);
             ready.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
         }
 
@@ -230,7 +231,7 @@ impl Build {
     }
 
     /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
-    async fn name_contexts(
+    async fn add_named_contexts(
         &self,
         named: &mut BTreeMap<String, String>,
         keeps_git: bool,
@@ -252,7 +253,7 @@ impl Build {
                 continue;
             }
 
-            let context = Context::of(source, keeps_git).await?;
+            let context = Context::open(source, keeps_git).await?;
             if context.dockerfile.is_some() {
                 return Err(invalid());
             }
@@ -298,7 +299,7 @@ impl Build {
                 let name = file.or_else(|| default_name().map(PathBuf::from)).ok_or_else(missing)?;
                 let local_path = Path::new(&self.context).join(&name);
                 if context.is_fetched() {
-                    (context.inner(&name)?, name)
+                    (context.resolve_inside(&name)?, name)
                 } else {
                     (local_path.clone(), local_path)
                 }
@@ -315,8 +316,9 @@ impl Build {
             context.directory.join(".containerignore"),
         ];
 
-        let is_usable =
-            |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
+        let is_usable = |path: &&PathBuf| {
+            if context.is_fetched() { context.resolve_inside(path).is_ok() } else { path.exists() }
+        };
         let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| read_text(path))?;
         let args = self.build_arg.iter().filter_map(|text| match text.split_once('=') {
             Some((name, value)) => Some((name.into(), value.into())),
@@ -352,11 +354,12 @@ async fn follow(
     style: Style,
 ) -> Result<BuildOutcome<ImageId>, CommandError> {
     let make_request = || {
-        client::build(Method::POST, &Endpoint::Build.path()).body(client::full(json!(request).to_string()))
+        client::request_builder(Method::POST, &Endpoint::Build.path())
+            .body(client::full(json!(request).to_string()))
     };
-    let mut lines = Lines::new(client.send_patiently(make_request).await?.into_body());
+    let mut lines = Lines::new(client.send_with_retries(make_request).await?.into_body());
     let mut progress = Progress::new(style);
-    let mut tick = tokio::time::interval(TICK);
+    let mut tick = tokio::time::interval(REDRAW_INTERVAL);
 
     let outcome = loop {
         let line = tokio::select! {
@@ -390,7 +393,7 @@ fn read_secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
 
     let source = parts.get("src").or(parts.get("source"));
     let value = match source.filter(|_| parts.get("type") != Some(&"env")) {
-        Some(file) => bytes(Path::new(file))?,
+        Some(file) => read_bytes(Path::new(file))?,
         None => {
             let name = parts.get("env").or(source).unwrap_or(&id);
             std::env::var_os(name)
@@ -404,7 +407,7 @@ fn read_secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
     Ok((id.into(), value))
 }
 
-fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
+fn read_bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     let mut bytes = Vec::new();
     let failed = |cause| CommandError::File { path: path.into(), cause };
     let file: Box<dyn Read> = if path == Path::new("-") {
@@ -413,14 +416,18 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
         Box::new(std::fs::File::open(path).map_err(failed)?)
     };
 
-    match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
-        0..=FILE_MAX => Ok(bytes),
-        _ => Err(CommandError::Failed(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
+    match file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
+        0..=MAX_FILE_BYTES => Ok(bytes),
+        _ => Err(CommandError::Failed(format!(
+            "{} is larger than {} KiB",
+            path.display(),
+            MAX_FILE_BYTES >> 10
+        ))),
     }
 }
 
 fn read_text(path: &Path) -> Result<String, CommandError> {
-    let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
+    let text = String::from_utf8(read_bytes(path)?).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.ok_or_else(|| {
         CommandError::Failed(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))

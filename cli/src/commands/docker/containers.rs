@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use api::Object;
 pub use api::containers::names;
-use api::containers::{REMOVE, is};
+use api::containers::{REMOVE, annotation_is_true};
 use api::skein_v1::Endpoint;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
@@ -39,9 +39,9 @@ pub use rename::Rename;
 pub use usage::{Stats, Top};
 
 /// The length of an ID in lists.
-const SHORT: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 /// The number of containers that are stopped concurrently.
-const AT_ONCE: usize = 50;
+const MAX_CONCURRENT_STOPS: usize = 50;
 /// The timeout for a node's response when the command can proceed without it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// A process that is blocked in the kernel cannot be frozen.
@@ -89,14 +89,14 @@ pub struct Kill {
 }
 
 /// Prints each argument as it completes. A failure does not stop the others.
-async fn each(
+async fn for_each_container(
     client: &Client,
     named: &Named,
     concurrency: usize,
     act: impl AsyncFn(Value) -> Result<(), CommandError>,
 ) -> Vec<CommandError> {
     let apply = async |name_or_id: &String| {
-        act(pods::found(client, &named.namespace, name_or_id).await?).await.map(|()| name_or_id.clone())
+        act(pods::find_pod(client, &named.namespace, name_or_id).await?).await.map(|()| name_or_id.clone())
     };
     let mut results = stream::iter(&named.containers).map(&apply).buffered(concurrency);
     let mut failures = Vec::new();
@@ -112,7 +112,7 @@ async fn each(
 }
 
 /// Reports all failures. The last one becomes the command's error.
-pub fn outcome(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
+pub fn report_failures(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
     let last = failures.pop();
     for error in failures.iter() {
         output::error(error);
@@ -120,7 +120,7 @@ pub fn outcome(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
     last.map_or(Ok(()), Err)
 }
 
-fn place(pod: &Value) -> [&str; 2] {
+fn namespace_and_name(pod: &Value) -> [&str; 2] {
     ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""))
 }
 
@@ -164,9 +164,9 @@ impl Action<'_> {
 }
 
 pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result<Value, CommandError> {
-    let [namespace, name] = place(pod);
+    let [namespace, name] = namespace_and_name(pod);
     let path = action.path(namespace, name);
-    match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
+    match client.request_json(Method::POST, &path, "application/json", Vec::new()).await {
         // The message begins with the pod, which a user of containers does not know.
         Err(ClientError::Api { code: 409, message, .. }) => Err(CommandError::Failed(
             message.split_once("\": ").map_or(&*message, |(_, reason)| reason).into(),
@@ -176,12 +176,12 @@ pub async fn request(client: &Client, pod: &Value, action: Action<'_>) -> Result
 }
 
 /// Requests a stop and waits for it.
-async fn end(client: &Client, pod: &Value, action: Action<'_>) -> Result<(), CommandError> {
+async fn stop_and_wait(client: &Client, pod: &Value, action: Action<'_>) -> Result<(), CommandError> {
     StatusWatch::of(client, &request(client, pod, action).await?).await?.stopped().await
 }
 
 /// Requests a start and waits for it. A container that cannot start stays stopped, or with `--rm` is removed.
-async fn begin<'a>(
+async fn start_and_wait<'a>(
     client: &'a Client,
     pod: &Value,
     action: Action<'_>,
@@ -190,7 +190,7 @@ async fn begin<'a>(
         && let Err(CommandError::NodeNotReady { .. } | CommandError::UnknownNode { .. }) =
             select_node(client, Some(node)).await
     {
-        let name = names::shown(pod);
+        let name = names::display_name(pod);
         return Err(CommandError::Failed(format!(
             "container {name} is on node {node}, which is not ready: wait for the node, or remove the container with 'skein rm -f {name}'"
         )));
@@ -199,7 +199,7 @@ async fn begin<'a>(
     let mut watch = StatusWatch::of(client, &request(client, pod, action).await?).await?;
     if let Err(error) = watch.started().await {
         // The start error matters more than a failure to remove or stop.
-        if is(&Object(pod.clone()), REMOVE) {
+        if annotation_is_true(&Object(pod.clone()), REMOVE) {
             let _ = delete(client, pod, true).await;
         } else if request(client, pod, Action::Stop { seconds: None }).await.is_ok() {
             let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
@@ -215,13 +215,16 @@ async fn begin<'a>(
 /// Frees the container's name immediately, and never deletes a newer container with that name. Anonymous
 /// volumes are kept, unless `with_volumes` is set or the container was created with `--rm`.
 pub async fn delete(client: &Client, pod: &Value, with_volumes: bool) -> Result<(), CommandError> {
-    let [namespace, name] = place(pod);
+    let [namespace, name] = namespace_and_name(pod);
     let object = Object(pod.clone());
     let path = resources::path(resources::kind("pods")?, namespace, name);
     let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
-    match client.ask(Method::DELETE, &path, "application/json", options.to_string().into_bytes()).await {
+    match client
+        .request_json(Method::DELETE, &path, "application/json", options.to_string().into_bytes())
+        .await
+    {
         Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
-        _ if with_volumes || is(&object, REMOVE) => {
+        _ if with_volumes || annotation_is_true(&object, REMOVE) => {
             volume::remove_anonymous(client, namespace, &object).await
         }
         _ => Ok(()),
@@ -234,29 +237,32 @@ fn is_up(pod: &Value) -> bool {
 
 impl Stop {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let stop = async |pod| end(client, &pod, Action::Stop { seconds: self.time }).await;
-        outcome(each(client, &self.named, AT_ONCE, stop).await)
+        let stop = async |pod| stop_and_wait(client, &pod, Action::Stop { seconds: self.time }).await;
+        report_failures(for_each_container(client, &self.named, MAX_CONCURRENT_STOPS, stop).await)
     }
 
     pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
-        let restart = async |pod| begin(client, &pod, Action::Restart { seconds: self.time }).await.map(drop);
-        outcome(each(client, &self.named, 1, restart).await)
+        let restart =
+            async |pod| start_and_wait(client, &pod, Action::Restart { seconds: self.time }).await.map(drop);
+        report_failures(for_each_container(client, &self.named, 1, restart).await)
     }
 }
 
 impl Start {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if !self.attach && !self.interactive {
-            let start = async |pod| begin(client, &pod, Action::Start { attach: false }).await.map(drop);
-            return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
+            let start =
+                async |pod| start_and_wait(client, &pod, Action::Start { attach: false }).await.map(drop);
+            return report_failures(for_each_container(client, &self.named, 1, start).await)
+                .map(|()| ExitCode::SUCCESS);
         }
 
         let [name_or_id] = self.named.containers.as_slice() else {
             return Err(CommandError::Failed("-a and -i can only be used with a single container".into()));
         };
 
-        let pod = pods::found(client, &self.named.namespace, name_or_id).await?;
-        begin(client, &pod, Action::Start { attach: true })
+        let pod = pods::find_pod(client, &self.named.namespace, name_or_id).await?;
+        start_and_wait(client, &pod, Action::Start { attach: true })
             .await?
             .attach(exec::Streams::all(self.interactive))
             .await
@@ -267,13 +273,13 @@ impl Kill {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let kill = async |pod| match self.signal.to_uppercase().as_str() {
             _ if !is_up(&pod) => {
-                Err(CommandError::Failed(format!("container {} is not running", names::shown(&pod))))
+                Err(CommandError::Failed(format!("container {} is not running", names::display_name(&pod))))
             }
-            "KILL" | "SIGKILL" | "9" => end(client, &pod, Action::Kill).await,
+            "KILL" | "SIGKILL" | "9" => stop_and_wait(client, &pod, Action::Kill).await,
             signal => request(client, &pod, Action::Signal(signal)).await.map(drop),
         };
 
-        outcome(each(client, &self.named, AT_ONCE, kill).await)
+        report_failures(for_each_container(client, &self.named, MAX_CONCURRENT_STOPS, kill).await)
     }
 }
 
@@ -285,18 +291,18 @@ impl Named {
             tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
                 Err(CommandError::Failed(format!(
                     "the node has not carried out the request for {} yet, and keeps trying: check its log with 'journalctl -u skein'",
-                    names::shown(&pod)
+                    names::display_name(&pod)
                 )))
             })
         };
 
-        outcome(each(client, &self, AT_ONCE, pause).await)
+        report_failures(for_each_container(client, &self, MAX_CONCURRENT_STOPS, pause).await)
     }
 
     /// Waits for each container to exit and prints its exit code.
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
         for name_or_id in &self.containers {
-            let pod = pods::found(client, &self.namespace, name_or_id).await?;
+            let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
             let mut watch = StatusWatch::of(client, &pod).await?;
             let code = loop {
                 match watch.next().await? {
@@ -320,10 +326,10 @@ impl Named {
         // `port NAME 80`: the second word is a port.
         let name_or_id = &self.containers[0];
         let wanted = self.containers.get(1);
-        let pod = pods::found(client, &self.namespace, name_or_id).await?;
+        let pod = pods::find_pod(client, &self.namespace, name_or_id).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
         let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
-        let mappings = containers.flat_map(|container| ports::each(container, nodes.for_pod(&pod)));
+        let mappings = containers.flat_map(|container| ports::mappings(container, nodes.for_pod(&pod)));
         let lines = mappings.filter_map(|line| {
             let (outer, inner) = line.split_once("->")?;
             match wanted {

@@ -55,8 +55,8 @@ impl Cp {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let (remote, local, is_download) =
             match (self.remote(client, &self.from), self.remote(client, &self.to)) {
-                (Some(from), None) => (from.settled().await?, &self.to, true),
-                (None, Some(to)) => (to.settled().await?, &self.from, false),
+                (Some(from), None) => (from.resolve().await?, &self.to, true),
+                (None, Some(to)) => (to.resolve().await?, &self.from, false),
                 _ => {
                     return Err(CommandError::Failed(
                         "one argument must be a local path, and the other POD:PATH".into(),
@@ -98,25 +98,27 @@ impl Cp {
 
 impl Remote<'_> {
     /// Resolves the pod and the container.
-    async fn settled(mut self) -> Result<Self, CommandError> {
-        self.pod = pods::named(self.client, self.namespace, &self.pod).await?;
+    async fn resolve(mut self) -> Result<Self, CommandError> {
+        self.pod = pods::resolve_name(self.client, self.namespace, &self.pod).await?;
         let requested = self.container.as_deref();
         self.container = Some(pods::container(self.client, self.namespace, &self.pod, requested).await?);
         Ok(self)
     }
 }
 
-fn tokio_end(pipe: Pipe) -> std::io::Result<UnixStream> {
+fn into_async(pipe: Pipe) -> std::io::Result<UnixStream> {
     pipe.set_nonblocking(true)?;
     UnixStream::from_std(pipe)
 }
 
 /// Archives are read and written on blocking threads.
 #[expect(clippy::disallowed_methods, reason = "awaited by its caller")]
-fn beside(work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> JoinHandle<std::io::Result<()>> {
+fn spawn_blocking(
+    work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
+) -> JoinHandle<std::io::Result<()>> {
     tokio::task::spawn_blocking(work)
 }
 
-async fn ended(work: JoinHandle<std::io::Result<()>>) -> Result<(), CommandError> {
+async fn join(work: JoinHandle<std::io::Result<()>>) -> Result<(), CommandError> {
     Ok(work.await.map_err(std::io::Error::other)??)
 }

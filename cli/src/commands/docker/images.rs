@@ -21,8 +21,8 @@ use crate::commands::kubernetes::resources;
 use crate::output;
 pub use docker_compat::image::short_name;
 use docker_compat::image::{familiar, familiar_name};
-pub use inspect::{History, Inspect, described_by};
-pub use list::{Images, titled};
+pub use inspect::{History, Inspect, inspect_image};
+pub use list::{Images, format_rows_with_titles};
 pub use load::Load;
 pub use logins::{Login, Logout};
 pub use prune::Prune;
@@ -47,25 +47,28 @@ pub struct Rmi {
     force: bool,
 }
 
-fn full(name: &str) -> Result<Reference, CommandError> {
+fn parse_reference(name: &str) -> Result<Reference, CommandError> {
     Reference::parse(name)
         .map_err(|reason| CommandError::Failed(format!("invalid image name {name:?}: {reason}")))
 }
 
 impl Tag {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        full(&self.target)?;
+        parse_reference(&self.target)?;
 
         let query = format!("from={}&name={}", escape(&self.source), escape(&self.target));
         let path = Endpoint::TagImage.with_query(&query);
-        client.ask(Method::POST, &path, "application/json", Vec::new()).await.map_err(missing)?;
+        client
+            .request_json(Method::POST, &path, "application/json", Vec::new())
+            .await
+            .map_err(explain_missing)?;
         Ok(())
     }
 }
 
 /// Ensures that the cluster has an image before a container needs it, using the caller's credentials. Returns
 /// the reference for the pod, which differs from `name` only for an image ID.
-pub async fn ready(
+pub async fn ensure_present(
     client: &Client,
     name: &str,
     pull_policy: &str,
@@ -80,7 +83,7 @@ pub async fn ready(
         return Ok(docker_compat::image::pinned_name(image));
     }
 
-    let reference = full(name)?;
+    let reference = parse_reference(name)?;
     let wanted = reference.to_string();
     let known = images.find(|image| {
         let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
@@ -109,7 +112,7 @@ pub async fn ready(
 }
 
 /// Adds the remedy to the agent's error for a missing image.
-fn missing(error: ClientError) -> CommandError {
+fn explain_missing(error: ClientError) -> CommandError {
     match error {
         ClientError::Api { code: 404, object: Some(name), .. } => CommandError::NotFound(format!(
             "image {name:?} not found: list images with 'skein images', or add it with 'skein pull' or 'skein load'"
@@ -123,7 +126,7 @@ fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// Aligns tab-separated columns.
-fn aligned(lines: &[String]) -> String {
+fn align_columns(lines: &[String]) -> String {
     let cells = |line: &String| line.split('\t').map(String::from).collect::<Vec<_>>();
     let Some((titles, rows)) = lines.split_first() else { return String::new() };
     output::layout(&cells(titles), &rows.iter().map(cells).collect::<Vec<_>>())
@@ -133,10 +136,10 @@ impl Rmi {
     /// Prints Docker's output.
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let pods = client.get(&resources::kind("pods")?.path(None)).await?;
-        self.each(client, |name, removed| {
+        self.remove_each(client, |name, removed| {
             for reference in &removed.untagged {
                 println!("Untagged: {}", familiar_name(reference));
-                let users = users(&pods, reference);
+                let users = pods_using(&pods, reference);
                 if !users.is_empty() {
                     output::warn(&format!(
                         "{} use {name}: they keep running, but the image must be pulled or loaded again before they can be recreated",
@@ -154,11 +157,15 @@ impl Rmi {
 
     /// Prints the output of `skein image`, in the same format as for other objects.
     pub async fn run_as_object(self, client: &Client) -> Result<(), CommandError> {
-        self.each(client, |name, _| println!("image/{name} removed")).await
+        self.remove_each(client, |name, _| println!("image/{name} removed")).await
     }
 
     /// Continues with the other images if one cannot be removed.
-    async fn each(&self, client: &Client, print: impl Fn(&str, &RemovedImage)) -> Result<(), CommandError> {
+    async fn remove_each(
+        &self,
+        client: &Client,
+        print: impl Fn(&str, &RemovedImage),
+    ) -> Result<(), CommandError> {
         let mut failed = None;
         for name in &self.names {
             let path =
@@ -166,7 +173,7 @@ impl Rmi {
             match client.delete(&path).await {
                 Ok(removed) => print(name, &removed),
                 Err(error) => {
-                    if let Some(earlier) = failed.replace(missing(error)) {
+                    if let Some(earlier) = failed.replace(explain_missing(error)) {
                         output::error(&earlier);
                     }
                 }
@@ -178,7 +185,7 @@ impl Rmi {
 }
 
 /// The pods that reference an image by any form of its name, and resolve that name at their next start.
-fn users(pods: &Value, name: &str) -> Vec<String> {
+fn pods_using(pods: &Value, name: &str) -> Vec<String> {
     let names = |pod: &&Value| {
         let lists = ["/spec/containers", "/spec/initContainers"];
         let containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
@@ -213,6 +220,6 @@ mod tests {
     fn users_of_an_image_are_found_by_any_form_of_its_name() {
         let pod = |name: &str, image: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"containers": [{"image": image}]}});
         let pods = json!({"items": [pod("a", "nginx"), pod("b", "docker.io/library/nginx:latest"), pod("c", "nginx:1")]});
-        assert_eq!(users(&pods, "docker.io/library/nginx:latest"), ["n/a", "n/b"]);
+        assert_eq!(pods_using(&pods, "docker.io/library/nginx:latest"), ["n/a", "n/b"]);
     }
 }

@@ -25,7 +25,7 @@ pub async fn print_versions(client: &Client, format: &str) -> Result<(), Command
     }
 
     let template = super::template::Template::parse(if format == "json" { "{{json .}}" } else { format })?;
-    output::raw(&(template.fill(&versions)? + "\n"));
+    output::raw(&(template.render(&versions)? + "\n"));
     Ok(())
 }
 

@@ -132,9 +132,9 @@ impl Network {
             Network::Create(create) => create.run(client).await?,
             Network::Connect { member, alias, ip } => {
                 let settings = json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}});
-                rewire(client, member, Some(settings)).await?
+                connect_or_disconnect(client, member, Some(settings)).await?
             }
-            Network::Disconnect { member, force: _ } => rewire(client, member, None).await?,
+            Network::Disconnect { member, force: _ } => connect_or_disconnect(client, member, None).await?,
             Network::Ls { quiet, filter, format } => {
                 list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
             }
@@ -145,7 +145,7 @@ impl Network {
                 }
 
                 match format.filter(|format| format != "json") {
-                    Some(format) => fill(&format, &found)?,
+                    Some(format) => print_with_template(&format, &found)?,
                     None => output::raw(&output::json(&json!(found))),
                 }
             }
@@ -187,7 +187,7 @@ impl Create {
         let created = Object(call(client, Endpoint::CreateNetwork, "", Some(request)).await?);
 
         if let Some(range) = Range::of(&created).filter(|range| range.block_size > 24) {
-            let nodes = range.machines();
+            let nodes = range.node_capacity();
             let per_node = (1 << (32 - range.block_size)) - 3;
             output::warn(&format!(
                 "{} has addresses for {nodes} nodes with {per_node} containers each",
@@ -211,14 +211,19 @@ async fn request(client: &Client, endpoint: Endpoint<'_>, name_or_id: &str) -> R
 }
 
 /// Asks the agent to connect a container with these settings, or without any to disconnect it.
-async fn rewire(client: &Client, member: Member, settings: Option<Value>) -> Result<(), CommandError> {
-    let pod = Object(pods::found(client, &member.namespace, &member.container).await?);
+async fn connect_or_disconnect(
+    client: &Client,
+    member: Member,
+    settings: Option<Value>,
+) -> Result<(), CommandError> {
+    let pod = Object(pods::find_pod(client, &member.namespace, &member.container).await?);
     let path = match settings {
         Some(_) => Endpoint::ConnectContainer(pod.namespace(), pod.name()).path(),
         None => Endpoint::DisconnectContainer(pod.namespace(), pod.name()).path(),
     };
     let body = json!({"Network": member.network, "EndpointConfig": settings}).to_string();
-    let response = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
+    let response =
+        client.request_json(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
 
     for warning in response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         output::warn(warning);
@@ -248,13 +253,16 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
     };
 
     let fields = ["ID", "Name", "Driver", "Scope", "Subnet", "VNI"];
-    fill(&format, &rows.map(|row| fields.into_iter().zip(row).collect()).collect::<Vec<Value>>())
+    print_with_template(
+        &format,
+        &rows.map(|row| fields.into_iter().zip(row).collect()).collect::<Vec<Value>>(),
+    )
 }
 
-fn fill(format: &str, networks: &[Value]) -> Result<(), CommandError> {
+fn print_with_template(format: &str, networks: &[Value]) -> Result<(), CommandError> {
     let template = Template::parse(if format == "json" { "{{json .}}" } else { format })?;
     for network in networks {
-        println!("{}", template.fill(network)?);
+        println!("{}", template.render(network)?);
     }
 
     Ok(())

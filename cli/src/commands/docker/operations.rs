@@ -19,8 +19,10 @@ pub async fn call<T: DeserializeOwned>(
 ) -> Result<T, CommandError> {
     let path = endpoint.with_query(query);
     let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
-    let response =
-        client.ask(endpoint.method(), &path, "application/json", body).await.map_err(needs_new_agent)?;
+    let response = client
+        .request_json(endpoint.method(), &path, "application/json", body)
+        .await
+        .map_err(needs_new_agent)?;
 
     for warning in &response.warnings {
         output::warn(warning);

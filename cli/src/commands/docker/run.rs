@@ -115,7 +115,8 @@ impl Flags {
 
         let node = select_node(client, self.node.as_deref()).await?;
         // If the user may not pull the image, the container's node does.
-        let reference = if_allowed(images::ready(client, self.image(), &self.pull, self.quiet).await)?;
+        let reference =
+            if_allowed(images::ensure_present(client, self.image(), &self.pull, self.quiet).await)?;
         if let Some(reference) = &reference {
             request.image = Some(reference.to_string());
         }
@@ -135,7 +136,7 @@ impl Flags {
         let unwritable = |error| CommandError::Failed(format!("--cidfile must name a new file: {error}"));
         let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
         let body = request::to_json(&request, self).to_string().into_bytes();
-        let created = client.ask(Method::POST, &path, "application/json", body).await;
+        let created = client.request_json(Method::POST, &path, "application/json", body).await;
         let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
 
         let created = created.map_err(containers::needs_new_agent)?;

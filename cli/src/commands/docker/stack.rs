@@ -99,7 +99,7 @@ async fn list(
 ) -> Result<Vec<Object>, ClientError> {
     let mut all = Vec::new();
     for kind in kinds {
-        for item in Object(client.get(&resources::selected(kind, namespace, selector)).await?).list("/items")
+        for item in Object(client.get(&resources::list_path(kind, namespace, selector)).await?).list("/items")
         {
             let mut item = item.clone();
             item["apiVersion"] = json!(kind.api_version());
@@ -145,13 +145,13 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
 }
 
 impl Deployed<'_> {
-    async fn own(self, kinds: &[&Kind]) -> Result<Vec<Object>, ClientError> {
+    async fn list_owned(self, kinds: &[&Kind]) -> Result<Vec<Object>, ClientError> {
         list(self.client, kinds, self.namespace, Some(&format!("{STACK}={}", self.name))).await
     }
 
     /// The networks that it created, if the user may list networks.
     async fn networks(self) -> Result<Vec<Object>, CommandError> {
-        let mut all = if_allowed(self.own(&[Network::KIND]).await)?.unwrap_or_default();
+        let mut all = if_allowed(self.list_owned(&[Network::KIND]).await)?.unwrap_or_default();
         all.retain(|network| network.label(NAMESPACE).is_none_or(|namespace| namespace == self.namespace));
         Ok(all)
     }
@@ -161,11 +161,11 @@ impl Deployed<'_> {
     }
 
     async fn workloads(self) -> Result<Vec<Object>, CommandError> {
-        Some(self.own(&WORKLOADS).await?).filter(|all| !all.is_empty()).ok_or_else(|| self.not_found())
+        Some(self.list_owned(&WORKLOADS).await?).filter(|all| !all.is_empty()).ok_or_else(|| self.not_found())
     }
 
     async fn services(self) -> Result<(), CommandError> {
-        let published = self.own(&[Service::KIND]).await?;
+        let published = self.list_owned(&[Service::KIND]).await?;
         let rows = self.workloads().await?.into_iter().map(|workload| {
             let matching = published.iter().filter(|service| service.name() == workload.name());
             let on_all = matching
@@ -201,8 +201,8 @@ impl Deployed<'_> {
     async fn ps(self) -> Result<(), CommandError> {
         self.workloads().await?;
 
-        let rows = self.own(&[Pod::KIND]).await?.into_iter().map(|pod| {
-            let trouble = pods::trouble(&pod.0);
+        let rows = self.list_owned(&[Pod::KIND]).await?.into_iter().map(|pod| {
+            let trouble = pods::startup_problem(&pod.0);
             let state = match pod.text("/status/phase") {
                 _ if pod.is_deleting() => "Terminating",
                 "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
@@ -227,7 +227,11 @@ impl Deployed<'_> {
         let kind = kind_of(object)?;
         let path = resources::path(kind, self.namespace, object.name());
         let options = json!({"propagationPolicy": "Background"});
-        match self.client.ask(Method::DELETE, &path, "application/json", options.to_string().into()).await {
+        match self
+            .client
+            .request_json(Method::DELETE, &path, "application/json", options.to_string().into())
+            .await
+        {
             Ok(_) | Err(ClientError::Api { code: 404, .. }) => {
                 println!("{} deleted", resources::title(kind, object.name()))
             }
@@ -240,7 +244,7 @@ impl Deployed<'_> {
     /// Deletes networks once the stack's pods have left them. One that others use is kept.
     async fn delete_networks(self, networks: &[Object]) -> Result<(), CommandError> {
         for network in networks {
-            self.until_left(network.name()).await?;
+            self.wait_until_detached(network.name()).await?;
             if let Err(error) = self.delete_network(network).await {
                 output::warn(&format!("network {} is kept: {error}", network.name()));
             }
@@ -263,7 +267,7 @@ impl Deployed<'_> {
     }
 
     async fn rm(self) -> Result<(), CommandError> {
-        let objects = self.own(&[&[Service::KIND], &WORKLOADS[..], &FILES].concat()).await?;
+        let objects = self.list_owned(&[&[Service::KIND], &WORKLOADS[..], &FILES].concat()).await?;
         let networks = self.networks().await?;
         if objects.is_empty() && networks.is_empty() {
             return Err(self.not_found());
@@ -274,8 +278,8 @@ impl Deployed<'_> {
         }
 
         self.delete_networks(&networks).await?;
-        for claim in self.own(&[PersistentVolumeClaim::KIND]).await? {
-            let name = api::containers::names::shown(&claim.0);
+        for claim in self.list_owned(&[PersistentVolumeClaim::KIND]).await? {
+            let name = api::containers::names::display_name(&claim.0);
             println!("volume {name} kept: 'skein volume rm {name}' deletes its data");
         }
 

@@ -26,8 +26,8 @@ impl Template {
     }
 
     /// The error for an unknown field lists the available ones.
-    pub fn fill(&self, value: &Value) -> Result<String, CommandError> {
-        filled(&self.0, &[("", value), ("$", value)].into())
+    pub fn render(&self, value: &Value) -> Result<String, CommandError> {
+        render_parts(&self.0, &[("", value), ("$", value)].into())
             .map_err(|reason| CommandError::Failed(format!("--format: {reason}")))
     }
 
@@ -35,7 +35,7 @@ impl Template {
     pub fn titles(&self) -> String {
         let title = |part: &Part| match part {
             Part::Text(text) => text.clone(),
-            Part::Shown(term) | Part::Block { term, .. } => title(term),
+            Part::Output(term) | Part::Block { term, .. } => title(term),
         };
         self.0.iter().map(title).collect()
     }
@@ -44,14 +44,14 @@ impl Template {
 fn title(term: &Term) -> String {
     match term {
         Term::Field(_, name) if name == "ID" => "IMAGE ID".into(),
-        Term::Field(_, name) => spaced(name),
+        Term::Field(_, name) => column_title(name),
         Term::Call(_, terms) => terms.iter().map(title).collect(),
         _ => String::new(),
     }
 }
 
 /// `CreatedSince` is `CREATED SINCE`.
-fn spaced(name: &str) -> String {
+fn column_title(name: &str) -> String {
     let mut title = String::new();
     for c in name.chars() {
         if c.is_uppercase() && !title.is_empty() {
@@ -63,10 +63,10 @@ fn spaced(name: &str) -> String {
     title
 }
 
-fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
+fn render_parts(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
     let texts = parts.iter().map(|part| match part {
         Part::Text(text) => Ok(text.clone()),
-        Part::Shown(term) => Ok(shown(&value(term, variables)?)),
+        Part::Output(term) => Ok(format_value(&evaluate(term, variables)?)),
         Part::Block { word, names, term, body, other } => {
             let render_body = |key: Value, item: &Value| {
                 let mut inner = variables.clone();
@@ -74,11 +74,11 @@ fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
                 if word != "if" {
                     inner.insert("", item);
                 }
-                filled(body, &inner)
+                render_parts(body, &inner)
             };
 
-            match (word.as_str(), value(term, variables)?) {
-                (_, value) if !is_true(&value) => filled(other, variables),
+            match (word.as_str(), evaluate(term, variables)?) {
+                (_, value) if !is_true(&value) => render_parts(other, variables),
                 ("range", Value::Array(items)) => {
                     items.iter().enumerate().map(|(index, item)| render_body(json!(index), item)).collect()
                 }
@@ -97,22 +97,23 @@ fn is_true(value: &Value) -> bool {
     ![json!(null), json!(false), json!(0), json!(""), json!([]), json!({})].contains(value)
 }
 
-fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
+fn evaluate(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
     match term {
         Term::Literal(value) => Ok(value.clone()),
         Term::Variable(name) => {
             variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("undefined variable {name}"))
         }
-        Term::Field(parent, name) => find(&value(parent, variables)?, name).cloned(),
+        Term::Field(parent, name) => find_field(&evaluate(parent, variables)?, name).cloned(),
         Term::Call(name, terms) => {
-            call(name, &terms.iter().map(|term| value(term, variables)).collect::<Result<Vec<_>, _>>()?)
+            call(name, &terms.iter().map(|term| evaluate(term, variables)).collect::<Result<Vec<_>, _>>()?)
         }
     }
 }
 
 fn call(name: &str, values: &[Value]) -> Result<Value, String> {
-    let joined =
-        |values: &[Value], separator: &str| values.iter().map(shown).collect::<Vec<_>>().join(separator);
+    let joined = |values: &[Value], separator: &str| {
+        values.iter().map(format_value).collect::<Vec<_>>().join(separator)
+    };
     Ok(match (name, values) {
         ("json", [value]) => json!(value.to_string()),
         // A missing label is empty.
@@ -120,7 +121,7 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
             fields.get(key).cloned().unwrap_or(json!(""))
         }
         ("index", [value, keys @ ..]) => {
-            keys.iter().try_fold(value, |at, key| find(at, &shown(key)))?.clone()
+            keys.iter().try_fold(value, |at, key| find_field(at, &format_value(key)))?.clone()
         }
         ("join", [Value::Array(items), Value::String(separator)]) => json!(joined(items, separator)),
         ("split", [Value::String(text), Value::String(at)]) => text.split(at.as_str()).collect(),
@@ -140,7 +141,7 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
     })
 }
 
-fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
+fn find_field<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
     let found = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
     // Docker accepts both spellings.
     found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
@@ -152,7 +153,7 @@ fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
 }
 
 /// Formats a value as Go does, but escapes control characters.
-fn shown(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     let escape = |c: char| {
         if c.is_control() && c != '\n' && c != '\t' { c.escape_default().to_string() } else { c.to_string() }
     };
@@ -161,7 +162,7 @@ fn shown(value: &Value) -> String {
         Value::Null => "<no value>".into(),
         Value::Array(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(name, value)| format!("{name}:{}", shown(value)));
+            let fields = fields.iter().map(|(name, value)| format!("{name}:{}", format_value(value)));
             format!("map[{}]", fields.collect::<Vec<_>>().join(" "))
         }
         other => other.to_string(),
@@ -190,7 +191,7 @@ mod tests {
             (r#"{{join (index . "Config").Env "\" |"}}{{if eq .Size 4}}y{{else}}n{{end}}"#, "A=bn"),
             ("plain", "plain"),
         ] {
-            assert_eq!(Template::parse(template).unwrap().fill(&image).unwrap(), text, "{template}");
+            assert_eq!(Template::parse(template).unwrap().render(&image).unwrap(), text, "{template}");
         }
 
         for (template, words) in [
@@ -200,7 +201,7 @@ mod tests {
             ("{{pad .Id 1 1}}", "unknown function"),
             ("{{.Nope}}", "available fields: Config, Id"),
         ] {
-            let message = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
+            let message = Template::parse(template).and_then(|t| t.render(&image)).unwrap_err().to_string();
             assert!(message.contains(words), "{message}");
         }
 

@@ -10,7 +10,7 @@ use api::{Object, containers};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::containers::{names, outcome, show};
+use super::containers::{names, report_failures, show};
 use super::images;
 use super::operations::{call, filter_query, report};
 use crate::client::Client;
@@ -121,7 +121,7 @@ async fn remove(client: &Client, namespace: &str, name: &str) -> Result<Value, C
 }
 
 /// Fetches a volume, in Docker's format.
-pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
+pub async fn inspect_volume(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
     request(client, |namespace, claim| Endpoint::InspectVolume(namespace, claim), namespace, name).await
 }
 
@@ -185,10 +185,15 @@ impl Volume {
                 }
 
                 let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
-                output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
+                output::print(&images::format_rows_with_titles(
+                    format,
+                    TABLE,
+                    &rows,
+                    &[("NAME", "VOLUME NAME")],
+                )?);
             }
             Volume::Inspect { names, format, namespace } => {
-                show(&names, format.as_deref(), async |name| described_by(client, &namespace, name).await)
+                show(&names, format.as_deref(), async |name| inspect_volume(client, &namespace, name).await)
                     .await?;
             }
             Volume::Restore(command) => command.run(client).await?,
@@ -203,7 +208,7 @@ impl Volume {
                     }
                 }
 
-                outcome(failures)?;
+                report_failures(failures)?;
             }
             Volume::Prune { force, all, filter, namespace } => {
                 let which = if all { "" } else { " (anonymous ones only)" };

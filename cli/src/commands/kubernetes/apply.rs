@@ -57,9 +57,9 @@ enum Validate {
 
 /// The document to record: with its namespace, and without any last-applied annotation that the input
 /// carries.
-fn plain(object: &Object) -> Value {
+fn to_record(object: &Object) -> Value {
     let mut document = object.value.clone();
-    api::decode::fill_empty_texts(object.kind.type_name, &mut document);
+    api::decode::fill_empty_strings(object.kind.type_name, &mut document);
     api::managed::replace(&mut document, None);
 
     if object.kind.namespaced {
@@ -97,7 +97,7 @@ fn patch(kind: &Kind, last: &Value, document: &Value) -> Value {
     // Without a type, the result is a JSON merge patch.
     let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
     let mut patch = three_way::create(type_name, last, &desired);
-    patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, document);
+    patch["metadata"]["annotations"][LAST_APPLIED] = last_applied_value(kind, document);
 
     patch
 }
@@ -112,7 +112,7 @@ fn patch_media_type(kind: &Kind) -> &'static str {
 
 /// The value of the last-applied annotation. A definition that is too large for it is recorded without its versions,
 /// which every patch replaces as a whole.
-fn record(kind: &Kind, document: &Value) -> Value {
+fn last_applied_value(kind: &Kind, document: &Value) -> Value {
     let mut text = document.to_string();
     if kind == api::typed::CustomResourceDefinition::KIND && text.len() > MAX_RECORD_BYTES {
         let mut short = api::Object(document.clone());
@@ -125,7 +125,7 @@ fn record(kind: &Kind, document: &Value) -> Value {
 
 impl Apply {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        if !self.files.are_named() && self.more.is_empty() {
+        if !self.files.are_given() && self.more.is_empty() {
             return Err(CommandError::Failed(
                 "no manifests specified: use 'skein apply -f FILE', or '-f -' for standard input".into(),
             ));
@@ -134,7 +134,7 @@ impl Apply {
         let is_dry_run = self.dry_run != "none";
         let mut applier = Applier {
             validate: self.validate,
-            is_dry: is_dry_run,
+            is_dry_run,
             ownership: self.ownership,
             namespaces: Vec::new(),
         };
@@ -154,14 +154,14 @@ impl Apply {
                 }
             };
 
-            for field in &object.repeated {
+            for field in &object.duplicate_fields {
                 output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
             }
 
             let is_guarded = self.rollback_on_failure && opt_into_rollback(&mut object);
             match applier.apply(client, &object).await {
                 Ok(applied) => {
-                    println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word());
+                    println!("{} {}{note}", resources::title(object.kind, &object.name), applied.outcome());
                     if is_guarded {
                         guarded.push(applied.after);
                     }
@@ -221,7 +221,7 @@ fn opt_into_rollback(object: &mut Object) -> bool {
 /// Applies the objects of one command, or performs a dry run.
 pub struct Applier {
     validate: Validate,
-    is_dry: bool,
+    is_dry_run: bool,
     ownership: Ownership,
     /// The namespaces that a dry run would have created so far.
     namespaces: Vec<String>,
@@ -234,7 +234,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    pub fn word(&self) -> &'static str {
+    pub fn outcome(&self) -> &'static str {
         // Controllers may update the status in between, and a dry run creates no new resource version.
         let desired = |object: &Value| {
             let mut object = object.clone();
@@ -253,23 +253,23 @@ impl Applied {
 }
 
 impl Applier {
-    pub fn dry() -> Applier {
+    pub fn dry_run() -> Applier {
         Applier {
             validate: Validate::Strict,
-            is_dry: true,
+            is_dry_run: true,
             ownership: Ownership::default(),
             namespaces: Vec::new(),
         }
     }
 
-    pub fn with(self, ownership: Ownership) -> Applier {
+    pub fn with_ownership(self, ownership: Ownership) -> Applier {
         Applier { ownership, ..self }
     }
 
     pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
         let kind = object.kind;
         let namespace = &object.namespace;
-        let document = plain(object);
+        let document = to_record(object);
         let path = resources::path(kind, namespace, &object.name);
 
         // The server cannot validate objects of a kind, or in a namespace, that does not exist.
@@ -294,17 +294,17 @@ impl Applier {
             Validate::Ignore => "Ignore",
         };
 
-        let dry = if self.is_dry { "&dryRun=All" } else { "" };
+        let dry = if self.is_dry_run { "&dryRun=All" } else { "" };
         let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
         let response = if self.ownership.server_side {
             self.ownership
-                .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry)
+                .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry_run)
                 .await?
         } else {
             let (method, path, media, body) = match &before {
                 None => {
                     let mut new = document.clone();
-                    new["metadata"]["annotations"][LAST_APPLIED] = record(kind, &document);
+                    new["metadata"]["annotations"][LAST_APPLIED] = last_applied_value(kind, &document);
                     (Method::POST, kind.path(Some(namespace)), "application/json", new)
                 }
                 Some(live) => {
@@ -317,14 +317,16 @@ impl Applier {
                 }
             };
 
-            client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
+            client
+                .request_json(method, &format!("{path}?{query}"), media, body.to_string().into_bytes())
+                .await?
         };
 
         for text in response.warnings.iter() {
             output::warn(text);
         }
 
-        if self.is_dry && before.is_none() && kind == api::typed::Namespace::KIND {
+        if self.is_dry_run && before.is_none() && kind == api::typed::Namespace::KIND {
             self.namespaces.push(object.name.clone());
         }
 

@@ -69,7 +69,7 @@ impl MetadataEdit {
             let fields: Map<String, Value> =
                 pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
             let patch = json!({"metadata": {field: fields}});
-            send(client, (kind, &object), "merge-patch", &patch).await?;
+            send_patch(client, (kind, &object), "merge-patch", &patch).await?;
 
             // The resource version also changes when a controller writes in the meantime.
             let changed = fields.iter().any(|(key, value)| current[key] != *value);
@@ -93,16 +93,16 @@ pub fn pairs(arguments: &[String]) -> (Vec<String>, Vec<Pair>) {
 }
 
 /// Patches an object. Returns whether it changed.
-pub async fn send(
+pub async fn send_patch(
     client: &Client,
     target: (&Kind, &Value),
     format: &str,
     patch: &Value,
 ) -> Result<bool, CommandError> {
-    send_to(client, target, None, format, patch).await
+    send_patch_to(client, target, None, format, patch).await
 }
 
-async fn send_to(
+async fn send_patch_to(
     client: &Client,
     (kind, object): (&Kind, &Value),
     subresource: Option<&str>,
@@ -119,17 +119,17 @@ async fn send_to(
     }
 
     let media = format!("application/{format}+json");
-    let response = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
+    let response = client.request_json(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
     for warning in response.warnings.iter() {
         output::warn(warning);
     }
 
     let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
-    Ok(content(&response.value, ignores_status) != content(object, ignores_status))
+    Ok(comparable_content(&response.value, ignores_status) != comparable_content(object, ignores_status))
 }
 
 /// An object without the fields that a controller's concurrent write changes. Items of a list have no type.
-fn content(object: &Value, ignores_status: bool) -> Value {
+fn comparable_content(object: &Value, ignores_status: bool) -> Value {
     let mut object = object.clone();
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|name, _| {
@@ -208,7 +208,7 @@ impl Patch {
             };
 
             let changed =
-                send_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
+                send_patch_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
                     .await?;
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             println!("{title} patched{}", if changed { "" } else { " (no change)" });
@@ -288,7 +288,7 @@ async fn replace(
 ) -> Result<(), CommandError> {
     let metadata = |field: &str| object["metadata"][field].as_str().unwrap_or("");
     let scope = Scope { namespace: metadata("namespace").into() };
-    let edited = files::only(text, &scope, Some(kind))?;
+    let edited = files::parse_single(text, &scope, Some(kind))?;
     if edited.kind != kind || edited.name != metadata("name") || edited.namespace != metadata("namespace") {
         return Err(CommandError::Failed("kind, name and namespace cannot be changed".into()));
     }
@@ -296,7 +296,7 @@ async fn replace(
     let path =
         format!("{}?fieldValidation=Strict", resources::path(kind, metadata("namespace"), metadata("name")));
     let body = edited.value.to_string().into_bytes();
-    let response = client.ask(Method::PUT, &path, "application/json", body).await?;
+    let response = client.request_json(Method::PUT, &path, "application/json", body).await?;
     for warning in response.warnings.iter() {
         output::warn(warning);
     }
@@ -314,9 +314,9 @@ mod tests {
         let before = object("1", 1, 0);
         let updated = object("2", 1, 1);
         let patched = object("2", 2, 0);
-        assert_eq!(content(&before, true), content(&updated, true));
-        assert_ne!(content(&before, false), content(&updated, false));
-        assert_ne!(content(&before, true), content(&patched, true));
+        assert_eq!(comparable_content(&before, true), comparable_content(&updated, true));
+        assert_ne!(comparable_content(&before, false), comparable_content(&updated, false));
+        assert_ne!(comparable_content(&before, true), comparable_content(&patched, true));
     }
 
     #[test]

@@ -220,7 +220,7 @@ impl Create {
             }
             Resource::Job { name, from, image, command, common } => {
                 let spec = match from {
-                    Some(from) => of_cron_job(client, &common.scope, &from).await?,
+                    Some(from) => cron_job_spec(client, &common.scope, &from).await?,
                     None => {
                         let containers = containers_of(&Vec::from_iter(image), &command);
                         let pod = json!({"restartPolicy": "Never", "containers": containers});
@@ -247,7 +247,7 @@ impl Create {
             Resource::Token(token) => return token.run(client).await,
         };
 
-        common.make(client, object).await
+        common.create(client, object).await
     }
 }
 
@@ -301,7 +301,7 @@ fn containers_of(images: &[String], command: &[String]) -> Vec<Value> {
     images.iter().map(container).collect()
 }
 
-async fn of_cron_job(client: &Client, scope: &Scope, word: &str) -> Result<Value, CommandError> {
+async fn cron_job_spec(client: &Client, scope: &Scope, word: &str) -> Result<Value, CommandError> {
     let name = word.strip_prefix("cronjob/").or(word.strip_prefix("cj/")).unwrap_or(word);
     let cron_job = client.get(&resources::path(resources::kind("cronjob")?, &scope.namespace, name)).await?;
     Ok(cron_job["spec"]["jobTemplate"]["spec"].clone())
@@ -313,7 +313,7 @@ impl CommonOptions {
     }
 
     /// Completes an object and creates it, or prints it for a dry run.
-    pub async fn make(&self, client: &Client, mut object: Value) -> Result<(), CommandError> {
+    pub async fn create(&self, client: &Client, mut object: Value) -> Result<(), CommandError> {
         let kind = resources::kind(object["kind"].as_str().unwrap_or(""))?;
         object["apiVersion"] = json!(kind.api_version());
 
@@ -355,7 +355,7 @@ async fn post(
 ) -> Result<Value, ClientError> {
     let path = format!("{}{query}", kind.path(Some(namespace)));
     let response =
-        client.ask(Method::POST, &path, "application/json", object.to_string().into_bytes()).await?;
+        client.request_json(Method::POST, &path, "application/json", object.to_string().into_bytes()).await?;
     for warning in response.warnings.iter() {
         output::warn(warning);
     }
@@ -363,7 +363,7 @@ async fn post(
 }
 
 async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(), CommandError> {
-    if !files.are_named() {
+    if !files.are_given() {
         return Err(CommandError::Failed(
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));

@@ -66,7 +66,7 @@ impl Delete {
         let mut targets = Vec::new();
 
         if let Some(flag) = self.selector_flag()
-            && self.files.are_named()
+            && self.files.are_given()
         {
             return Err(CommandError::Failed(format!(
                 "{flag} cannot be combined with -f: specify a kind instead"
@@ -75,7 +75,7 @@ impl Delete {
 
         self.all |= self.selector_flag().is_some() && !self.words.is_empty();
         let more = self.more_files()?;
-        if self.files.are_named() {
+        if self.files.are_given() {
             let mut resolver = Resolver::new(client, &self.scope, true);
             for object in self.files.objects(&more, "delete", &self.scope)? {
                 match resolver.resolve(object).await? {
@@ -94,7 +94,7 @@ impl Delete {
         }
 
         if !self.words.is_empty() {
-            targets.extend(self.by_words(client).await?);
+            targets.extend(self.named_targets(client).await?);
         }
 
         if targets.is_empty() && !self.all && all_deleted {
@@ -110,7 +110,8 @@ impl Delete {
             match self.delete(client, target).await {
                 Ok(()) => deleted.push((old_uid, path)),
                 // Already deleted, either concurrently or with its namespace from the same file.
-                Err(ClientError::Api { code: 404, .. }) if self.all || is_within(target, &targets) => {}
+                Err(ClientError::Api { code: 404, .. })
+                    if self.all || is_in_deleted_namespace(target, &targets) => {}
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
                     output::error(&error);
@@ -142,13 +143,13 @@ impl Delete {
     /// The extra file arguments that result from the shell expanding `-f *.yaml`.
     fn more_files(&mut self) -> Result<Vec<PathBuf>, CommandError> {
         let is_file = |word: &String| files::is_manifest(Path::new(word)) && Path::new(word).is_file();
-        if let Some(file) = self.words.iter().find(|word| is_file(word) && !self.files.are_named()) {
+        if let Some(file) = self.words.iter().find(|word| is_file(word) && !self.files.are_given()) {
             return Err(CommandError::Failed(format!("{file} is a file: use 'skein delete -f {file}'")));
         }
         Ok(self.words.extract_if(.., |word| is_file(word)).map(PathBuf::from).collect())
     }
 
-    async fn by_words(&self, client: &Client) -> Result<Vec<Target>, CommandError> {
+    async fn named_targets(&self, client: &Client) -> Result<Vec<Target>, CommandError> {
         let mut targets = Vec::new();
         let namespace = &self.scope.namespace;
         for (kind, name) in lookup::resolve(client, namespace, &self.words, |kind| kind.namespaced).await? {
@@ -159,7 +160,7 @@ impl Delete {
                     return Err(CommandError::Failed(text.into()));
                 }
                 Some(name) => targets.push(Target { kind, namespace: self.scope.namespace.clone(), name }),
-                None if self.all => targets.extend(self.everything(client, kind).await?),
+                None if self.all => targets.extend(self.all_targets(client, kind).await?),
                 None => {
                     let text = format!("specify the {} to delete, or use --all", kind.plural);
                     return Err(CommandError::Failed(text));
@@ -170,8 +171,8 @@ impl Delete {
         Ok(targets)
     }
 
-    async fn everything(&self, client: &Client, kind: &'static Kind) -> Result<Vec<Target>, CommandError> {
-        let mut path = resources::selected(kind, &self.scope.namespace, self.selector.as_deref());
+    async fn all_targets(&self, client: &Client, kind: &'static Kind) -> Result<Vec<Target>, CommandError> {
+        let mut path = resources::list_path(kind, &self.scope.namespace, self.selector.as_deref());
         if let Some(selector) = &self.field_selector {
             let separator = if self.selector.is_some() { '&' } else { '?' };
             path = format!("{path}{separator}fieldSelector={}", escape(selector));
@@ -195,7 +196,7 @@ impl Delete {
 
         let path = resources::path(target.kind, &target.namespace, &target.name);
         let body = options.to_string().into_bytes();
-        match client.ask(Method::DELETE, &path, "application/json", body).await {
+        match client.request_json(Method::DELETE, &path, "application/json", body).await {
             Ok(_) => println!("{} deleted", resources::title(target.kind, &target.name)),
             Err(ClientError::Api { code: 404, .. }) if self.ignore_not_found => {}
             Err(error) => return Err(error),
@@ -206,7 +207,7 @@ impl Delete {
 }
 
 /// Whether the object's namespace is also being deleted.
-fn is_within(object: &Target, targets: &[Target]) -> bool {
+fn is_in_deleted_namespace(object: &Target, targets: &[Target]) -> bool {
     let mut namespaces = targets.iter().filter(|target| target.kind == Namespace::KIND);
     object.kind.namespaced && namespaces.any(|namespace| namespace.name == object.namespace)
 }

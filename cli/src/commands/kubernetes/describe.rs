@@ -40,7 +40,7 @@ impl Describe {
                 Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
                 Some(name) => vec![name],
                 None => {
-                    let path = resources::selected(kind, &self.scope.namespace, self.selector.as_deref());
+                    let path = resources::list_path(kind, &self.scope.namespace, self.selector.as_deref());
                     let objects = items(client.get(&path).await?);
                     objects
                         .iter()
@@ -69,7 +69,7 @@ impl Describe {
     async fn page(&self, client: &Client, kind: &api::Kind, object: &Value) -> Result<String, CommandError> {
         let name = object["metadata"]["name"].as_str().unwrap_or("");
         let page = match kind.kind {
-            _ if kind.is_custom() => return Ok(text(object)),
+            _ if kind.is_custom() => return Ok(generic_description(object)),
             "Pod" => pods::pod(object),
             "Job" => pods::job(object),
             "Deployment" => {
@@ -107,8 +107,8 @@ impl Describe {
 
                 quotas::namespace(object, &all("resourcequotas").await?, &all("limitranges").await?)
             }
-            "Secret" => return Ok(text(&without_content(object))),
-            _ => return Ok(text(object)),
+            "Secret" => return Ok(generic_description(&without_secret_values(object))),
+            _ => return Ok(generic_description(object)),
         };
 
         Ok(page.text())
@@ -134,7 +134,7 @@ impl Describe {
             escape(&selector)
         );
 
-        output::print(&happened(&client.table(&path).await?, &object["metadata"]["uid"]));
+        output::print(&events_table(&client.table(&path).await?, &object["metadata"]["uid"]));
         Ok(())
     }
 }
@@ -145,14 +145,14 @@ fn items(list: Value) -> Vec<Value> {
 
 /// The object's events, oldest first, in kubectl's columns. Excludes those of an earlier object with the same
 /// name.
-fn happened(table: &Value, uid: &Value) -> String {
+fn events_table(table: &Value, uid: &Value) -> String {
     let mut rows: Vec<&Value> = table["rows"].as_array().into_iter().flatten().collect();
     rows.retain(|row| row["object"]["involvedObject"]["uid"] == *uid);
 
     // Timestamps have second precision, so ties are broken by write order.
     let revision =
-        |row: &Value| page::at(row, "/object/metadata/resourceVersion").parse::<u64>().unwrap_or(0);
-    rows.sort_by_key(|row| (page::at(row, "/object/lastTimestamp"), revision(row)));
+        |row: &Value| page::text_at(row, "/object/metadata/resourceVersion").parse::<u64>().unwrap_or(0);
+    rows.sort_by_key(|row| (page::text_at(row, "/object/lastTimestamp"), revision(row)));
 
     let line = |row: &&Value| {
         let age = page::plain(&row["cells"][0]);
@@ -160,7 +160,7 @@ fn happened(table: &Value, uid: &Value) -> String {
             Some(count) if count > 1 => format!("{age} (x{count})"),
             _ => age,
         };
-        let text = |pointer: &str| page::at(row, &format!("/object{pointer}"));
+        let text = |pointer: &str| page::text_at(row, &format!("/object{pointer}"));
         let message = text("/message").trim().replace('\n', " ");
 
         vec![text("/type"), text("/reason"), age, text("/source/component"), message]
@@ -175,7 +175,7 @@ fn happened(table: &Value, uid: &Value) -> String {
 
 /// The generic layout: metadata first, then all other fields unchanged, except those not meant for human
 /// readers.
-fn text(object: &Value) -> String {
+fn generic_description(object: &Value) -> String {
     let metadata = &object["metadata"];
     let mut text = format!("Name:         {}\n", metadata["name"].as_str().unwrap_or(""));
     if let Some(namespace) = metadata["namespace"].as_str() {
@@ -210,7 +210,7 @@ fn text(object: &Value) -> String {
         .into_iter()
         .flatten()
         .filter(|(key, _)| !matches!(key.as_str(), "metadata" | "apiVersion" | "kind"))
-        .map(|(key, value)| (capitalised(key), value.clone()))
+        .map(|(key, value)| (capitalize(key), value.clone()))
         .collect();
 
     text.push_str(&output::yaml(&Value::Object(rest)));
@@ -218,7 +218,7 @@ fn text(object: &Value) -> String {
 }
 
 /// Replaces a Secret's values with their sizes. `get -o yaml` shows the values.
-fn without_content(secret: &Value) -> Value {
+fn without_secret_values(secret: &Value) -> Value {
     let mut shown = secret.clone();
     for (_, value) in shown["data"].as_object_mut().into_iter().flatten() {
         // Base64 encodes three bytes as four characters, and the last group may be padded.
@@ -229,7 +229,7 @@ fn without_content(secret: &Value) -> Value {
     shown
 }
 
-fn capitalised(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters
         .next()

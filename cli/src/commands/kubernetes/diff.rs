@@ -17,8 +17,8 @@ use crate::client::Client;
 use crate::commands::{CommandError, Scope};
 use crate::output;
 
-const DIFFERENT: u8 = 1;
-const FAILED: u8 = 2;
+const EXIT_DIFFERENT: u8 = 1;
+const EXIT_FAILED: u8 = 2;
 
 #[derive(Debug, Args)]
 pub struct Diff {
@@ -35,12 +35,12 @@ pub struct Diff {
 
 impl Diff {
     pub async fn run(self, client: &Client) -> ExitCode {
-        ExitCode::from(self.compare(client).await.unwrap_or_else(|error| failed(&error)))
+        ExitCode::from(self.compare(client).await.unwrap_or_else(|error| report_failure(&error)))
     }
 
     async fn compare(self, client: &Client) -> Result<u8, CommandError> {
         let mut resolver = Resolver::new(client, &self.scope, true);
-        if !self.files.are_named() {
+        if !self.files.are_given() {
             let name = self.more.first().filter(|_| self.more.len() == 1).and_then(|name| name.to_str());
             let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
             let usage = "use 'skein diff CONTAINER' to list a container's changed files, or 'skein diff -f FILE' to compare manifests with the cluster";
@@ -52,13 +52,13 @@ impl Diff {
             return Ok(0);
         }
 
-        let mut applier = Applier::dry().with(self.ownership);
+        let mut applier = Applier::dry_run().with_ownership(self.ownership);
         let mut exit_code = 0;
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
             let object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(refused) => {
-                    exit_code = failed(&refused);
+                    exit_code = report_failure(&refused);
                     continue;
                 }
             };
@@ -70,10 +70,10 @@ impl Diff {
                     let title = prefix + &resources::title(object.kind, &object.name);
                     let text = difference(object.kind, &title, applied);
                     output::raw(&text);
-                    exit_code = exit_code.max(if text.is_empty() { 0 } else { DIFFERENT });
+                    exit_code = exit_code.max(if text.is_empty() { 0 } else { EXIT_DIFFERENT });
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
-                Err(error) => exit_code = failed(&format!("{}: {error}", object.source)),
+                Err(error) => exit_code = report_failure(&format!("{}: {error}", object.source)),
             }
         }
 
@@ -81,9 +81,9 @@ impl Diff {
     }
 }
 
-fn failed(error: &dyn std::fmt::Display) -> u8 {
+fn report_failure(error: &dyn std::fmt::Display) -> u8 {
     output::error(error);
-    FAILED
+    EXIT_FAILED
 }
 
 /// A unified diff; empty where nothing changes.
@@ -92,17 +92,17 @@ fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
     let mut before = before.unwrap_or_default();
     if kind == api::typed::Secret::KIND {
         let old = before.clone();
-        hide(&mut before, &after, "(hidden, old)");
-        hide(&mut after, &old, "(hidden, new)");
+        mask_secret(&mut before, &after, "(hidden, old)");
+        mask_secret(&mut after, &old, "(hidden, new)");
     }
 
-    let [before, after] = [before, after].map(shown);
+    let [before, after] = [before, after].map(comparable_yaml);
     let lines = TextDiff::from_lines(&before, &after);
     lines.unified_diff().header(&format!("live/{title}"), &format!("applied/{title}")).to_string()
 }
 
 /// Masks a Secret's values, showing only whether each equals that in `other`.
-fn hide(secret: &mut Value, other: &Value, changed: &str) {
+fn mask_secret(secret: &mut Value, other: &Value, changed: &str) {
     for field in ["data", "stringData"] {
         for (key, value) in secret.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
             *value = json!(if other[field][key] == *value { "(hidden)" } else { changed });
@@ -111,7 +111,7 @@ fn hide(secret: &mut Value, other: &Value, changed: &str) {
 }
 
 /// Omits server-managed fields, which may change between two reads.
-fn shown(mut object: Value) -> String {
+fn comparable_yaml(mut object: Value) -> String {
     let Some(fields) = object.as_object_mut() else { return String::new() };
     fields.remove("status");
 

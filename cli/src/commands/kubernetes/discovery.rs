@@ -24,7 +24,7 @@ pub fn may_be_custom(kind: &Kind) -> bool {
 impl Discovered {
     /// Empty if the user may not read discovery.
     pub async fn fetch(client: &Client) -> Result<Discovered, ClientError> {
-        match client.ask_as(Method::GET, PATH, "application/json", Vec::new(), ACCEPT).await {
+        match client.request_json_accepting(Method::GET, PATH, "application/json", Vec::new(), ACCEPT).await {
             Err(error) if error.code() == Some(403) => Ok(Discovered::default()),
             response => Ok(Discovered::parse(&response?.value)),
         }
@@ -55,13 +55,13 @@ impl Discovered {
         preferred(self.0.iter().copied().filter(|kind| kind.is_custom())).into_iter()
     }
 
-    pub fn of(&self, api_version: &str, name: &str) -> Option<&'static Kind> {
+    pub fn by_version_and_kind(&self, api_version: &str, name: &str) -> Option<&'static Kind> {
         self.0.iter().copied().find(|kind| kind.kind == name && kind.api_version() == api_version)
     }
 
     /// The kinds that `NAME`, `NAME.GROUP` or `NAME.VERSION.GROUP` may mean. A built-in kind hides all others.
     pub fn matching(&self, word: &str) -> Vec<&'static Kind> {
-        if let Some(kind) = Kind::by_user_word(word) {
+        if let Some(kind) = Kind::by_resource_name(word) {
             return vec![kind];
         }
 
@@ -99,7 +99,7 @@ impl Discovered {
     }
 
     /// The shortest plural that means this kind and no other.
-    pub fn word_for(&self, kind: &Kind) -> String {
+    pub fn shortest_name(&self, kind: &Kind) -> String {
         if self.matching(kind.plural) == [kind] { kind.plural.into() } else { kind.resource() }
     }
 }
@@ -163,7 +163,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_word_means_a_built_in_kind_first_and_otherwise_the_preferred_version() {
+    fn lookup_prefers_built_in_kinds_and_preferred_versions() {
         let discovered = sample();
         let path = |word: &str| discovered.find(word).map(|kind| kind.path(None)).unwrap_or_default();
 
@@ -176,7 +176,7 @@ pub mod tests {
         assert_eq!([path("deployments.v1.apps"), path("widgets.b.test")], ["/apis/apps/v1/deployments", ""]);
 
         let toys: Vec<String> =
-            discovered.category("toys").iter().map(|kind| discovered.word_for(kind)).collect();
+            discovered.category("toys").iter().map(|kind| discovered.shortest_name(kind)).collect();
         assert_eq!(toys, ["widgets", "services.a.test"]);
     }
 }

@@ -32,7 +32,7 @@ impl Explain {
     /// `None` if the kind is built in after all.
     async fn custom_page(&self, client: &Client) -> Result<Option<String>, CommandError> {
         let word = self.path.split('.').next().unwrap_or_default();
-        let discovered = match Kind::by_user_word(word) {
+        let discovered = match Kind::by_resource_name(word) {
             Some(_) => Discovered::fetch(client).await.unwrap_or_default(),
             None => resources::discover(client, &[word.into()]).await?,
         };
@@ -50,7 +50,7 @@ impl Explain {
     fn page(&self) -> Result<String, CommandError> {
         let (kind, field, nested) = find(&self.path)?;
         let mut page = heading(kind, field.map(|field| cells(field, 0)));
-        if kind.idle {
+        if kind.is_inert {
             page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
 
@@ -68,7 +68,7 @@ impl Explain {
         for field in parent.fields.values() {
             rows.push(cells(field, ancestors.len() + 1));
             if let Some(nested) =
-                held(&field.shape).filter(|_| self.recursive && !ancestors.contains(&&field.shape))
+                element_type(&field.shape).filter(|_| self.recursive && !ancestors.contains(&&field.shape))
             {
                 self.list(nested, &[ancestors, &[&field.shape]].concat(), rows);
             }
@@ -85,7 +85,7 @@ fn table(rows: &[Vec<String>]) -> String {
     format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), rows))
 }
 
-fn no_field<'a>(parent_path: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
+fn unknown_field<'a>(parent_path: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
     let advice = match nearest(name, known) {
         Some(suggestion) => format!("did you mean {suggestion}?"),
         None => format!("'skein explain {parent_path}' lists its fields"),
@@ -111,12 +111,12 @@ fn find(path: &str) -> Result<Found, CommandError> {
     let mut nested = Schema::get().lookup(kind.type_name);
     for name in rest.split('.').filter(|name| !name.is_empty()) {
         let Some(field) = nested.and_then(|nested| nested.fields.get(name)) else {
-            return Err(no_field(&parent_path, name, names(nested)));
+            return Err(unknown_field(&parent_path, name, names(nested)));
         };
 
         parent_path = format!("{parent_path}.{name}");
         last = Some(field);
-        nested = held(&field.shape);
+        nested = element_type(&field.shape);
     }
 
     Ok((kind, last, nested))
@@ -127,21 +127,21 @@ fn names(parent: Option<&Type>) -> impl Iterator<Item = &str> {
 }
 
 /// The paths of the direct child fields.
-pub fn below(path: &str) -> Vec<String> {
+pub fn child_paths(path: &str) -> Vec<String> {
     names(find(path).ok().and_then(|(_, _, nested)| nested)).map(|name| format!("{path}.{name}")).collect()
 }
 
-fn held(shape: &Shape) -> Option<&'static Type> {
+fn element_type(shape: &Shape) -> Option<&'static Type> {
     match shape {
-        Shape::List(item) | Shape::Map(item) => held(item),
+        Shape::List(item) | Shape::Map(item) => element_type(item),
         _ => Schema::get().of(shape),
     }
 }
 
 fn cells(field: &Field, depth: usize) -> Vec<String> {
     let default = field.default.as_ref().filter(|value| !value.is_object());
-    let effect = if field.barred { "prevents the pod from starting" } else { "has no effect" };
-    let ignored = field.idle.as_deref().map(|supported| match supported {
+    let effect = if field.is_unsupported { "prevents the pod from starting" } else { "has no effect" };
+    let ignored = field.ignored.as_deref().map(|supported| match supported {
         "" => format!("{effect} in this release"),
         supported => format!("anything but {supported} {effect} in this release"),
     });
@@ -149,13 +149,13 @@ fn cells(field: &Field, depth: usize) -> Vec<String> {
         [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), ignored];
     let notes: Vec<String> = notes.into_iter().flatten().collect();
 
-    vec!["  ".repeat(depth) + &field.name, format!("<{}>", spelled(&field.shape)), notes.join("; ")]
+    vec!["  ".repeat(depth) + &field.name, format!("<{}>", type_name(&field.shape)), notes.join("; ")]
 }
 
-fn spelled(shape: &Shape) -> String {
+fn type_name(shape: &Shape) -> String {
     let word = match shape {
-        Shape::List(item) => return format!("[]{}", spelled(item)),
-        Shape::Map(item) => return format!("map[string]{}", spelled(item)),
+        Shape::List(item) => return format!("[]{}", type_name(item)),
+        Shape::Map(item) => return format!("map[string]{}", type_name(item)),
         Shape::Type(name) => name.rsplit('.').next().unwrap_or(name),
         Shape::String => "string",
         Shape::Int32 | Shape::Int64 => "integer",
@@ -175,25 +175,25 @@ fn spelled(shape: &Shape) -> String {
 mod tests {
     use super::*;
 
-    fn said(path: &str) -> String {
+    fn explain(path: &str) -> String {
         Explain { path: path.into(), recursive: true }.page().unwrap_or_else(|error| error.to_string())
     }
 
     #[test]
     fn every_kind_is_explained_by_its_full_name() {
         for kind in &api::kinds::KINDS {
-            assert!(said(&kind.resource()).contains("\n    labels "), "{}", kind.kind);
+            assert!(explain(&kind.resource()).contains("\n    labels "), "{}", kind.kind);
         }
     }
 
     #[test]
     fn a_path_traverses_lists_and_errors_name_the_invalid_part() {
-        assert!(said("po.spec.containers.name").ends_with("name <string> required\n"));
-        assert!(said("deployments.apps.spec.replicas").ends_with("<integer> default 1\n"));
+        assert!(explain("po.spec.containers.name").ends_with("name <string> required\n"));
+        assert!(explain("deployments.apps.spec.replicas").ends_with("<integer> default 1\n"));
         assert_eq!(
-            said("po.spec.contianers"),
+            explain("po.spec.contianers"),
             "po.spec has no field \"contianers\": did you mean containers?"
         );
-        assert!(said("po.kind.x").contains("'skein explain po.kind'"));
+        assert!(explain("po.kind.x").contains("'skein explain po.kind'"));
     }
 }

@@ -56,7 +56,7 @@ impl Expose {
             let labels = &object["metadata"]["labels"];
             let service =
                 json!({"kind": "Service", "metadata": {"name": name, "labels": labels}, "spec": spec});
-            self.made.make(client, service).await?;
+            self.made.create(client, service).await?;
         }
 
         Ok(())

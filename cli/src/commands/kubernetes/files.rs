@@ -7,7 +7,7 @@ mod custom;
 use std::path::{Path, PathBuf};
 
 use api::kinds::Kind;
-use api::manifest::{Manifest, Place};
+use api::manifest::{Manifest, Position};
 use api::typed::CustomResourceDefinition;
 use clap::Args;
 use serde_json::Value;
@@ -40,12 +40,12 @@ pub struct Object {
     pub name: String,
     pub value: Value,
     /// Duplicate fields.
-    pub repeated: Vec<String>,
+    pub duplicate_fields: Vec<String>,
     /// False in a dry run, if the cluster lacks the kind and the same manifests define it.
     pub is_served: bool,
 }
 
-pub type Found = Result<Object, ManifestError>;
+pub type ParsedObject = Result<Object, ManifestError>;
 
 /// An error in one object of a file. The other objects are unaffected.
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +58,17 @@ pub struct ManifestError {
 }
 
 impl Files {
-    pub fn are_named(&self) -> bool {
+    pub fn are_given(&self) -> bool {
         !self.named.is_empty() || self.kustomization.is_some()
     }
 
     /// All objects of these files and of `more`, in order, but definitions first. None are returned if a file cannot be read.
-    pub fn objects(&self, more: &[PathBuf], verb: &str, scope: &Scope) -> Result<Vec<Found>, CommandError> {
+    pub fn objects(
+        &self,
+        more: &[PathBuf],
+        verb: &str,
+        scope: &Scope,
+    ) -> Result<Vec<ParsedObject>, CommandError> {
         if let Some(directory) = &self.kustomization {
             let directory = directory.display();
             let text =
@@ -140,7 +145,7 @@ impl Files {
 }
 
 /// The objects of one file.
-pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
+pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<ParsedObject> {
     let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
         Ok(manifest) => object(name, manifest, scope, None),
         Err(error) => {
@@ -152,7 +157,11 @@ pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
 }
 
 /// Parses a text that contains exactly one object, of a built-in kind or of `custom`.
-pub fn only(text: &str, scope: &Scope, custom: Option<&'static Kind>) -> Result<Object, CommandError> {
+pub fn parse_single(
+    text: &str,
+    scope: &Scope,
+    custom: Option<&'static Kind>,
+) -> Result<Object, CommandError> {
     let mut found = api::manifest::parse(text.as_bytes()).into_iter();
     match (found.next(), found.next()) {
         (Some(Ok(manifest)), None) => object("the manifest", manifest, scope, custom)
@@ -167,7 +176,7 @@ pub fn is_manifest(path: &Path) -> bool {
     path.extension().and_then(|extension| extension.to_str()).is_some_and(|found| EXTENSIONS.contains(&found))
 }
 
-fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static Kind>) -> Found {
+fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static Kind>) -> ParsedObject {
     let text = |field: &str| manifest.value[field].as_str().unwrap_or("");
     let version = text("apiVersion");
     let word = text("kind");
@@ -175,11 +184,11 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
     let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
         // A kind of the same name in a custom group is not a misspelling of the built-in kind.
         let group = version.split_once('/').map_or("", |(group, _)| group);
-        let similar = Kind::by_user_word(word).filter(|kind| kind.group == group || !group.contains('.'));
+        let similar = Kind::by_resource_name(word).filter(|kind| kind.group == group || !group.contains('.'));
         return Err(unknown_kind(file, manifest, similar));
     };
 
-    let Manifest { place, value, repeated } = manifest;
+    let Manifest { position: place, value, repeated } = manifest;
     let refused =
         |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
     let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
@@ -197,7 +206,15 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
 
     let namespace = namespace.to_string();
     let name = name.to_string();
-    Ok(Object { source: named(file, place), kind, namespace, name, value, repeated, is_served: true })
+    Ok(Object {
+        source: named(file, place),
+        kind,
+        namespace,
+        name,
+        value,
+        duplicate_fields: repeated,
+        is_served: true,
+    })
 }
 
 fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> ManifestError {
@@ -215,7 +232,7 @@ fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> Manif
     };
 
     ManifestError {
-        source_name: named(file, manifest.place),
+        source_name: named(file, manifest.position),
         message: format!(
             "no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"
         ),
@@ -223,7 +240,7 @@ fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> Manif
     }
 }
 
-fn named(file: &str, place: Place) -> String {
+fn named(file: &str, place: Position) -> String {
     format!("{file}: {place}")
 }
 
@@ -238,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_is_reported_with_its_location_and_other_objects_are_kept() {
+    fn unknown_kind_fails_only_its_own_object() {
         let found = read(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: door}\n---\n\
              apiVersion: v1\nkind: ConfigMap\nmetadata: {name: left}\n---\n\

@@ -59,18 +59,20 @@ type Query = (&'static api::Kind, Vec<String>);
 
 impl Get {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let queries = grouped(resources::resolve(client, &self.words).await?);
+        let queries = group_by_kind(resources::resolve(client, &self.words).await?);
         if self.watch {
             return match queries.as_slice() {
-                [(kind, names)] if names.len() < 2 => self.follow(client, kind, names.first()).await,
+                [(kind, names)] if names.len() < 2 => self.watch(client, kind, names.first()).await,
                 _ => Err(CommandError::Failed("-w can only watch a single kind or a single object".into())),
             };
         }
 
         let mut failures = Vec::new();
         match &self.output {
-            None | Some(Shape::Plain(Format::Wide)) => self.tables(client, &queries, &mut failures).await?,
-            Some(shape) => self.documents(client, &queries, shape, &mut failures).await?,
+            None | Some(Shape::Plain(Format::Wide)) => {
+                self.print_tables(client, &queries, &mut failures).await?
+            }
+            Some(shape) => self.print_documents(client, &queries, shape, &mut failures).await?,
         }
 
         if self.ignore_not_found {
@@ -97,7 +99,7 @@ impl Get {
     }
 
     /// Prints one table per kind. With several kinds, names are prefixed with their kind.
-    async fn tables(
+    async fn print_tables(
         &self,
         client: &Client,
         queries: &[Query],
@@ -126,7 +128,7 @@ impl Get {
                 continue;
             }
             if queries.len() > 1 {
-                name_kinds(&mut table, query.0);
+                prefix_names_with_kind(&mut table, query.0);
             }
 
             if found {
@@ -162,7 +164,7 @@ impl Get {
         }
     }
 
-    fn shown(&self, mut object: Value) -> Value {
+    fn filter_managed_fields(&self, mut object: Value) -> Value {
         if !self.show_managed_fields {
             api::managed::replace(&mut object, None);
         }
@@ -185,7 +187,7 @@ impl Get {
     }
 
     /// Prints a single object by itself, or all objects as one `List`.
-    async fn documents(
+    async fn print_documents(
         &self,
         client: &Client,
         queries: &[Query],
@@ -203,7 +205,7 @@ impl Get {
                             .and_then(Value::as_array_mut)
                             .map(std::mem::take)
                             .unwrap_or_default();
-                        items.extend(list.into_iter().map(|item| whole(item, query.0)));
+                        items.extend(list.into_iter().map(|item| with_type_fields(item, query.0)));
                     }
                     Ok(value) => items.push(value),
                     // An agent of an earlier release lacks some of the kinds of `all`.
@@ -234,7 +236,7 @@ impl Get {
         };
 
         if format.is_ok() {
-            items = items.into_iter().map(|item| self.shown(item)).collect();
+            items = items.into_iter().map(|item| self.filter_managed_fields(item)).collect();
         }
 
         let output_value = match items.pop() {
@@ -248,14 +250,14 @@ impl Get {
 
         let text = match format {
             Ok(format) => document(&output_value, format),
-            Err(template) => template.fill(&output_value),
+            Err(template) => template.render(&output_value),
         };
         output::raw(&text);
         Ok(())
     }
 
     /// Prints the current objects, then watches for changes.
-    async fn follow(
+    async fn watch(
         &self,
         client: &Client,
         kind: &api::Kind,
@@ -291,7 +293,7 @@ impl Get {
                     client.get(&format!("{}{}", kind.path(namespace), self.query(&name_selector))).await?;
                 let items = list["items"].as_array().cloned().unwrap_or_default();
                 for item in items {
-                    output::raw(&document(&self.shown(whole(item, kind)), format));
+                    output::raw(&document(&self.filter_managed_fields(with_type_fields(item, kind)), format));
                 }
                 "application/json"
             }
@@ -311,7 +313,7 @@ impl Get {
 
         let mut lines = Lines::new(client.stream(&path(&since), accept).await?);
         let mut definitions = table["columnDefinitions"].clone();
-        while !output::has_ended() {
+        while !output::is_closed() {
             let Some(event) = lines.next().await else {
                 // The agent may have restarted.
                 let path = path(&since);
@@ -331,7 +333,7 @@ impl Get {
             }
 
             if let Some(format) = documents {
-                output::raw(&document(&self.shown(object), format));
+                output::raw(&document(&self.filter_managed_fields(object), format));
                 continue;
             }
 
@@ -353,7 +355,7 @@ impl Get {
 }
 
 /// Groups names by kind, preserving argument order.
-fn grouped(resolved: Vec<(&'static api::Kind, Option<String>)>) -> Vec<Query> {
+fn group_by_kind(resolved: Vec<(&'static api::Kind, Option<String>)>) -> Vec<Query> {
     let mut queries: Vec<Query> = Vec::new();
     for (kind, name) in resolved {
         match queries.iter_mut().find(|(other, _)| *other == kind) {
@@ -375,7 +377,7 @@ fn append(table: &mut Value, mut more: Value) {
 }
 
 /// Replaces `NAME` with `pod/NAME`.
-fn name_kinds(table: &mut Value, kind: &api::Kind) {
+fn prefix_names_with_kind(table: &mut Value, kind: &api::Kind) {
     for row in table.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(name) = row["cells"][0].as_str() {
             row["cells"][0] = json!(resources::title(kind, name));
@@ -384,7 +386,7 @@ fn name_kinds(table: &mut Value, kind: &api::Kind) {
 }
 
 /// Adds the fields that list items lack because the list states them once.
-fn whole(mut item: Value, kind: &api::Kind) -> Value {
+fn with_type_fields(mut item: Value, kind: &api::Kind) -> Value {
     if let Some(fields) = item.as_object_mut() {
         fields.insert("apiVersion".into(), json!(kind.api_version()));
         fields.insert("kind".into(), json!(kind.kind));
@@ -427,17 +429,17 @@ mod tests {
     #[test]
     fn names_of_one_kind_share_a_table_and_mixed_kinds_are_prefixed() {
         let words: Vec<String> = ["pod/a", "svc/x", "pod/b"].map(String::from).into();
-        let queries = grouped(resources::resolve_in(&Default::default(), &words).unwrap());
+        let queries = group_by_kind(resources::resolve_in(&Default::default(), &words).unwrap());
         assert_eq!(queries[0].1, ["a", "b"]);
 
         let mut table =
             json!({"columnDefinitions": [{"name": "Name", "priority": 0}], "rows": [{"cells": ["a"]}]});
         append(&mut table, json!({"rows": [{"cells": ["b"]}]}));
-        name_kinds(&mut table, queries[0].0);
+        prefix_names_with_kind(&mut table, queries[0].0);
         assert_eq!(output::table(&table, false, false), "NAME\npod/a\npod/b\n");
 
         let deployment = resources::kind("deploy").unwrap();
-        let item = whole(json!({"metadata": {"name": "web"}}), deployment);
+        let item = with_type_fields(json!({"metadata": {"name": "web"}}), deployment);
         assert_eq!(document(&item, Format::Name), "deployment.apps/web\n");
         assert_eq!(item["apiVersion"], "apps/v1");
     }

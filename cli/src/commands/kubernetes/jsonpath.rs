@@ -104,17 +104,17 @@ impl Template {
     }
 
     /// As in kubectl, a path without a match produces no text.
-    pub fn fill(&self, value: &Value) -> String {
-        filled(&self.0, value)
+    pub fn render(&self, value: &Value) -> String {
+        render_parts(&self.0, value)
     }
 }
 
-fn filled(parts: &[Part], value: &Value) -> String {
+fn render_parts(parts: &[Part], value: &Value) -> String {
     let fill = |part: &Part| match part {
         Part::Text(text) => text.clone(),
         Part::Values(path) => path.text(value, " ").unwrap_or_default(),
         Part::Range(path, inner) => {
-            path.find(value).into_iter().map(|item| filled(inner, item)).collect::<String>()
+            path.find(value).into_iter().map(|item| render_parts(inner, item)).collect::<String>()
         }
     };
 
@@ -174,7 +174,7 @@ mod tests {
             ("{..image}", "i j"),
             ("{.nothing.there}", ""),
         ] {
-            assert_eq!(Template::parse(template).unwrap().fill(&pods), text, "{template}");
+            assert_eq!(Template::parse(template).unwrap().render(&pods), text, "{template}");
         }
 
         for (template, words) in [

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::resources;
-use crate::client::{Client, start};
+use crate::client::{Client, spawn};
 use crate::commands::{CommandError, Scope, pods};
 
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub struct PortForward {
 impl PortForward {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let namespace = &self.scope.namespace;
-        let pod = pods::named(client, namespace, &self.pod).await?;
+        let pod = pods::resolve_name(client, namespace, &self.pod).await?;
         let document = client.get(&resources::path(resources::kind("pods")?, namespace, &pod)).await?;
 
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
@@ -53,7 +53,7 @@ impl PortForward {
             })?;
             let local = match local {
                 "" => 0,
-                text if text == spec => remote.asked,
+                text if text == spec => remote.requested,
                 text => text
                     .parse()
                     .map_err(|_| CommandError::Failed(format!("{spec}: {text} is not a valid port")))?,
@@ -65,7 +65,7 @@ impl PortForward {
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
 
             let path = Endpoint::PortForward(namespace, &pod).with_query(&format!("port={}", remote.port));
-            start(forward(client.clone(), listener, path));
+            spawn(forward(client.clone(), listener, path));
         }
 
         // Runs until it is interrupted.
@@ -77,7 +77,7 @@ async fn forward(client: Client, listener: TcpListener, path: String) {
     while let Ok((stream, _)) = listener.accept().await {
         let client = client.clone();
         let path = path.clone();
-        start(async move {
+        spawn(async move {
             if let Err(error) = connect(&client, stream, &path).await {
                 eprintln!("error: {error}");
             }
@@ -94,7 +94,7 @@ async fn connect(client: &Client, stream: TcpStream, path: &str) -> Result<(), C
 /// A requested port, and the pod's port that it resolves to.
 #[derive(Debug, PartialEq)]
 struct Port {
-    asked: u16,
+    requested: u16,
     port: u16,
 }
 
@@ -107,7 +107,7 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
     };
     let Some(service) = service else {
         let port = text.parse().ok().filter(|port| *port > 0).or_else(|| by_name(text))?;
-        return Some(Port { asked: port, port });
+        return Some(Port { requested: port, port });
     };
 
     let mut ports = service["spec"]["ports"].as_array()?.iter();
@@ -120,7 +120,7 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
         target => number(target).unwrap_or(requested),
     };
 
-    Some(Port { asked: requested, port })
+    Some(Port { requested, port })
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
         let pod = json!({"spec": {"containers": [{"ports": [{"name": "web", "containerPort": 8080}]}]}});
         let service =
             json!({"spec": {"ports": [{"name": "http", "port": 80, "targetPort": "web"}, {"port": 81}]}});
-        let found = |service, text| port_of(&pod, service, text).map(|port| (port.asked, port.port));
+        let found = |service, text| port_of(&pod, service, text).map(|port| (port.requested, port.port));
         assert_eq!(found(None, "9000"), Some((9000, 9000)));
         assert_eq!(found(None, "web"), Some((8080, 8080)));
         assert_eq!(found(Some(&service), "80"), Some((80, 8080)));

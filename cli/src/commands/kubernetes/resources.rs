@@ -18,9 +18,9 @@ pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
 
 pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, CommandError> {
     discovered.find(word).ok_or_else(|| {
-        let custom = discovered.custom().map(|kind| discovered.word_for(kind));
+        let custom = discovered.custom().map(|kind| discovered.shortest_name(kind));
         let mut known: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
-        known.extend(custom.filter(|word| Kind::by_user_word(word).is_none()));
+        known.extend(custom.filter(|word| Kind::by_resource_name(word).is_none()));
 
         CommandError::Failed(match similar_kind(discovered, word) {
             Some(suggestion) => format!("unknown kind \"{word}\": did you mean {suggestion}?"),
@@ -44,7 +44,8 @@ pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, C
         first => first.into_iter().flat_map(|list| list.split(',')).collect(),
     };
 
-    let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none())
+    let Some(unknown) =
+        kinds.into_iter().find(|word| *word != "all" && Kind::by_resource_name(word).is_none())
     else {
         return Ok(empty);
     };
@@ -120,7 +121,9 @@ pub async fn all(client: &Client, word: &str) -> Result<Vec<Object>, CommandErro
 
 /// Deletes a cluster-scoped object, and prints its name.
 pub async fn remove(client: &Client, word: &str, name: &str) -> Result<(), CommandError> {
-    client.ask(hyper::Method::DELETE, &path(kind(word)?, "", name), "application/json", Vec::new()).await?;
+    client
+        .request_json(hyper::Method::DELETE, &path(kind(word)?, "", name), "application/json", Vec::new())
+        .await?;
     println!("{name}");
     Ok(())
 }
@@ -135,7 +138,7 @@ pub fn title(kind: &Kind, name: &str) -> String {
 }
 
 /// The path that lists a kind's objects, only those that match if there is a label selector.
-pub fn selected(kind: &Kind, namespace: &str, selector: Option<&str>) -> String {
+pub fn list_path(kind: &Kind, namespace: &str, selector: Option<&str>) -> String {
     let query = selector.map(|selector| format!("?labelSelector={}", crate::client::escape(selector)));
     kind.path(Some(namespace)) + &query.unwrap_or_default()
 }

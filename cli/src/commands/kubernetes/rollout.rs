@@ -60,7 +60,9 @@ impl Scale {
 
             let path = format!("{}/scale", resources::path(kind, &self.scope.namespace, &name));
             let body = json!({"spec": {"replicas": self.replicas}}).to_string();
-            client.ask(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes()).await?;
+            client
+                .request_json(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes())
+                .await?;
             println!("{} scaled", resources::title(kind, &name));
         }
 
@@ -125,7 +127,7 @@ impl Workload {
     async fn patch(&self, client: &Client, format: &str, patch: &Value) -> Result<(), CommandError> {
         let path = resources::path(self.kind, self.object.namespace(), self.object.name());
         let media = format!("application/{format}+json");
-        client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
+        client.request_json(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
         Ok(())
     }
 
@@ -147,7 +149,7 @@ impl Workload {
         }
 
         let versions = self.versions(client).await?;
-        let version = versions::wanted(&versions, to)?;
+        let version = versions::select(&versions, to)?;
         if version.template == self.object.0["spec"]["template"] {
             println!(
                 "{} skipped rollback (current template already matches revision {})",
@@ -157,7 +159,7 @@ impl Workload {
             return Ok(());
         }
 
-        self.patch(client, "json-patch", &versions::back_to(&self.object, version)).await?;
+        self.patch(client, "json-patch", &versions::rollback_patch(&self.object, version)).await?;
         println!("{} rolled back", self.title());
         Ok(())
     }
@@ -174,7 +176,7 @@ impl Workload {
             return Ok(());
         };
 
-        let version = versions::wanted(&versions, revision)?;
+        let version = versions::select(&versions, revision)?;
         println!("{} with revision #{}", self.title(), version.revision);
         output::raw(&output::yaml(&json!({"Pod Template": version.template})));
 
@@ -218,8 +220,8 @@ impl Workload {
         client: &Client,
         reported: &mut BTreeSet<String>,
     ) -> Result<(), CommandError> {
-        for pod in pods::of(client, self.object.namespace(), &self.title(), &self.object.0).await? {
-            if let Some(problem) = pods::trouble(&pod)
+        for pod in pods::selected_by(client, self.object.namespace(), &self.title(), &self.object.0).await? {
+            if let Some(problem) = pods::startup_problem(&pod)
                 && !reported.contains(&problem)
             {
                 output::warn(&format!("{}: {problem}", pod["metadata"]["name"].as_str().unwrap_or("")));
@@ -284,7 +286,7 @@ impl Workload {
                 }
                 Progress::Waiting(text) if text != last => {
                     println!("{text}");
-                    if output::has_ended() {
+                    if output::is_closed() {
                         return Ok(());
                     }
                     last = text;

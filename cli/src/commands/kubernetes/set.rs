@@ -5,14 +5,14 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::change::{Pair, pairs, send};
+use super::change::{Pair, pairs, send_patch};
 use super::{lookup, resources};
 use crate::client::Client;
 use crate::commands::{CommandError, Scope};
 
 /// The possible locations of the pod spec in an object.
-const PLACES: [&str; 3] = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
-const LISTS: [&str; 2] = ["containers", "initContainers"];
+const POD_SPEC_POINTERS: [&str; 3] = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
+const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 
 #[derive(Debug, Subcommand)]
 pub enum Set {
@@ -59,8 +59,9 @@ impl Set {
 
         for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &arguments).await? {
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
-            let pointer =
-                PLACES.iter().find(|pointer| object.pointer(&format!("{pointer}/containers")).is_some());
+            let pointer = POD_SPEC_POINTERS
+                .iter()
+                .find(|pointer| object.pointer(&format!("{pointer}/containers")).is_some());
             let refused = |reason: String| CommandError::Failed(format!("{title}: {reason}"));
 
             if kind.is_custom() {
@@ -72,18 +73,18 @@ impl Set {
             let pointer = pointer.ok_or_else(|| refused("it has no containers".into()))?;
             let spec = object.pointer(pointer).unwrap_or(&Value::Null);
             let changes = match &self {
-                Set::Image(_) => images(spec, &pairs),
-                Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
+                Set::Image(_) => image_patch(spec, &pairs),
+                Set::Env { container, .. } => env_patch(spec, &pairs, container.as_deref()),
             };
 
             let mut changes = changes.map_err(refused)?;
-            for list in LISTS.iter() {
+            for list in CONTAINER_LISTS.iter() {
                 keep_order(spec, &mut changes, list);
             }
 
             let patch = pointer.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
-            let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
+            let changed = send_patch(client, (kind, &object), "strategic-merge-patch", &patch).await?;
             println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
         }
 
@@ -91,14 +92,14 @@ impl Set {
     }
 }
 
-fn named<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
+fn names_in<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
     spec[list].as_array().into_iter().flatten().filter_map(|container| container["name"].as_str())
 }
 
 /// Makes a patch keep the order of a list and of its items' variables, and add new ones at the end.
 fn keep_order(old: &Value, patch: &mut Value, list: &str) {
     let Some(items) = patch.get_mut(list).and_then(Value::as_array_mut) else { return };
-    let mut order: Vec<Value> = named(old, list).map(|name| json!({"name": name})).collect();
+    let mut order: Vec<Value> = names_in(old, list).map(|name| json!({"name": name})).collect();
     for item in items {
         let mut stored = old[list].as_array().into_iter().flatten();
         match stored.find(|stored| stored["name"] == item["name"]) {
@@ -110,23 +111,23 @@ fn keep_order(old: &Value, patch: &mut Value, list: &str) {
     patch[format!("$setElementOrder/{list}")] = order.into();
 }
 
-fn missing(spec: &Value, name: &str) -> String {
-    let known: Vec<&str> = LISTS.iter().flat_map(|list| named(spec, list)).collect();
+fn unknown_container(spec: &Value, name: &str) -> String {
+    let known: Vec<&str> = CONTAINER_LISTS.iter().flat_map(|list| names_in(spec, list)).collect();
     format!("container \"{name}\" not found; available containers: {}", known.join(", "))
 }
 
 /// The pod spec patch that sets container images.
-fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
+fn image_patch(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
     let mut patch = json!({});
     for (wanted, image) in pairs {
         let image = image.as_ref().filter(|image| !image.is_empty()).ok_or("an image cannot be removed")?;
-        let only = wanted.is_empty() && named(spec, "containers").count() == 1;
+        let only = wanted.is_empty() && names_in(spec, "containers").count() == 1;
         let mut found = false;
-        for list in LISTS {
+        for list in CONTAINER_LISTS {
             let is_selected =
                 |name: &&str| *name == wanted || wanted == "*" || (only && list == "containers");
             let changes =
-                named(spec, list).filter(is_selected).map(|name| json!({"name": name, "image": image}));
+                names_in(spec, list).filter(is_selected).map(|name| json!({"name": name, "image": image}));
             let changes: Vec<Value> = changes.collect();
             found |= !changes.is_empty();
 
@@ -137,7 +138,7 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
         }
 
         if !found && wanted.is_empty() {
-            let known: Vec<&str> = named(spec, "containers").collect();
+            let known: Vec<&str> = names_in(spec, "containers").collect();
             return Err(format!(
                 "it has several containers: specify one, as in {}={image}",
                 known.join("= or ")
@@ -145,7 +146,7 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
         }
 
         if !found {
-            return Err(missing(spec, wanted));
+            return Err(unknown_container(spec, wanted));
         }
     }
 
@@ -153,7 +154,7 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
 }
 
 /// The pod spec patch that sets environment variables.
-fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, String> {
+fn env_patch(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, String> {
     let containers = spec["containers"].as_array().into_iter().flatten();
     let wanted = containers.filter(|container| only.is_none_or(|only| container["name"] == only));
 
@@ -175,7 +176,7 @@ fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, 
 
     let changes: Vec<Value> = wanted.map(change).collect();
     match (changes.is_empty(), only) {
-        (true, Some(name)) => Err(missing(spec, name)),
+        (true, Some(name)) => Err(unknown_container(spec, name)),
         _ => Ok(json!({"containers": changes})),
     }
 }
@@ -187,30 +188,30 @@ mod tests {
     #[test]
     fn images_are_set_only_for_existing_containers() {
         let spec = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]});
-        let set = |name: &str| images(&spec, &[(name.into(), Some("x:2".into()))]);
+        let set = |name: &str| image_patch(&spec, &[(name.into(), Some("x:2".into()))]);
         assert_eq!(set("b").unwrap(), json!({"containers": [{"name": "b", "image": "x:2"}]}));
         assert_eq!(set("*").unwrap()["initContainers"], json!([{"name": "i", "image": "x:2"}]));
         assert!(set("c").unwrap_err().ends_with("available containers: a, b, i"));
         assert!(set("").unwrap_err().contains("a= or b=x:2"));
 
         let single = json!({"containers": [{"name": "a"}]});
-        let patch = images(&single, &[(String::new(), Some("x:2".into()))]).unwrap();
+        let patch = image_patch(&single, &[(String::new(), Some("x:2".into()))]).unwrap();
         assert_eq!(patch, json!({"containers": [{"name": "a", "image": "x:2"}]}));
     }
 
     #[test]
     fn setting_a_value_clears_value_from() {
         let spec = json!({"containers": [{"name": "a", "env": [{"name": "A", "valueFrom": {}}]}]});
-        let patch = variables(&spec, &[("A".into(), Some("1".into())), ("B".into(), None)], None).unwrap();
+        let patch = env_patch(&spec, &[("A".into(), Some("1".into())), ("B".into(), None)], None).unwrap();
         let env = json!([{"name": "A", "value": "1", "valueFrom": null}, {"name": "B", "$patch": "delete"}]);
         assert_eq!(patch["containers"][0]["env"], env);
-        assert!(variables(&spec, &[], Some("b")).is_err());
+        assert!(env_patch(&spec, &[], Some("b")).is_err());
     }
 
     #[test]
     fn new_variables_come_last() {
         let mut spec = json!({"containers": [{"name": "a", "env": [{"name": "A"}]}]});
-        let mut patch = variables(&spec, &[("B".into(), Some("$(A)".into()))], None).unwrap();
+        let mut patch = env_patch(&spec, &[("B".into(), Some("$(A)".into()))], None).unwrap();
         keep_order(&spec, &mut patch, "containers");
         spec = json!({"spec": spec});
 

@@ -9,10 +9,10 @@ use crate::client::Client;
 use crate::commands::CommandError;
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
-const FORMS: &str =
+const USAGE: &str =
     "KEY=VALUE:EFFECT sets a taint and KEY- removes it; EFFECT is NoSchedule, PreferNoSchedule or NoExecute";
 /// Update attempts. The node's agent and the leader also set taints, which can cause conflicts.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 #[derive(Debug, Args)]
 pub struct Taint {
@@ -35,7 +35,7 @@ impl Taint {
             .partition(|word| word.contains([':', '=']) || word.ends_with('-'));
 
         if specs.is_empty() {
-            return Err(CommandError::Failed(FORMS.into()));
+            return Err(CommandError::Failed(USAGE.into()));
         }
 
         let is_kind = |word: &str| resources::kind(word).is_ok_and(|kind| kind.kind == "Node");
@@ -64,17 +64,17 @@ impl Taint {
     /// Updates the taints. Returns whether the node changed.
     async fn write(&self, client: &Client, name: &str, specs: &[&str]) -> Result<bool, CommandError> {
         let kind = resources::kind("nodes")?;
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let node = client.get(&resources::path(kind, "", name)).await?;
             let mut taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
             for spec in specs {
-                follow(&mut taints, spec, self.overwrite)?;
+                apply_spec(&mut taints, spec, self.overwrite)?;
             }
 
             let version = &node["metadata"]["resourceVersion"];
             let taints = (!taints.is_empty()).then_some(taints);
             let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
-            match change::send(client, (kind, &node), "merge-patch", &patch).await {
+            match change::send_patch(client, (kind, &node), "merge-patch", &patch).await {
                 Err(CommandError::Client(error)) if error.code() == Some(409) => {}
                 written => return written,
             }
@@ -84,13 +84,13 @@ impl Taint {
     }
 }
 
-fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), CommandError> {
+fn apply_spec(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), CommandError> {
     let (text, removes) = spec.strip_suffix('-').map_or((spec, false), |text| (text, true));
     let (pair, effect) = text.split_once(':').unwrap_or((text, ""));
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
 
     if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
-        return Err(CommandError::Failed(format!("invalid taint \"{spec}\": {FORMS}")));
+        return Err(CommandError::Failed(format!("invalid taint \"{spec}\": {USAGE}")));
     }
 
     if !(removes || names::is_label_key(key) && names::is_label_value(value)) {
@@ -129,7 +129,7 @@ mod tests {
         let mut taints = Vec::new();
         for spec in ["a=1:NoSchedule", "a=1:NoSchedule", "a:NoExecute", "x.y/b:NoSchedule", "x.y/b:NoExecute"]
         {
-            follow(&mut taints, spec, false).unwrap();
+            apply_spec(&mut taints, spec, false).unwrap();
         }
 
         for invalid in [
@@ -141,12 +141,12 @@ mod tests {
             ":NoSchedule",
             "c=d e:NoExecute",
         ] {
-            assert!(follow(&mut taints, invalid, false).is_err(), "{invalid}");
+            assert!(apply_spec(&mut taints, invalid, false).is_err(), "{invalid}");
         }
 
         assert_eq!(taints.len(), 4);
         for spec in ["a=2:NoSchedule", "a:NoExecute-", "x.y/b-"] {
-            follow(&mut taints, spec, true).unwrap();
+            apply_spec(&mut taints, spec, true).unwrap();
         }
 
         assert_eq!(taints, [json!({"key": "a", "value": "2", "effect": "NoSchedule"})]);

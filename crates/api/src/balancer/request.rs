@@ -37,7 +37,7 @@ fn annotations<'a>(
 }
 
 /// The effective entry of a comma-separated list: the first that is not an IPv6 address.
-fn chosen(list: &str) -> &str {
+fn effective_entry(list: &str) -> &str {
     list.split(',').map(str::trim).find(|entry| entry.parse::<Ipv6Addr>().is_err()).unwrap_or(list)
 }
 
@@ -52,7 +52,7 @@ impl<'a> Request<'a> {
 
     pub fn of(service: &'a Object) -> Request<'a> {
         let first = |names| annotations(service, names).next();
-        let annotated = first(ADDRESS).map(|(name, list)| (name, chosen(list)));
+        let annotated = first(ADDRESS).map(|(name, list)| (name, effective_entry(list)));
         Request {
             address: Request::of_spec(service).address.or(annotated),
             pool: first(POOL).map(|(_, pool)| pool),
@@ -145,7 +145,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
         let (winner, value) = annotations(service, names).next()?;
         let address = request.address.filter(|_| names == ADDRESS);
         match address {
-            Some((source, address)) if address != chosen(text.trim()) => {
+            Some((source, address)) if address != effective_entry(text.trim()) => {
                 Some(format!("{name} has no effect: {source} takes precedence"))
             }
             Some((_, address)) if address.parse::<Ipv4Addr>().is_err() => Some(format!(
@@ -163,7 +163,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
 }
 
 /// Explains how to apply annotations that request an address other than the Service's current one.
-pub fn not_applied(service: &Object) -> String {
+pub fn not_applied_warning(service: &Object) -> String {
     format!(
         "its annotations request another address, but date from a release that ignored them. To move it, run 'skein annotate service {} -n {} {MOVABLE}=true'",
         service.name(),

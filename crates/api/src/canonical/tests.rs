@@ -42,7 +42,7 @@ fn stored_earlier(kind: &Kind, manifest: &Value) -> Value {
 }
 
 #[test]
-fn an_unchanged_manifest_leaves_an_object_of_an_earlier_release_as_it_is() {
+fn unchanged_manifest_keeps_legacy_object() {
     for (kind, manifest) in manifests() {
         let stored = stored_earlier(kind, &manifest);
         let mut canonical = manifest.clone();
@@ -69,7 +69,7 @@ fn a_change_beside_old_spellings_is_the_only_change() {
 }
 
 #[test]
-fn the_canonical_form_is_stable_and_controllers_add_nothing_to_it() {
+fn canonical_form_is_stable() {
     for (kind, mut once) in manifests() {
         apply(kind.type_name, &mut once);
         let mut twice = once.clone();

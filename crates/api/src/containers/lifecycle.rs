@@ -42,11 +42,11 @@ pub struct HealthCheck {
 
 impl HealthCheck {
     pub fn of(pod: &Object) -> Result<HealthCheck, String> {
-        super::read(pod, HEALTH_CHECK)
+        super::read_annotation(pod, HEALTH_CHECK)
     }
 
     pub fn store(&self, pod: &mut Object) {
-        super::write(pod, HEALTH_CHECK, self);
+        super::write_annotation(pod, HEALTH_CHECK, self);
     }
 }
 
@@ -82,12 +82,12 @@ pub struct Request {
 
 impl Request {
     pub fn of(pod: &Object) -> Request {
-        super::read(pod, REQUEST).unwrap_or_default()
+        super::read_annotation(pod, REQUEST).unwrap_or_default()
     }
 
     pub fn record(pod: &mut Object, verb: &str, signal: i32) {
         let number = Request::of(pod).number.wrapping_add(1);
-        super::write(pod, REQUEST, &Request { number, verb: verb.into(), signal });
+        super::write_annotation(pod, REQUEST, &Request { number, verb: verb.into(), signal });
     }
 }
 
@@ -99,12 +99,12 @@ pub fn leave_unstarted(pod: &mut Object) {
 
 /// Whether a container still waits for its first start. It holds no address and no host ports.
 pub fn is_unstarted(pod: &Object) -> bool {
-    super::is(pod, UNSTARTED) && super::stopped(pod).is_some()
+    super::annotation_is_true(pod, UNSTARTED) && super::stop_grace_seconds(pod).is_some()
 }
 
 /// Whether the node has the image, volumes and root file system of a container that has not run yet.
 pub fn is_prepared(pod: &Object) -> bool {
-    holding(pod, CREATED).is_some()
+    true_condition(pod, CREATED).is_some()
 }
 
 /// The status of a pod's first container.
@@ -116,7 +116,7 @@ fn condition<'a>(pod: &'a Object, name: &str) -> Option<PodCondition<'a>> {
     Pod::of(pod).status().conditions().find(|condition| condition.type_() == name)
 }
 
-fn holding<'a>(pod: &'a Object, name: &str) -> Option<PodCondition<'a>> {
+fn true_condition<'a>(pod: &'a Object, name: &str) -> Option<PodCondition<'a>> {
     condition(pod, name).filter(|condition| condition.status() == ConditionStatus::True)
 }
 
@@ -128,10 +128,10 @@ pub fn health(pod: &Object) -> Option<Health> {
 
 /// Whether the node has reported the container's processes as frozen.
 pub fn is_paused(pod: &Object) -> bool {
-    holding(pod, PAUSED).is_some() && status(pod).state().running().exists()
+    true_condition(pod, PAUSED).is_some() && status(pod).state().running().exists()
 }
 
 /// The node's ID of the running container's first process, or 0.
 pub fn pid(pod: &Object) -> u32 {
-    holding(pod, PROCESS).and_then(|condition| condition.message().parse().ok()).unwrap_or(0)
+    true_condition(pod, PROCESS).and_then(|condition| condition.message().parse().ok()).unwrap_or(0)
 }

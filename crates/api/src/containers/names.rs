@@ -29,7 +29,7 @@ pub fn of_object(name: &str) -> Result<String, String> {
 }
 
 /// The display name of a pod or a claim.
-pub fn shown(object: &Value) -> &str {
+pub fn display_name(object: &Value) -> &str {
     let metadata = &object["metadata"];
     metadata["annotations"][NAME].as_str().or(metadata["name"].as_str()).unwrap_or("")
 }

@@ -162,11 +162,11 @@ impl Process {
     }
 
     pub fn of(pod: &Object) -> Result<Process, String> {
-        super::read(pod, PROCESS)
+        super::read_annotation(pod, PROCESS)
     }
 
     pub fn store(&self, pod: &mut Object) {
-        super::write(pod, PROCESS, self);
+        super::write_annotation(pod, PROCESS, self);
     }
 }
 

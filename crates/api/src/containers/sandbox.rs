@@ -73,11 +73,11 @@ pub struct Attached {
 
 impl Sandbox {
     pub fn of(pod: &Object) -> Result<Sandbox, String> {
-        super::read(pod, SANDBOX)
+        super::read_annotation(pod, SANDBOX)
     }
 
     pub fn store(&self, pod: &mut Object) {
-        super::write(pod, SANDBOX, self);
+        super::write_annotation(pod, SANDBOX, self);
     }
 
     /// Stores itself and the container's networks: `None` for its namespace's network, an empty list for none.
@@ -123,7 +123,7 @@ impl Sandbox {
 
         names
             .find(|name| !network::is_name(name))
-            .map_or(Ok(()), |name| Err(format!("the name {name:?} {}", network::NAME)))
+            .map_or(Ok(()), |name| Err(format!("the name {name:?} {}", network::NAME_RULE)))
     }
 
     /// The pod's own networks. It is in `default_network` unless it names any.
@@ -255,7 +255,7 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
     let interfaces = report.map(|report| report.interfaces).unwrap_or_else(|| {
         let network = network::named_by(pod).unwrap_or(network::DEFAULT);
         // Only the node's block is known.
-        let gateway = |address| network::overlay(Ipv4Net::around(address, 24));
+        let gateway = |address| network::node_address(Ipv4Net::around(address, 24));
         let interface = |address| Interface {
             network: network.into(),
             address,

@@ -73,23 +73,23 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
         let before = &definition.0["status"]["acceptedNames"][field];
         let is_taken = |name: &&str| {
             // Definitions that were created at the same moment can both hold a name. The later one reports it.
-            let is_held = words(before).any(|held| held == *name);
+            let is_held = names_in(before).any(|held| held == *name);
             let rivals = group.iter().filter(|other| other.name() != definition.name());
             rivals
-                .filter(|other| !is_held || order(other) < order(definition))
-                .any(|other| holds(other, is_kind, name))
+                .filter(|other| !is_held || creation_order(other) < creation_order(definition))
+                .any(|other| has_accepted_name(other, is_kind, name))
         };
 
-        let taken = words(&wanted[field]).find(is_taken);
+        let taken = names_in(&wanted[field]).find(is_taken);
         conflict = taken.map(|name| (reason, format!("\"{name}\" is already in use"))).or(conflict);
 
         let value = if taken.is_some() { before } else { &wanted[field] };
-        if words(value).next().is_some() {
+        if names_in(value).next().is_some() {
             accepted[field] = value.clone();
         }
     }
 
-    if words(&wanted["categories"]).next().is_some() {
+    if names_in(&wanted["categories"]).next().is_some() {
         accepted["categories"] = wanted["categories"].clone();
     }
 
@@ -123,18 +123,18 @@ fn report_approval(definition: &mut Object, time: &str) {
     set(definition, ("KubernetesAPIApprovalPolicyConformant", is_approved, reason, &message), time);
 }
 
-fn order(definition: &Object) -> (&str, &str) {
+fn creation_order(definition: &Object) -> (&str, &str) {
     (definition.text("/metadata/creationTimestamp"), definition.name())
 }
 
-fn holds(definition: &Object, is_kind: bool, name: &str) -> bool {
+fn has_accepted_name(definition: &Object, is_kind: bool, name: &str) -> bool {
     let accepted = &definition.0["status"]["acceptedNames"];
     let fields = UNIQUE.iter().filter(|(_, of_kind, _)| *of_kind == is_kind);
-    fields.flat_map(|(field, ..)| words(&accepted[field])).any(|held| held == name)
+    fields.flat_map(|(field, ..)| names_in(&accepted[field])).any(|held| held == name)
 }
 
 /// A name, or the names in a list.
-fn words(value: &Value) -> impl Iterator<Item = &str> {
+fn names_in(value: &Value) -> impl Iterator<Item = &str> {
     let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     items.iter().filter_map(Value::as_str).filter(|word| !word.is_empty())
 }

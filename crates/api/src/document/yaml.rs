@@ -14,9 +14,9 @@ use crate::document::Document;
 pub use write::to_string;
 
 /// The maximum nesting depth, the same as for JSON.
-const DEEPEST: usize = 127;
+const MAX_DEPTH: usize = 127;
 /// The maximum number of bytes that aliases may expand to in one file. Nested aliases grow exponentially.
-const COPIES: usize = 8 << 20;
+const MAX_ALIAS_BYTES: usize = 8 << 20;
 
 /// The text is not valid YAML or JSON, or cannot be represented as JSON.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -121,28 +121,29 @@ impl<'a> Reader<'a> {
         match self.parser.next() {
             None => Ok(None),
             Some(Ok(next)) => Ok(Some(next)),
-            Some(Err(error)) => Err(explained(self.text, error.marker().line(), error.info())),
+            Some(Err(error)) => Err(explain_error(self.text, error.marker().line(), error.info())),
         }
     }
 
     /// The next event inside a collection. The end of the input is an error here.
-    fn inside(&mut self, span: &Span) -> Result<Next<'a>, YamlError> {
-        self.next()?.ok_or_else(|| refused(span, "the value that starts here is not terminated"))
+    fn next_in_collection(&mut self, span: &Span) -> Result<Next<'a>, YamlError> {
+        self.next()?.ok_or_else(|| error_at(span, "the value that starts here is not terminated"))
     }
 
     fn value(&mut self, (event, span): Next<'a>) -> Result<Value, YamlError> {
-        if self.path.len() > DEEPEST {
-            return Err(refused(&span, "the document is nested too deeply"));
+        if self.path.len() > MAX_DEPTH {
+            return Err(error_at(&span, "the document is nested too deeply"));
         }
 
         let (value, anchor) = match event {
-            Event::Alias { anchor_id, .. } => return self.copy(anchor_id, &span),
-            Event::Scalar { value, style, anchor_id, tag, .. } => {
-                (scalar(&value, style, tag.as_deref()).map_err(|message| refused(&span, message))?, anchor_id)
-            }
+            Event::Alias { anchor_id, .. } => return self.expand_alias(anchor_id, &span),
+            Event::Scalar { value, style, anchor_id, tag, .. } => (
+                scalar(&value, style, tag.as_deref()).map_err(|message| error_at(&span, message))?,
+                anchor_id,
+            ),
             Event::SequenceStart { anchor_id, .. } => (self.sequence(&span)?, anchor_id),
             Event::MappingStart { anchor_id, .. } => (self.mapping(&span)?, anchor_id),
-            _ => return Err(refused(&span, "a value is missing here")),
+            _ => return Err(error_at(&span, "a value is missing here")),
         };
 
         if anchor != 0 {
@@ -152,16 +153,16 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    fn copy(&mut self, anchor: usize, span: &Span) -> Result<Value, YamlError> {
+    fn expand_alias(&mut self, anchor: usize, span: &Span) -> Result<Value, YamlError> {
         let value = self
             .anchors
             .get(&anchor)
-            .ok_or_else(|| refused(span, "this alias refers to a value that contains it"))?;
+            .ok_or_else(|| error_at(span, "this alias refers to a value that contains it"))?;
         let (bytes, depth) = measure(value);
         self.copied += bytes;
 
-        if self.copied > COPIES || self.path.len() + depth > DEEPEST {
-            return Err(refused(span, "the document contains excessive aliasing"));
+        if self.copied > MAX_ALIAS_BYTES || self.path.len() + depth > MAX_DEPTH {
+            return Err(error_at(span, "the document contains excessive aliasing"));
         }
 
         Ok(value.clone())
@@ -170,7 +171,7 @@ impl<'a> Reader<'a> {
     fn sequence(&mut self, span: &Span) -> Result<Value, YamlError> {
         let mut items = Vec::new();
         loop {
-            let next = self.inside(span)?;
+            let next = self.next_in_collection(span)?;
             if matches!(next.0, Event::SequenceEnd { .. }) {
                 return Ok(Value::Array(items));
             }
@@ -185,7 +186,7 @@ impl<'a> Reader<'a> {
         let mut map = Map::new();
         let mut written = HashSet::new();
         loop {
-            let next = self.inside(span)?;
+            let next = self.next_in_collection(span)?;
             if matches!(next.0, Event::MappingEnd { .. }) {
                 return Ok(Value::Object(map));
             }
@@ -195,17 +196,17 @@ impl<'a> Reader<'a> {
             let key = if merges {
                 "<<".to_string()
             } else {
-                key(self.value(next)?).map_err(|message| refused(&at, message))?
+                key(self.value(next)?).map_err(|message| error_at(&at, message))?
             };
 
             self.path.push(Step::Key(key.clone()));
-            let value = self.inside(span)?;
+            let value = self.next_in_collection(span)?;
             let value = self.value(value)?;
             if merges {
-                merge(&mut map, value).map_err(|message| refused(&at, message))?;
+                merge(&mut map, value).map_err(|message| error_at(&at, message))?;
             } else {
                 if !written.insert(key.clone()) {
-                    let path = written_path(&self.path);
+                    let path = format_path(&self.path);
                     if !self.repeated.contains(&path) {
                         self.repeated.push(path);
                     }
@@ -220,7 +221,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Builds the error for a line, replacing the parser's message with advice for common mistakes.
-fn explained(text: &str, line: usize, message: String) -> YamlError {
+fn explain_error(text: &str, line: usize, message: String) -> YamlError {
     let at = |line: usize| line.checked_sub(1).and_then(|index| text.lines().nth(index)).unwrap_or("");
     let indented = |line: &usize| {
         let line = at(*line);
@@ -248,12 +249,12 @@ fn explained(text: &str, line: usize, message: String) -> YamlError {
     YamlError { line, message: message + advice }
 }
 
-fn refused(span: &Span, message: impl Into<String>) -> YamlError {
+fn error_at(span: &Span, message: impl Into<String>) -> YamlError {
     YamlError { line: span.start.line(), message: message.into() }
 }
 
 /// Formats a path, such as `spec.containers[0].image`.
-fn written_path(path: &[Step]) -> String {
+fn format_path(path: &[Step]) -> String {
     let mut text = String::new();
     for step in path {
         match step {
@@ -270,7 +271,7 @@ fn is_merge(event: &Event) -> bool {
     let Event::Scalar { value, style, tag, .. } = event else { return false };
     value == "<<"
         && matches!(style, ScalarStyle::Plain { .. })
-        && tag.as_ref().is_none_or(|tag| own(tag).as_deref() == Some("merge"))
+        && tag.as_ref().is_none_or(|tag| standard_name(tag).as_deref() == Some("merge"))
 }
 
 /// Merges in the entries of a map, or of a list of maps in which earlier maps take precedence. As in the Kubernetes
@@ -300,12 +301,12 @@ fn key(value: Value) -> Result<String, &'static str> {
 }
 
 /// The name of a standard YAML tag, such as `str` for `!!str`.
-fn own<'a>(tag: &'a Tag) -> Option<Cow<'a, str>> {
+fn standard_name<'a>(tag: &'a Tag) -> Option<Cow<'a, str>> {
     tag.suffix_in_namespace("tag:yaml.org,2002:")
 }
 
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
-    match tag.and_then(own) {
+    match tag.and_then(standard_name) {
         Some(name) => scalar::tagged(text, &name),
         None if tag.is_none() && matches!(style, ScalarStyle::Plain { .. }) => scalar::plain(text),
         None => Ok(text.into()),

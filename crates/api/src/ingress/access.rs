@@ -28,7 +28,7 @@ pub enum Restriction {
     Unsupported,
 }
 
-fn has(list: &str, word: &str) -> bool {
+fn contains_word(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|entry| entry == word)
 }
 
@@ -58,11 +58,14 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
         return None;
     }
 
-    let mentions =
-        |list| value.split(|c: char| c.is_whitespace() || ",;{}\"'".contains(c)).any(|word| has(list, word));
+    let mentions = |list| {
+        value
+            .split(|c: char| c.is_whitespace() || ",;{}\"'".contains(c))
+            .any(|word| contains_word(list, word))
+    };
     match short {
-        _ if has(ALLOW, short) => Some(Restriction::AllowSources),
-        _ if has(DENY, short) => Some(Restriction::DenySources),
+        _ if contains_word(ALLOW, short) => Some(Restriction::AllowSources),
+        _ if contains_word(DENY, short) => Some(Restriction::DenySources),
         "router.tls" | "force-ssl-redirect" => Some(Restriction::HttpsOnly),
         "router.entrypoints" | "frontend-entry-points" | "protocols" if mentions("web http grpc ws") => None,
         "router.entrypoints" | "frontend-entry-points" | "protocols" => {
@@ -78,8 +81,7 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
         _ if short.contains("snippet") || short.starts_with("config-") => {
             mentions(DENYING).then_some(Restriction::Unsupported)
         }
-        _ => {
-            (has(UNSUPPORTED, short) || short.starts_with("conditions.")).then_some(Restriction::Unsupported)
-        }
+        _ => (contains_word(UNSUPPORTED, short) || short.starts_with("conditions."))
+            .then_some(Restriction::Unsupported),
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     use crate::typed::Service;
 
     #[test]
-    fn equal_names_share_one_kind_that_differs_from_a_built_in_namesake() {
+    fn custom_kinds_are_interned_apart_from_built_ins() {
         let names = Names {
             group: "a.test".into(),
             version: "v1".into(),

@@ -117,7 +117,7 @@ impl Writer<'_> {
     /// Fields without an owner that must not be removed together with their parent: the object's identity, and
     /// the status that skein's components write.
     fn implicitly_kept(&self, live: &Value, previous: &FieldSet) -> FieldSet {
-        let mut kept = FieldSet::LEAF.below(&["metadata", "name"]);
+        let mut kept = FieldSet::LEAF.prefixed(&["metadata", "name"]);
         if self.scope != Scope::Main && self.scope != Scope::Scale {
             kept.add(merge::fields_of(&self.topology.0, live, &mut Vec::new()));
             kept.subtract(previous);

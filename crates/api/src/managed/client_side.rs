@@ -13,7 +13,7 @@ pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration
 /// The default manager of `kubectl apply --server-side`. Only it keeps the annotation up to date.
 pub const KUBECTL: &str = "kubectl";
 /// Owns the annotation after a migration, so that applies do not remove it.
-const KEEPER: &str = "kubectl-last-applied";
+const LAST_APPLIED_MANAGER: &str = "kubectl-last-applied";
 
 const PATH: &[&str] = &["metadata", "annotations", LAST_APPLIED];
 const MAX_ANNOTATION_BYTES: usize = 256 << 10;
@@ -77,9 +77,11 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
 
     let entry = || Entry { api_version: kind.api_version(), ..Entry::default() };
     if manager == KUBECTL {
-        let annotation_owner =
-            entries.0.entry(Owner { manager: KEEPER.into(), ..applier.clone() }).or_insert_with(entry);
-        annotation_owner.fields.add(inherited.take(PATH).below(PATH));
+        let annotation_owner = entries
+            .0
+            .entry(Owner { manager: LAST_APPLIED_MANAGER.into(), ..applier.clone() })
+            .or_insert_with(entry);
+        annotation_owner.fields.add(inherited.take(PATH).prefixed(PATH));
     }
 
     entries.0.entry(applier).or_insert_with(entry).fields.add(inherited);

@@ -78,7 +78,7 @@ impl Entry {
     pub fn into_versioned_fields(mut self) -> FieldSet {
         for [stored, versioned] in &renamed(&self.api_version) {
             let moved = self.fields.take(stored);
-            self.fields.add(moved.below(versioned));
+            self.fields.add(moved.prefixed(versioned));
         }
         self.fields
     }
@@ -160,7 +160,7 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
     for [stored, versioned] in &renamed(api_version) {
         let moved = fields.take(versioned);
-        fields.add(moved.below(stored));
+        fields.add(moved.prefixed(stored));
     }
 
     fields.fit(root);

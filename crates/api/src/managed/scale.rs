@@ -53,7 +53,7 @@ impl Writer<'_> {
         let (mut all, mut owners) = self.replica_owners(object, path);
         if all.0.is_empty() {
             Writer { scope: super::Scope::Main, ..*self }.adopt(&mut all, &object.0);
-            all.release(&FieldSet::LEAF.below(path));
+            all.release(&FieldSet::LEAF.prefixed(path));
         }
 
         let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
@@ -76,7 +76,7 @@ impl Writer<'_> {
         let owners =
             all.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
                 let api_version = entry.api_version.clone();
-                let fields = FieldSet::LEAF.below(REPLICAS);
+                let fields = FieldSet::LEAF.prefixed(REPLICAS);
                 (in_version(owner.clone(), "autoscaling/v1"), Entry { api_version, time: None, fields })
             });
 
@@ -95,7 +95,7 @@ fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owner
         let owner = in_version(owner, &owned.api_version);
         let entry = all.0.entry(owner).or_default();
         entry.api_version = owned.api_version;
-        entry.fields.add(FieldSet::LEAF.below(path));
+        entry.fields.add(FieldSet::LEAF.prefixed(path));
     }
 
     let mut new = object.clone();

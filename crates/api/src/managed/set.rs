@@ -23,7 +23,7 @@ impl FieldSet {
     pub const LEAF: FieldSet = FieldSet { is_member: true, children: BTreeMap::new() };
 
     /// Moves all paths below a path of field names.
-    pub fn below(self, path: &[&str]) -> FieldSet {
+    pub fn prefixed(self, path: &[&str]) -> FieldSet {
         path.iter().rev().fold(self, |child, name| {
             let mut parent = FieldSet::default();
             parent.insert(field(name), child);

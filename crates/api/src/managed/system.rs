@@ -52,7 +52,7 @@ fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Ti
     if is_status_owned {
         let status = Writer { scope: Scope::Status, ..writer }.compare(&old.0, &new.0, Zero::Unset);
         for mut fields in [status.changed, status.removed] {
-            entries.release(&fields.take(&["status"]).below(&["status"]));
+            entries.release(&fields.take(&["status"]).prefixed(&["status"]));
         }
     }
 

@@ -70,7 +70,7 @@ fn with(field: &str, value: Value) -> Value {
 }
 
 #[test]
-fn entries_are_ordered_by_operation_and_time_and_the_oldest_updates_are_merged() {
+fn entries_are_ordered_and_old_updates_merged() {
     let mut map = Tracked::of(ConfigMap::KIND);
     for name in "ponmlkjihgfe".chars().map(String::from) {
         map.update(&name, json!({"data": {&name: "1"}}));
@@ -134,7 +134,7 @@ fn a_custom_schema_decides_what_is_merged() {
 }
 
 #[test]
-fn ownership_survives_another_version_in_which_a_map_is_atomic() {
+fn ownership_survives_a_map_becoming_atomic() {
     let mut tracked = Tracked::custom(json!({"type": "object"}));
     tracked.apply("a", with("spec", json!({"a": 1}))).unwrap();
     tracked.topology = Tracked::custom(json!({"type": "object", "x-kubernetes-map-type": "atomic"})).topology;
@@ -174,7 +174,7 @@ fn after_a_rollback_only_the_applier_has_no_conflict() {
 }
 
 #[test]
-fn a_status_applier_neither_removes_nor_keeps_what_an_agent_writes() {
+fn status_apply_leaves_agent_writes_alone() {
     let mut pod = Tracked::of(Pod::KIND);
     pod.update("creator", json!({"spec": {"nodeName": "a"}, "status": {"phase": "Running"}}));
     pod.scope = Scope::Status;
@@ -189,7 +189,7 @@ fn a_status_applier_neither_removes_nor_keeps_what_an_agent_writes() {
 }
 
 #[test]
-fn a_migration_lets_the_applier_remove_client_side_fields_and_keeps_the_annotation() {
+fn migration_takes_over_client_side_fields() {
     let last = with("data", json!({"a": "1", "b": "1"}));
     let mut map = Tracked::of(ConfigMap::KIND);
     map.object = Some(Object(last.clone()));

@@ -182,7 +182,7 @@ fn built_in_field(field: &'static schema::Field, nodes: &mut BTreeMap<&'static s
         (shape, _) => built_in_value(shape, field.is_atomic, nodes),
     };
 
-    let is_pointer = field.number.is_none_or(|number| number.zero_counts);
+    let is_pointer = field.number.is_none_or(|number| number.is_zero_explicit);
     let presence = match (&field.shape, &node) {
         _ if is_pointer => Presence::AsWritten,
         (Shape::Type(_), _) => Presence::Always,

@@ -66,7 +66,7 @@ fn lists_are_expanded_and_supply_the_kind_of_their_items() {
 
     let found = parse(text.as_bytes()).pop().unwrap().unwrap();
     assert_eq!(found.value["apiVersion"], "apps/v1");
-    assert_eq!(found.place.to_string(), "document 2, line 7, items[0]");
+    assert_eq!(found.position.to_string(), "document 2, line 7, items[0]");
 }
 
 #[test]

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_without_stored_settings_keeps_the_addresses_of_earlier_releases() {
+    fn missing_settings_give_the_legacy_addresses() {
         let old = ClusterNetwork::from_stored(None);
         assert_eq!(old.default_network().block(253).unwrap().to_string(), "10.42.253.0/24");
 

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use super::has;
+use super::contains_word;
 
 const FLAGS: &str = "ro rw noexec nosuid nodev noatime nodiratime relatime strictatime lazytime sync async dirsync \
     hard soft softerr softreval nosoftreval intr nointr lock nolock ac noac cto nocto acl noacl rdirplus nordirplus \
@@ -30,7 +30,7 @@ const WORDS: &str =
     "proto mountproto sec lookupcache local_lock clientaddr write xprtsec rdirplus fsc fatal_neterrors";
 const VERSIONS: &str = "3 4 4.0 4.1 4.2";
 /// The kernel reads one page of options.
-const OPTIONS_MAX: usize = 2048;
+const MAX_OPTIONS_BYTES: usize = 2048;
 
 /// What one option does to the list for the kernel.
 enum Effect {
@@ -57,8 +57,8 @@ pub fn mount_options<'a>(items: impl IntoIterator<Item = &'a str>) -> Result<Vec
     }
 
     let length: usize = options.iter().map(|option| option.len() + 1).sum();
-    if length > OPTIONS_MAX {
-        return Err(format!("the NFS mount options are longer than {OPTIONS_MAX} bytes"));
+    if length > MAX_OPTIONS_BYTES {
+        return Err(format!("the NFS mount options are longer than {MAX_OPTIONS_BYTES} bytes"));
     }
     Ok(options)
 }
@@ -99,8 +99,8 @@ fn effect_of_flag(flag: &str) -> Option<Effect> {
         "sloppy" => Some(Effect::Prepend("sloppy")),
         // They also imply nosuid and nodev, which are always set.
         "user" | "users" => Some(Effect::Append("noexec".into())),
-        _ if has(WITHOUT_EFFECT, flag) => Some(Effect::None),
-        _ if has(FLAGS, flag) => Some(Effect::Append(flag.into())),
+        _ if contains_word(WITHOUT_EFFECT, flag) => Some(Effect::None),
+        _ if contains_word(FLAGS, flag) => Some(Effect::Append(flag.into())),
         _ => None,
     }
 }
@@ -111,11 +111,11 @@ fn effect_of_value(key: &str, value: &str) -> Option<Effect> {
 
     let text = match key {
         "retry" if is_number => return Some(Effect::None),
-        "vers" | "nfsvers" if has(VERSIONS, value) => format!("vers={value}"),
+        "vers" | "nfsvers" if contains_word(VERSIONS, value) => format!("vers={value}"),
         // The kernel resolves no names, and takes the address from the second option.
         "mounthost" | "mountaddr" if value.parse::<IpAddr>().is_ok() => format!("mountaddr={value}"),
-        _ if has(NUMBERS, key) && is_number => format!("{key}={value}"),
-        _ if has(WORDS, key) && is_word => format!("{key}={value}"),
+        _ if contains_word(NUMBERS, key) && is_number => format!("{key}={value}"),
+        _ if contains_word(WORDS, key) && is_word => format!("{key}={value}"),
         _ => return None,
     };
     Some(Effect::Append(text))

@@ -8,12 +8,12 @@ const PERCENT: &str = "targetCPUUtilizationPercentage";
 const STATUS: [&str; 2] = ["conditions", "currentMetrics"];
 
 /// Converts a document from autoscaling/v1 to v2. `before` is the v2 object that it updates.
-pub fn renewed(mut document: Value, before: Option<&Value>) -> Value {
+pub fn to_storage_version(mut document: Value, before: Option<&Value>) -> Value {
     document["apiVersion"] = json!("autoscaling/v2");
     let Some(spec) = document.get_mut("spec").and_then(Value::as_object_mut) else { return document };
 
     let old = before.and_then(|before| before["spec"].as_object());
-    let mut metrics: Vec<Value> = old.map(|old| others(old).cloned().collect()).unwrap_or_default();
+    let mut metrics: Vec<Value> = old.map(|old| non_cpu_metrics(old).cloned().collect()).unwrap_or_default();
     if let Some(percent) = spec.remove(PERCENT).filter(|percent| !percent.is_null()) {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
@@ -30,11 +30,11 @@ pub fn renewed(mut document: Value, before: Option<&Value>) -> Value {
 }
 
 /// Converts a document from autoscaling/v2 to v1.
-pub fn aged(mut document: Value) -> Value {
+pub fn from_storage_version(mut document: Value) -> Value {
     document["apiVersion"] = json!("autoscaling/v1");
 
     if let Some(spec) = document.get_mut("spec").and_then(Value::as_object_mut) {
-        let percent = metrics(spec).find_map(percent);
+        let percent = metrics(spec).find_map(cpu_utilization);
         if let Some(percent) = percent {
             spec.insert(PERCENT.into(), percent);
         }
@@ -63,11 +63,11 @@ fn metrics(spec: &Map<String, Value>) -> impl Iterator<Item = &Value> {
     spec.get("metrics").and_then(Value::as_array).into_iter().flatten()
 }
 
-fn others(spec: &Map<String, Value>) -> impl Iterator<Item = &Value> {
-    metrics(spec).filter(|metric| percent(metric).is_none())
+fn non_cpu_metrics(spec: &Map<String, Value>) -> impl Iterator<Item = &Value> {
+    metrics(spec).filter(|metric| cpu_utilization(metric).is_none())
 }
 
-fn percent(metric: &Value) -> Option<Value> {
+fn cpu_utilization(metric: &Value) -> Option<Value> {
     let resource = metric.get("resource").filter(|resource| resource["name"] == "cpu")?;
     resource.pointer("/target/averageUtilization").cloned()
 }
@@ -79,13 +79,13 @@ mod tests {
     #[test]
     fn conversion_between_versions_loses_nothing() {
         let old = json!({"apiVersion": "autoscaling/v1", "spec": {"maxReplicas": 3, PERCENT: 80}});
-        let mut new = renewed(old.clone(), None);
+        let mut new = to_storage_version(old.clone(), None);
         assert_eq!(new["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80);
-        assert_eq!(aged(new.clone()), old);
+        assert_eq!(from_storage_version(new.clone()), old);
 
         let memory = json!({"type": "Resource", "resource": {"name": "memory", "target": {"type": "Utilization", "averageUtilization": 50}}});
         new["spec"]["metrics"].as_array_mut().unwrap().push(memory);
         new["spec"]["behavior"] = json!({"scaleDown": {"selectPolicy": "Disabled"}});
-        assert_eq!(renewed(aged(new.clone()), Some(&new)), new);
+        assert_eq!(to_storage_version(from_storage_version(new.clone()), Some(&new)), new);
     }
 }

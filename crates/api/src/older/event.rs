@@ -19,7 +19,7 @@ pub const RENAMED: [(&str, &str); 7] = [
 ];
 
 /// Converts a core Event to events.k8s.io/v1.
-pub fn aged(document: Value) -> Value {
+pub fn from_storage_version(document: Value) -> Value {
     let mut document = swap_names(document);
     document["apiVersion"] = json!(API_VERSION);
 
@@ -37,7 +37,7 @@ pub fn aged(document: Value) -> Value {
 }
 
 /// Converts an Event of events.k8s.io/v1 to the core version.
-pub fn renewed(document: Value) -> Value {
+pub fn to_storage_version(document: Value) -> Value {
     let mut document = swap_names(document);
     document["apiVersion"] = json!("v1");
 
@@ -70,9 +70,9 @@ mod tests {
             "reportingComponent": "c", "source": {"host": "h"}, "firstTimestamp": time, "lastTimestamp": time,
         });
 
-        let mut structured = aged(core.clone());
+        let mut structured = from_storage_version(core.clone());
         assert_eq!(decode("events.v1.Event", &mut structured), Decoded::default());
         assert_eq!((&structured["note"], &structured["regarding"]["name"]), (&json!("m"), &json!("p")));
-        assert_eq!(renewed(structured), core);
+        assert_eq!(to_storage_version(structured), core);
     }
 }

@@ -61,7 +61,9 @@ fn merge_value(
     match patch.get(PATCH).map(|word| word.as_str().unwrap_or("")) {
         None | Some("merge") => {}
         Some("replace") => {
-            *target = Value::Object(patch.iter().filter(|(key, _)| !key.starts_with('$')).map(own).collect());
+            *target = Value::Object(
+                patch.iter().filter(|(key, _)| !key.starts_with('$')).map(clone_entry).collect(),
+            );
             return Ok(());
         }
         Some("delete") => {
@@ -81,7 +83,7 @@ fn merge_value(
     Ok(())
 }
 
-fn own((key, value): (&String, &Value)) -> (String, Value) {
+fn clone_entry((key, value): (&String, &Value)) -> (String, Value) {
     (key.clone(), value.clone())
 }
 

@@ -11,7 +11,7 @@ pub const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// kubectl treats a TCP and a UDP port with the same number as one port. Its patch also contains the applied
 /// document: if that or the previous one has such a pair, this returns the corrected patch.
-pub fn mended(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
+pub fn fix_same_port_patch(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
     let applied =
         |of: &Value| serde_json::from_str::<Value>(of["metadata"]["annotations"][APPLIED].as_str()?).ok();
     let new = applied(patch)?;
@@ -74,7 +74,7 @@ fn field_patch(field: Option<&Field>, last: &Value, new: &Value) -> Value {
             list_patch(field, last, new)
         }
         (Some(field), _, Value::Object(_)) => {
-            retaining(field, last, new, between(Schema::get().of(&field.shape), last, new))
+            with_retain_keys(field, last, new, between(Schema::get().of(&field.shape), last, new))
         }
         (None, Value::Object(_), Value::Object(_)) => between(None, last, new),
         _ => new.clone(),
@@ -82,7 +82,7 @@ fn field_patch(field: Option<&Field>, last: &Value, new: &Value) -> Value {
 }
 
 /// Of mutually exclusive fields, those that are no longer specified are removed, even if the server set them.
-fn retaining(field: &Field, last: &Value, new: &Value, mut patch: Value) -> Value {
+fn with_retain_keys(field: &Field, last: &Value, new: &Value, mut patch: Value) -> Value {
     if let (true, Some(fields)) = (field.patch.retain_keys && last != new, new.as_object()) {
         patch["$retainKeys"] = fields.keys().map(|key| json!(key)).collect();
     }
@@ -117,7 +117,7 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
         .iter()
         .map(|item| match find(last, item) {
             Some(before) => {
-                let mut patch = retaining(field, &before, item, between(element, &before, item));
+                let mut patch = with_retain_keys(field, &before, item, between(element, &before, item));
                 patch[key.as_str()] = item[key.as_str()].clone();
                 patch
             }

@@ -90,7 +90,7 @@ impl<'a> Subject<'a> {
     }
 
     fn allows(self, table: &[(u32, &str)], value: &str) -> bool {
-        table.iter().any(|(since, words)| self.is_since(*since) && has(words, value))
+        table.iter().any(|(since, words)| self.is_since(*since) && contains_word(words, value))
     }
 
     /// The pod's security context. The fields that it shares with a container's have the same names.
@@ -123,7 +123,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-fn has(words: &str, value: &str) -> bool {
+fn contains_word(words: &str, value: &str) -> bool {
     words.split(' ').any(|word| word == value)
 }
 
@@ -157,7 +157,7 @@ fn app_armor(subject: Subject<'_>) -> Option<Violation> {
 fn added_capabilities(subject: Subject<'_>) -> Option<Violation> {
     let extra = |container| {
         let added = Container::security_context(container).capabilities().add();
-        added.filter(|name| !has(CAPABILITIES, name))
+        added.filter(|name| !contains_word(CAPABILITIES, name))
     };
     let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra).collect();
     let remedy = format!("remove {:?} from securityContext.capabilities.add", Vec::from_iter(names));
@@ -342,7 +342,7 @@ fn dropped_capabilities(subject: Subject<'_>) -> Option<Violation> {
 fn volume_types(subject: Subject<'_>) -> Option<Violation> {
     let found = subject.pod.spec().volumes().filter_map(|volume| {
         let mut fields = volume.json().as_object()?.keys();
-        let source = fields.find(|field| *field != "name" && !has(VOLUME_TYPES, field))?;
+        let source = fields.find(|field| *field != "name" && !contains_word(VOLUME_TYPES, field))?;
         Some(format!("{source} volume {:?}", volume.name()))
     });
     report("restricted volume types", found.collect(), "use a PersistentVolumeClaim or an emptyDir")

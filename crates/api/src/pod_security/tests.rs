@@ -87,7 +87,7 @@ fn a_pod_that_claims_windows_gets_no_exemption() {
 }
 
 #[test]
-fn an_update_is_checked_only_if_it_changes_what_runs_or_adds_a_violation() {
+fn update_is_checked_only_if_it_adds_risk() {
     let old = pod(json!({containers::PIDS_LIMIT: "-1", containers::IMAGE: "a=sha256:1"}));
     for (key, value, applies) in [
         ("note", "x", false),

@@ -7,7 +7,7 @@ const MAX_DEPTH: u8 = 64;
 
 /// A field's raw value.
 #[derive(Debug, Clone, Copy)]
-enum Held<'a> {
+enum RawValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
@@ -15,7 +15,7 @@ enum Held<'a> {
 /// A field's value and position. An absent field has no bytes, and reads as empty or zero.
 #[derive(Debug, Clone, Copy)]
 pub struct Part<'a> {
-    held: Held<'a>,
+    value: RawValue<'a>,
     /// The offset of its first byte in the body.
     at: usize,
     depth: u8,
@@ -23,7 +23,7 @@ pub struct Part<'a> {
 
 impl<'a> Part<'a> {
     pub fn whole(bytes: &'a [u8], at: usize) -> Part<'a> {
-        Part { held: Held::Bytes(bytes), at, depth: 0 }
+        Part { value: RawValue::Bytes(bytes), at, depth: 0 }
     }
 
     pub fn error(&self, problem: String) -> ProtobufError {
@@ -31,17 +31,17 @@ impl<'a> Part<'a> {
     }
 
     pub fn number(&self) -> Result<u64, ProtobufError> {
-        match self.held {
-            Held::Number(number) => Ok(number),
-            Held::Bytes([]) => Ok(0),
-            Held::Bytes(_) => Err(self.error("expected a number, found bytes".into())),
+        match self.value {
+            RawValue::Number(number) => Ok(number),
+            RawValue::Bytes([]) => Ok(0),
+            RawValue::Bytes(_) => Err(self.error("expected a number, found bytes".into())),
         }
     }
 
     pub fn bytes(&self) -> Result<&'a [u8], ProtobufError> {
-        match self.held {
-            Held::Bytes(bytes) => Ok(bytes),
-            Held::Number(_) => Err(self.error("expected bytes, found a number".into())),
+        match self.value {
+            RawValue::Bytes(bytes) => Ok(bytes),
+            RawValue::Number(_) => Err(self.error("expected bytes, found a number".into())),
         }
     }
 
@@ -53,7 +53,7 @@ impl<'a> Part<'a> {
     /// The message's field with this number. If it is repeated, the last occurrence.
     pub fn field(&self, wanted: u32) -> Result<Part<'a>, ProtobufError> {
         let mut message = *self;
-        let mut found = Part { held: Held::Bytes(&[]), ..*self };
+        let mut found = Part { value: RawValue::Bytes(&[]), ..*self };
         while let Some((number, part)) = message.next()? {
             if number == wanted {
                 found = part;
@@ -65,7 +65,7 @@ impl<'a> Part<'a> {
 
     /// Whether the field is length-delimited, which for a list of numbers means packed encoding.
     pub fn is_packed(&self) -> bool {
-        matches!(self.held, Held::Bytes(_))
+        matches!(self.value, RawValue::Bytes(_))
     }
 
     /// Consumes the next number of a packed list.
@@ -75,7 +75,7 @@ impl<'a> Part<'a> {
         }
 
         let at = self.at;
-        Ok(Some(Part { held: Held::Number(self.varint()?), at, ..*self }))
+        Ok(Some(Part { value: RawValue::Number(self.varint()?), at, ..*self }))
     }
 
     /// Consumes the next field of a message.
@@ -92,14 +92,14 @@ impl<'a> Part<'a> {
 
         let mut at = self.at;
         let held = match tag & 7 {
-            0 => Held::Number(self.varint()?),
-            1 => Held::Number(little_endian(self.take(8)?)),
+            0 => RawValue::Number(self.varint()?),
+            1 => RawValue::Number(little_endian(self.take(8)?)),
             2 => {
                 let length = self.varint()?;
                 at = self.at;
-                Held::Bytes(self.take(length)?)
+                RawValue::Bytes(self.take(length)?)
             }
-            5 => Held::Number(little_endian(self.take(4)?)),
+            5 => RawValue::Number(little_endian(self.take(4)?)),
             other => {
                 let problem = format!("invalid wire type {other}");
                 return Err(ProtobufError { at: begin, problem });
@@ -107,7 +107,7 @@ impl<'a> Part<'a> {
         };
 
         match u32::try_from(tag >> 3) {
-            Ok(number) if number > 0 => Ok(Some((number, Part { held, at, depth: self.depth + 1 }))),
+            Ok(number) if number > 0 => Ok(Some((number, Part { value: held, at, depth: self.depth + 1 }))),
             _ => Err(ProtobufError { at: begin, problem: format!("invalid field number {}", tag >> 3) }),
         }
     }
@@ -119,7 +119,7 @@ impl<'a> Part<'a> {
             return Err(self.error(format!("expected {length} more bytes, found {}", bytes.len())));
         };
 
-        self.held = Held::Bytes(rest);
+        self.value = RawValue::Bytes(rest);
         self.at += taken.len();
         Ok(taken)
     }

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_claim_shows_what_it_got_and_a_waiting_one_nothing() {
+    fn claim_shows_capacity_only_when_bound() {
         let mut object = Object(
             json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local-path"},
             "status": {"phase": "Pending"}}),

@@ -90,7 +90,7 @@ pub fn pod_status(object: &Object) -> String {
         status = init;
     } else {
         for container in object.list("/status/containerStatuses").iter().rev() {
-            if let Some(reason) = container_word(container) {
+            if let Some(reason) = container_reason(container) {
                 status = reason;
             }
         }
@@ -117,7 +117,7 @@ pub fn pod_status(object: &Object) -> String {
     status
 }
 
-fn container_word(container: &Value) -> Option<String> {
+fn container_reason(container: &Value) -> Option<String> {
     let state = &container["state"];
     let text = |pointer: &str| state.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
     if let Some(reason) = text("/waiting/reason").or_else(|| text("/terminated/reason")) {
@@ -147,7 +147,7 @@ fn init_status(object: &Object) -> Option<String> {
             continue;
         }
 
-        return Some(match container_word(status) {
+        return Some(match container_reason(status) {
             Some(reason) if reason != "PodInitializing" => format!("Init:{reason}"),
             _ => format!("Init:{index}/{total}"),
         });
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_words_are_derived() {
+    fn pod_status_is_derived() {
         let waiting = json!({"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": "CrashLoopBackOff"}}}]});
         assert_eq!(pod_status(&pod_with(waiting)), "CrashLoopBackOff");
 
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_count_as_containers_and_other_init_containers_until_they_are_done() {
+    fn sidecars_count_as_containers() {
         let mut pod = pod_with(json!({}));
         pod.0["spec"]["initContainers"] = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
 
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_job_wants_is_shown_as_kubectl_knows_it() {
+    fn job_completions_match_kubectl() {
         for (spec, expected) in [
             (json!({"completions": 3, "parallelism": 2}), "2/3"),
             (json!({"parallelism": 2}), "2/1 of 2"),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_say_when_the_last_was() {
+    fn restarts_show_the_last_time() {
         let statuses = json!([{"ready": true, "restartCount": 3, "lastState": {"terminated": {"finishedAt": "1970-01-01T00:00:00Z"}}}]);
         let cells = pod(
             &pod_with(json!({"phase": "Running", "containerStatuses": statuses})),

@@ -5,7 +5,8 @@ use serde_json::json;
 use crate::balancer::{self, Range};
 use crate::errors::Cause;
 use crate::network::{
-    ALLOWED_SOURCES, NAME, SETTINGS_NAMESPACE, SMALLEST_BLOCK, allowed_sources, is_name, reserved_overlap,
+    ALLOWED_SOURCES, NAME_RULE, SETTINGS_NAMESPACE, SMALLEST_BLOCK, allowed_sources, is_name,
+    reserved_overlap,
 };
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
@@ -23,7 +24,7 @@ pub fn check(network: &Object) -> Vec<Cause> {
     }
 
     if !is_name(network.name()) {
-        causes.push(Cause::invalid("metadata.name", &json!(network.name()), NAME));
+        causes.push(Cause::invalid("metadata.name", &json!(network.name()), NAME_RULE));
     }
     if !(1..1 << 24).contains(&spec.vni()) {
         causes.push(Cause::invalid("spec.vni", spec.vni_json(), "a VXLAN ID must be between 1 and 16777215"));

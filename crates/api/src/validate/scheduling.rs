@@ -130,7 +130,7 @@ pub(super) fn check_resources(at: &str, resources: ResourceRequirements<'_>, cau
     for (section, amounts) in [("limits", resources.limits()), ("requests", resources.requests())] {
         for (name, amount) in amounts.iter() {
             let field = || format!("{at}.resources.{section}[{name}]");
-            if !crate::resources::is_of_containers(name) {
+            if !crate::resources::is_container_resource(name) {
                 let why = "must be cpu, memory, ephemeral-storage, or a name with a domain, such as example.com/gpu";
                 causes.push(Cause::invalid(&field(), &json!(name), why));
             }

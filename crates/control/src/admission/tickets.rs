@@ -118,7 +118,7 @@ impl Admissions {
     }
 
     /// Collects a step's admission requests, whether or not the step is applied.
-    pub fn note(&mut self, work: &Work, notes: &mut Notes) {
+    pub fn collect_notes(&mut self, work: &Work, notes: &mut Notes) {
         if !notes.is_held() {
             if let Some(tickets) = self.by_work.get_mut(work) {
                 tickets.reported = None;
@@ -152,7 +152,7 @@ impl Admissions {
     }
 
     /// Records the webhooks' response, and returns the work item that waits for it.
-    pub fn answer(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) -> Option<Work> {
+    pub fn record_response(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) -> Option<Work> {
         let (work, tickets) = self.by_work.iter_mut().find(|(_, tickets)| tickets.by_id.contains_key(&id))?;
         let ticket = tickets.by_id.remove(&id)?;
         match result {

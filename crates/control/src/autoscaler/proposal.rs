@@ -38,7 +38,7 @@ struct Metric<'a> {
 }
 
 /// Each metric's status, and the largest proposal with a description of its metric.
-pub fn of_all(
+pub fn for_all_metrics(
     spec: HorizontalPodAutoscalerSpec<'_>,
     current: i64,
     pods: &[Measured<'_>],

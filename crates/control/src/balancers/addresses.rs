@@ -48,7 +48,7 @@ impl<'a> Addresses<'a> {
         }
 
         for service in services {
-            let current = balancer::given(service).map(|(address, _)| address);
+            let current = balancer::assigned_address(service).map(|(address, _)| address);
             if let Some(address) = current.filter(|address| allocator.conflict(service, *address).is_none()) {
                 allocator.owners.entry(address).or_default().push(service);
             }
@@ -62,7 +62,7 @@ impl<'a> Addresses<'a> {
     }
 
     pub fn allocate(&mut self, service: &'a Object) -> Result<Allocation, String> {
-        let current = balancer::given(service).map(|(address, _)| address);
+        let current = balancer::assigned_address(service).map(|(address, _)| address);
         let current = current.filter(|address| self.pool_of(*address).is_some());
         let requested = self.choose(service, self.request(service), current);
         let retained = current.filter(|current| {

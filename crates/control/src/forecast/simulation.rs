@@ -123,7 +123,7 @@ impl Simulation<'_> {
             }
 
             for mut step in self.control.reconcile(self.view, self.now, &work) {
-                self.control.admissions.note(&work, &mut step.admission);
+                self.control.admissions.collect_notes(&work, &mut step.admission);
                 if let Some(at) = step.wake {
                     self.control.timers.insert((monotonic(self.now, at), work.clone()));
                 }

@@ -140,9 +140,9 @@ impl Progress {
     /// Unfinished indexes that have no pod, lowest first.
     pub fn next(&self, limit: usize) -> Vec<i64> {
         let mut taken = self.active.clone();
-        taken.absorb(&self.reserved);
-        taken.absorb(&self.succeeded);
-        taken.absorb(&self.failed);
+        taken.insert_all(&self.reserved);
+        taken.insert_all(&self.succeeded);
+        taken.insert_all(&self.failed);
         taken.missing(self.completions).take(limit).collect()
     }
 

@@ -116,7 +116,7 @@ fn is_met(rule: SuccessPolicyRule<'_>, progress: &Progress) -> bool {
     match rule.succeeded_indexes() {
         None => count.is_some_and(|count| progress.succeeded.count() >= count),
         Some(text) => Indexes::parse(text, progress.completions).is_some_and(|required| {
-            progress.succeeded.shared(&required) >= count.unwrap_or_else(|| required.count())
+            progress.succeeded.intersection_count(&required) >= count.unwrap_or_else(|| required.count())
         }),
     }
 }

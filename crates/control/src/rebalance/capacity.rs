@@ -26,7 +26,7 @@ const MAX_STRANDED: usize = 16;
 
 /// The result of a search.
 #[derive(Default)]
-pub struct Room<'a> {
+pub struct SearchResult<'a> {
     pub next_move: Option<Choice<'a>>,
     /// The nodes on which terminating pods are freeing capacity for a stranded pod. No pod may move there.
     pub reserved: Vec<String>,
@@ -61,9 +61,9 @@ pub fn search<'a>(
     stranded: &[PodRef<'a>],
     sets: &[&'a Cached],
     mut receivers: Vec<String>,
-) -> Room<'a> {
+) -> SearchResult<'a> {
     let sets = by_uid(sets.iter().copied());
-    let mut result = Room::default();
+    let mut result = SearchResult::default();
 
     for pending in stranded {
         let found = clearance(cx, *pending, &receivers, |pod| set_of(&sets, pod).is_some());
@@ -116,7 +116,7 @@ fn plan_for<'a>(
     let cached = cx.cached(key)?;
     let pending = (key, cached, cached.pod.as_ref()?);
     let receivers = all_targets(cx);
-    let (movable, skipped) = eligibility::survey(cx, Purpose::Room);
+    let (movable, skipped) = eligibility::classify(cx, Purpose::Capacity);
     let sets = by_uid(movable.into_iter());
 
     if let Some(Clearance { node, moves }) =

@@ -21,7 +21,7 @@ pub enum Purpose {
     /// A more even cluster, which is not worth restarting a Deployment's only replica.
     Balance,
     /// Capacity for a pod that cannot run anywhere else.
-    Room,
+    Capacity,
 }
 
 /// Why a Deployment's pods stay where they are.
@@ -96,7 +96,7 @@ fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<It
 }
 
 /// The ReplicaSets that may move, and the Deployments that may not.
-pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+pub fn classify<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
     let mut movable = Vec::new();
     let mut skipped = Vec::new();
     for (_, deployment) in
@@ -104,7 +104,7 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
     {
         let Some(set) = active_sets(cx, deployment).next() else { continue };
         let is_single = Deployment::of(&deployment.object).spec().replicas().unwrap_or(0) < 2;
-        let reason = match of_spec(cx, deployment, set) {
+        let reason = match spec_obstacle(cx, deployment, set) {
             reason @ Some(Reason::OptedOut(_)) => reason,
             _ if is_single && purpose == Purpose::Balance => Some(Reason::SingleReplica),
             reason => reason.or_else(|| pod_obstacle(cx, set)),
@@ -120,7 +120,7 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
 }
 
 /// The reasons that also end a move in progress.
-pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
+pub fn spec_obstacle<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
     let spec = Deployment::of(&deployment.object).spec();
     let pod = spec.template().spec();
     let setting = deployment.object.annotation(REBALANCE);

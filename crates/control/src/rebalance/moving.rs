@@ -120,7 +120,7 @@ impl<'a> Move<'a> {
         let (new_key, new, info) = self.new;
         let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
-            eligibility::owner(cx, set).filter(|owner| eligibility::of_spec(cx, owner, set).is_none());
+            eligibility::owner(cx, set).filter(|owner| eligibility::spec_obstacle(cx, owner, set).is_none());
         let has_surge_pod = active == Workload::of(&set.object).spec().replicas() + 1;
         let Some(owner) = owner.filter(|_| has_surge_pod) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.

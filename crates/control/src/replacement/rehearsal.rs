@@ -55,7 +55,7 @@ impl Rehearsal {
             let cx = Context { tickets, ..self.control.context(&self.view, self.now) };
 
             obstacles.extend(self.obstacle(&cx, key, &mut step));
-            self.control.admissions.note(&work, &mut step.admission);
+            self.control.admissions.collect_notes(&work, &mut step.admission);
         }
 
         let (requests, _) = self.control.take_admissions();

@@ -24,7 +24,7 @@ fn pool(fixture: &mut Fixture) {
 
 fn assignment(fixture: &mut Fixture, name: &str) -> Option<(u8, String)> {
     fixture.settle();
-    balancer::given(&fixture.get("Service", name)?)
+    balancer::assigned_address(&fixture.get("Service", name)?)
         .map(|(address, holder)| (address.octets()[3], holder.into()))
 }
 

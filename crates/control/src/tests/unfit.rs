@@ -41,7 +41,7 @@ fn ready_endpoints(fixture: &Fixture) -> String {
 }
 
 fn holder(fixture: &Fixture) -> String {
-    balancer::given(&fixture.get("Service", "web").unwrap()).unwrap().1.into()
+    balancer::assigned_address(&fixture.get("Service", "web").unwrap()).unwrap().1.into()
 }
 
 fn explanation(fixture: &Fixture, pod: &Object) -> Option<String> {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
 use crate::directory::{self, DIRECTORY_FINALIZER};
-use crate::moves::{self, Action, Facts, PATIENCE_MS, STOPPED_PATIENCE_MS};
+use crate::moves::{self, Action, Facts, NODE_TIMEOUT_MS, STOPPED_NODE_TIMEOUT_MS};
 
 fn volumes(claims: &[&str]) -> Value {
     claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect()
@@ -172,9 +172,9 @@ fn move_fails_when_its_node_stays_unreachable() {
     };
 
     for (phase, limit) in [
-        (MovePhase::Copying, PATIENCE_MS),
-        (MovePhase::Stopping, STOPPED_PATIENCE_MS),
-        (MovePhase::Finishing, STOPPED_PATIENCE_MS),
+        (MovePhase::Copying, NODE_TIMEOUT_MS),
+        (MovePhase::Stopping, STOPPED_NODE_TIMEOUT_MS),
+        (MovePhase::Finishing, STOPPED_NODE_TIMEOUT_MS),
     ] {
         let record = record(phase);
         assert!(

@@ -24,9 +24,9 @@ pub use request::plan;
 /// The prefix of the records' keys.
 pub const PREFIX: &str = "c/volume-moves/";
 /// How long a move waits for a node while the pods run.
-pub const PATIENCE_MS: u64 = 60_000;
+pub const NODE_TIMEOUT_MS: u64 = 60_000;
 /// How long a move waits for a node while the pods are stopped.
-pub const STOPPED_PATIENCE_MS: u64 = 10_000;
+pub const STOPPED_NODE_TIMEOUT_MS: u64 = 10_000;
 /// How long after their grace period the pods may take to stop.
 pub const STOP_MARGIN_MS: u64 = 60_000;
 
@@ -53,7 +53,7 @@ pub struct Facts {
     /// The result of [`obstacle`].
     pub obstacle: Option<String>,
     /// The node that has the discarded directories is no longer a member.
-    pub is_keeper_removed: bool,
+    pub is_cleanup_node_removed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,13 +73,13 @@ pub enum Action {
 }
 
 /// The node that holds the directories discarded by a finished or failed move.
-pub fn keeper(record: &VolumeMove) -> &str {
+pub fn cleanup_node(record: &VolumeMove) -> &str {
     if record.phase == MovePhase::Moved { &record.from } else { &record.to }
 }
 
 /// How long a node may be unreachable, or the copy interrupted.
-pub fn patience_ms(phase: MovePhase) -> u64 {
-    if phase == MovePhase::Copying { PATIENCE_MS } else { STOPPED_PATIENCE_MS }
+pub fn node_timeout_ms(phase: MovePhase) -> u64 {
+    if phase == MovePhase::Copying { NODE_TIMEOUT_MS } else { STOPPED_NODE_TIMEOUT_MS }
 }
 
 pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
@@ -104,9 +104,9 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
         // The node may come back with data that is newer than the backup.
         MovePhase::Moved if record.abandons_source => close(record.clone()),
         MovePhase::Moved | MovePhase::Failed => {
-            if facts.node == keeper(record) {
+            if facts.node == cleanup_node(record) {
                 Action::Remove(record.volumes.iter().map(discarded).collect())
-            } else if facts.is_keeper_removed {
+            } else if facts.is_cleanup_node_removed {
                 close(record.clone())
             } else {
                 Action::Wait
@@ -118,8 +118,8 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
             &format!("the cluster was recovered during the move. The copy on {} is kept", record.to),
         )),
         _ if let Some(reason) = &facts.obstacle => Action::Fail(reason.clone()),
-        phase if facts.target_absent_ms > patience_ms(phase) => unreachable(&record.to),
-        phase if needs_source && facts.source_absent_ms > patience_ms(phase) => unreachable(&record.from),
+        phase if facts.target_absent_ms > node_timeout_ms(phase) => unreachable(&record.to),
+        phase if needs_source && facts.source_absent_ms > node_timeout_ms(phase) => unreachable(&record.from),
         MovePhase::Copying if facts.node == record.to => Action::Fill,
         MovePhase::Stopping if facts.node == *stopping_node => Action::StopUsers,
         MovePhase::Finishing if facts.node == record.to => Action::Finish,

@@ -43,7 +43,7 @@ impl Meter {
         Meter(Cell::new(limit))
     }
 
-    pub fn left(&self) -> u64 {
+    pub fn remaining(&self) -> u64 {
         self.0.get()
     }
 

@@ -107,7 +107,7 @@ impl Runner {
         let limit = self.budget.unwrap_or(0).min(MAX_COST);
         let meter = Meter::new(limit);
         let result = evaluate(program, bindings, &meter);
-        self.budget = self.budget.map(|budget| budget - (limit - meter.left()));
+        self.budget = self.budget.map(|budget| budget - (limit - meter.remaining()));
         result
     }
 

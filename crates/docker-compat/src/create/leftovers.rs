@@ -104,13 +104,13 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
 
 pub(super) fn report(draft: &mut Draft<'_>) -> Result<(), String> {
     for rest in [json!(draft.config), json!(draft.host)] {
-        draft.result.warnings.extend(judge(&rest)?);
+        draft.result.warnings.extend(check_remaining(&rest)?);
     }
     Ok(())
 }
 
 /// The warnings about the remaining fields of a part of the request.
-pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
+pub(super) fn check_remaining(rest: &Value) -> Result<Vec<String>, String> {
     let mut warnings = Vec::new();
     for (name, value) in rest.as_object().into_iter().flatten().filter(|(_, value)| is_set(value)) {
         if IRRELEVANT.contains(&name.as_str()) || DEFAULTS.contains(&(name, &value.to_string())) {

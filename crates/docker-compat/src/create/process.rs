@@ -97,7 +97,7 @@ fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
 }
 
 /// The user and group IDs, if both are numeric.
-fn numbers(user: &str) -> Option<(i64, Option<i64>)> {
+fn numeric_ids(user: &str) -> Option<(i64, Option<i64>)> {
     match user.split_once(':') {
         Some((user, group)) => Some((user.parse().ok()?, Some(group.parse().ok()?))),
         None => Some((user.parse().ok()?, None)),
@@ -106,7 +106,7 @@ fn numbers(user: &str) -> Option<(i64, Option<i64>)> {
 
 fn security(draft: &mut Draft<'_>) -> Result<(), String> {
     let mut context = json!({});
-    match set(&mut draft.config.user).map(|user| numbers(&user).ok_or(user)) {
+    match set(&mut draft.config.user).map(|user| numeric_ids(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
             context["runAsUser"] = json!(user);
             if let Some(group) = group {

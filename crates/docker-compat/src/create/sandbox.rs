@@ -101,12 +101,12 @@ fn endpoints(
         let (reference, alias) = text.split_once(':').unwrap_or((&text, &text));
         let other = (draft.context.container)(reference).map_err(|why| format!("--link: {why}"))?;
         let link = Link {
-            container: names::shown(&other.0).into(),
+            container: names::display_name(&other.0).into(),
             alias: alias.rsplit('/').next().unwrap_or(alias).into(),
         };
 
         if !network::is_name(&link.alias) {
-            return Err(format!("the alias of --link {text:?} {}", network::NAME));
+            return Err(format!("the alias of --link {text:?} {}", network::NAME_RULE));
         }
         if !links.contains(&link) {
             links.push(link);
@@ -125,7 +125,7 @@ pub(crate) fn endpoint(
     aliases.dedup();
 
     if let Some(wrong) = aliases.iter().find(|alias| !network::is_name(alias)) {
-        return Err(format!("--network-alias {wrong:?} {}", network::NAME));
+        return Err(format!("--network-alias {wrong:?} {}", network::NAME_RULE));
     }
 
     let address = settings.ipam_config.as_mut().and_then(|config| set(&mut config.ipv4_address));
@@ -136,7 +136,7 @@ pub(crate) fn endpoint(
     let mac = set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
     settings.network_id = None;
 
-    let warnings = leftovers::judge(&json!(settings))?;
+    let warnings = leftovers::check_remaining(&json!(settings))?;
     let endpoint = Endpoint { network, aliases, address: address.transpose()?, mac };
     endpoint.mac_bytes().map(|_| (endpoint, warnings))
 }

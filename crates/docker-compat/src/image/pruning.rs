@@ -12,19 +12,19 @@ use super::{is_dangling, text};
 
 /// Adds the images that a pod or workload uses.
 pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
-    named_in(&object.0, used);
+    collect_images(&object.0, used);
     used.extend(containers::image(object).map(|digest| format!("@{digest}")));
 }
 
 /// Collects the `image` of every container anywhere in a document.
-fn named_in(value: &Value, found: &mut BTreeSet<String>) {
+fn collect_images(value: &Value, found: &mut BTreeSet<String>) {
     match value {
-        Value::Array(items) => items.iter().for_each(|item| named_in(item, found)),
+        Value::Array(items) => items.iter().for_each(|item| collect_images(item, found)),
         Value::Object(fields) => {
             for (name, value) in fields {
                 match value.as_str().filter(|_| name == "image").map(Reference::parse) {
                     Some(Ok(image)) => _ = found.insert(image.to_string()),
-                    _ => named_in(value, found),
+                    _ => collect_images(value, found),
                 }
             }
         }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unreferenced_images_are_removed_and_shared_blobs_are_not_counted() {
+    fn pruning_spares_used_images_and_shared_blobs() {
         let image = |reference: &str, digest: &str, size: i64| {
             let blobs = json!([{"digest": digest, "size": size}, {"digest": "shared", "size": 100}]);
             json!({"spec": {"reference": reference, "digest": digest, "blobs": blobs}})
@@ -101,7 +101,7 @@ mod tests {
 
         let mut used = BTreeSet::new();
         let template = json!({"spec": {"containers": [{"image": "web:1"}], "initContainers": [{"image": format!("fixed@{digest}")}]}});
-        named_in(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
+        collect_images(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
 
         let names = |all| {
             let mut pruned = unused(&images, &used);

@@ -14,10 +14,10 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
     let policy = match pod.text("/spec/restartPolicy") {
         "Never" => "no",
         "OnFailure" => "on-failure",
-        _ => containers::said(pod, RESTART).unwrap_or("always"),
+        _ => containers::annotation(pod, RESTART).unwrap_or("always"),
     };
 
-    let number = |name| containers::said(pod, name).and_then(|text| text.parse::<i64>().ok());
+    let number = |name| containers::annotation(pod, name).and_then(|text| text.parse::<i64>().ok());
     let limit = |name: &str| Quantity::parse(text(&spec["resources"]["limits"][name])).ok();
     let ulimits = process
         .ulimits
@@ -29,12 +29,12 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
 
     let mut config = json!({
         "RestartPolicy": {"Name": policy, "MaximumRetryCount": number(containers::RETRIES).unwrap_or(0)},
-        "AutoRemove": containers::is(pod, containers::REMOVE), "PortBindings": bindings(spec),
+        "AutoRemove": containers::annotation_is_true(pod, containers::REMOVE), "PortBindings": bindings(spec),
         "NanoCpus": limit("cpu").map_or(0, |cpu| cpu.millis().saturating_mul(1_000_000)),
         "Memory": limit("memory").map_or(0, |memory| memory.units()), "MemorySwap": process.memory_swap.unwrap_or(0),
         "MemoryReservation": process.memory_reservation.unwrap_or(0), "CpuShares": process.cpu_shares.unwrap_or(0),
         "CpusetCpus": process.cpuset_cpus.as_deref().unwrap_or(""), "OomScoreAdj": process.oom_score_adj.unwrap_or(0),
-        "PidsLimit": number(containers::PIDS_LIMIT), "Ulimits": listed(ulimits),
+        "PidsLimit": number(containers::PIDS_LIMIT), "Ulimits": list_or_null(ulimits),
         "LogConfig": {"Type": "json-file", "Config": logs},
     });
 
@@ -48,7 +48,7 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
 }
 
 /// As in Docker, an empty list is null.
-fn listed<T: Into<Value>>(items: impl Iterator<Item = T>) -> Value {
+fn list_or_null<T: Into<Value>>(items: impl Iterator<Item = T>) -> Value {
     Some(items.collect::<Value>()).filter(|all| *all != json!([])).unwrap_or_default()
 }
 
@@ -75,8 +75,8 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
     json!({
         "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
         "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
-        "SecurityOpt": listed(options),
-        "GroupAdd": listed(process.groups.iter().cloned()), "Binds": listed(binds), "Devices": devices.collect::<Value>(),
+        "SecurityOpt": list_or_null(options),
+        "GroupAdd": list_or_null(process.groups.iter().cloned()), "Binds": list_or_null(binds), "Devices": devices.collect::<Value>(),
     })
 }
 
@@ -116,8 +116,8 @@ fn namespaces(pod: &Object) -> Value {
         "NetworkMode": mode("hostNetwork", &sandbox.network_of, &network), "PidMode": mode("hostPID", &sandbox.pid_of, ""),
         "IpcMode": mode("hostIPC", &sandbox.ipc_of, "private"), "Init": spec["shareProcessNamespace"] == true,
         "ShmSize": sandbox.shm_size.unwrap_or(64 << 20), "Sysctls": sysctls.collect::<Map<_, _>>(),
-        "Dns": spec["dnsConfig"]["nameservers"], "DnsSearch": spec["dnsConfig"]["searches"], "DnsOptions": listed(options),
-        "ExtraHosts": listed(hosts.chain(gateways)),
-        "Links": listed(sandbox.links.iter().map(|link| format!("{}:{}", link.container, link.alias))),
+        "Dns": spec["dnsConfig"]["nameservers"], "DnsSearch": spec["dnsConfig"]["searches"], "DnsOptions": list_or_null(options),
+        "ExtraHosts": list_or_null(hosts.chain(gateways)),
+        "Links": list_or_null(sandbox.links.iter().map(|link| format!("{}:{}", link.container, link.alias))),
     })
 }

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::keys::Keys;
-use super::{Context, Draft, STACK, find, plain};
+use super::{Context, Draft, STACK, find, object_name};
 
 /// The key of the project and of a service, the kind, and the default directory.
 const SECTIONS: [(&str, &str, &str); 2] =
@@ -72,7 +72,7 @@ pub(super) fn translate(
                 source.map_or(Ok(content.unwrap_or_default().into_bytes()), context.read).map_err(failed)?;
 
             let mut object =
-                Object(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": plain(&name)}}));
+                Object(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": object_name(&name)}}));
             if find(objects, kind, object.name()).is_some() {
                 return Err(failed("its name is too similar to another: rename it".into()));
             }
@@ -95,10 +95,13 @@ pub(super) fn translate(
 
 /// The name and the only key of an existing object.
 fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, String), String> {
-    let found = find(context.existing, kind, name).or(find(context.existing, kind, &plain(name)));
+    let found = find(context.existing, kind, name).or(find(context.existing, kind, &object_name(name)));
     let object = found.ok_or_else(|| {
         let command = if kind == "Secret" { "secret generic" } else { "configmap" };
-        format!("{name} not found: create it with 'skein create {command} {} --from-file=FILE'", plain(name))
+        format!(
+            "{name} not found: create it with 'skein create {command} {} --from-file=FILE'",
+            object_name(name)
+        )
     })?;
     let maps = ["data", "binaryData"].into_iter().filter_map(|field| object.0[field].as_object());
 

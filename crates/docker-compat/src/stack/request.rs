@@ -11,7 +11,7 @@ use jiff::SignedDuration;
 use serde_json::{Value, json};
 
 use super::keys::Keys;
-use super::{Draft, IMAGE_DIGEST, plain};
+use super::{Draft, IMAGE_DIGEST, object_name};
 use crate::create;
 
 const DOCKER_SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
@@ -45,7 +45,7 @@ pub(super) fn pod(draft: &mut Draft<'_>, image: &str, ports: PortMap) -> Result<
 
     let (digest, config) = (draft.context.image)(image).unwrap_or_default();
     let context = create::Context {
-        name: &plain(draft.name),
+        name: &object_name(draft.name),
         node: None,
         image: &config,
         reschedule: false,

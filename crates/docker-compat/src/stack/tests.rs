@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn on(node: Option<&str>, project: Value) -> Result<Stack, String> {
+fn translate_on(node: Option<&str>, project: Value) -> Result<Stack, String> {
     let check = json!({"Test": ["CMD", "check"], "Interval": 2_000_000_000});
     let image = &|name: &str| {
         (name == "db").then(|| ("sha256:1".into(), json!({"Healthcheck": check, "Volumes": {"/data": {}}})))
@@ -28,7 +28,7 @@ fn project(mut service: Value) -> Value {
 }
 
 fn stack(service: Value) -> Stack {
-    on(Some("host1"), project(service)).unwrap()
+    translate_on(Some("host1"), project(service)).unwrap()
 }
 
 fn template(stack: &Stack) -> Object {
@@ -60,7 +60,7 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
     );
 
     assert_eq!(pod.int("/spec/terminationGracePeriodSeconds"), 90);
-    assert!(!api::containers::is(&pod, api::containers::CONTAINER));
+    assert!(!api::containers::annotation_is_true(&pod, api::containers::CONTAINER));
 
     let networks = api::containers::sandbox::Sandbox::of(&pod).unwrap().networks.unwrap();
     assert_eq!(networks[0].network, "s_default", "the internal network has no default route");
@@ -87,7 +87,7 @@ fn every_key_that_is_not_honoured_is_named() {
 }
 
 #[test]
-fn dockers_socket_is_skeins_and_a_hostname_template_is_ignored_with_warnings() {
+fn docker_socket_and_hostname_template_warn() {
     let socket = json!({"type": "bind", "source": "/var/run/docker.sock", "target": "/socket"});
     let stack = stack(json!({"volumes": [socket], "hostname": "{{.Node.Hostname}}"}));
     assert_eq!(template(&stack).text("/spec/volumes/0/hostPath/path"), "/run/skein/docker.sock");
@@ -96,7 +96,7 @@ fn dockers_socket_is_skeins_and_a_hostname_template_is_ignored_with_warnings() {
 }
 
 #[test]
-fn what_would_mean_something_else_is_refused() {
+fn settings_with_another_meaning_are_refused() {
     let volume = json!([{"type": "volume", "source": "data", "target": "/a"}]);
     for (service, words) in [
         (json!({"network_mode": "service:vpn"}), "network_mode refers to another container"),
@@ -110,7 +110,7 @@ fn what_would_mean_something_else_is_refused() {
         (json!({"depends_on": {"my_app": {}}}), "cycle among my_app"),
         (json!({"stop_grace_period": "soon"}), "invalid stop_grace_period"),
     ] {
-        let error = on(Some("host1"), project(service)).unwrap_err();
+        let error = translate_on(Some("host1"), project(service)).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
 
@@ -119,7 +119,7 @@ fn what_would_mean_something_else_is_refused() {
         json!({"services": 1}),
         json!({"services": {"a": {"ports": 1, "volumes": [1], "labels": 2}}}),
     ] {
-        assert!(on(None, wrong).is_err());
+        assert!(translate_on(None, wrong).is_err());
     }
 }
 
@@ -134,11 +134,11 @@ fn a_bind_mount_pins_its_service() {
     );
 
     assert!(template(&stack).0["spec"]["affinity"].to_string().contains("host1"));
-    assert!(on(None, project(service)).unwrap_err().contains("this machine is not a node"));
+    assert!(translate_on(None, project(service)).unwrap_err().contains("this machine is not a node"));
 }
 
 /// Translates on `node`, as a later deploy does.
-fn again(node: &str, project: &Value, existing: &[Object]) -> Result<Stack, String> {
+fn redeploy(node: &str, project: &Value, existing: &[Object]) -> Result<Stack, String> {
     translate(
         project.clone(),
         &Context { name: "s", node: Some(node), image: &|_| None, read: &|_| Ok(vec![]), existing },
@@ -146,7 +146,7 @@ fn again(node: &str, project: &Value, existing: &[Object]) -> Result<Stack, Stri
 }
 
 #[test]
-fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay_together() {
+fn redeploy_keeps_pin_and_volume_groups() {
     let mount =
         |kind: &str, source: &str| json!({"type": kind, "source": source, "target": format!("/{source}")});
     let service = |volumes: &[Value]| json!({"image": "app", "volumes": volumes});
@@ -166,17 +166,17 @@ fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay
     };
 
     let on = |node: &str| json!([[[node], 2], [[node], 2], [[node], 2], [[], 1]]);
-    let first = again("host1", &project, &[]).unwrap();
+    let first = redeploy("host1", &project, &[]).unwrap();
     assert_eq!(shape(&first), on("host1"));
 
     let mut existing: Vec<Object> = first.objects().cloned().collect();
-    let second = again("host2", &project, &existing).unwrap();
+    let second = redeploy("host2", &project, &existing).unwrap();
     assert_eq!(Vec::from_iter(second.objects()), Vec::from_iter(first.objects()));
     assert!(second.warnings.concat().contains("keeps using the files of node host1"));
 
     project["services"]["backup"]["deploy"] =
         json!({"placement": {"constraints": ["node.hostname == host2"]}});
-    assert_eq!(shape(&again("host1", &project, &existing).unwrap()), on("host2"));
+    assert_eq!(shape(&redeploy("host1", &project, &existing).unwrap()), on("host2"));
 
     let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host1"]});
     let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}});
@@ -185,7 +185,7 @@ fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay
         json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {"nodeAffinity": affinity}}),
     ));
 
-    let error = again("host1", &project, &existing).unwrap_err();
+    let error = redeploy("host1", &project, &existing).unwrap_err();
     assert!(
         error.contains(r#"service backup is on node "host2" and volume s_one on node "host1""#),
         "{error}"
@@ -235,12 +235,12 @@ fn secrets_and_configs_are_single_files() {
 }
 
 #[test]
-fn a_service_follows_its_dependencies_and_one_that_must_complete_is_a_job() {
+fn awaited_dependency_is_a_job_and_comes_first() {
     let mut project = project(
         json!({"depends_on": {"setup": {"condition": "service_completed_successfully", "required": true}}}),
     );
     project["services"]["setup"] = json!({"image": "app"});
-    let stack = on(None, project).unwrap();
+    let stack = translate_on(None, project).unwrap();
     assert_eq!(
         Vec::from_iter(stack.services.iter().map(|service| service.workload.kind())),
         ["Job", "Deployment"]
@@ -253,7 +253,7 @@ fn a_global_service_can_mount_an_nfs_volume() {
     let mut project = project(json!({"volumes": volumes, "deploy": {"mode": "global"}}));
     project["volumes"]["data"]["driver_opts"] = json!({"type": "nfs", "o": "addr=nas", "device": ":/a"});
 
-    let stack = on(None, project).unwrap();
+    let stack = translate_on(None, project).unwrap();
     let claim =
         find(&stack.shared, "PersistentVolumeClaim", &api::containers::names::of_object("s_data").unwrap());
     assert_eq!(api::nfs::options_of(&claim.unwrap().0).unwrap()["device"], ":/a");

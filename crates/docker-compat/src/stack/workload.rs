@@ -5,11 +5,11 @@ use api::annotations::ROLLBACK;
 use api::containers::sandbox::Sandbox;
 use serde_json::{Value, json};
 
-use super::{Draft, SERVICE, STACK, placement, plain};
+use super::{Draft, SERVICE, STACK, object_name, placement};
 
 /// `is_awaited`: another service waits for it to complete.
 pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool) -> Result<Object, String> {
-    let name = plain(&format!("{}-{}", draft.context.name, draft.name));
+    let name = object_name(&format!("{}-{}", draft.context.name, draft.name));
     if !api::names::is_label(&name) {
         return Err(format!(
             "its name with that of the stack, {name}, must have at most 63 characters and end with a letter or digit"

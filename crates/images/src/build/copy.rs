@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::sources::{self, Tree};
-use super::{Build, Draft, Made, StepError, flag, node_in};
+use super::{Build, Draft, StepError, StepResult, flag, node_in};
 use crate::dockerfile::ignore::{Ignore, clean};
 use crate::dockerfile::words::Scope;
 use crate::dockerfile::{Instruction, heredoc_delimiter};
@@ -36,8 +36,13 @@ struct CopySource {
 }
 
 impl Build<'_> {
-    pub(super) fn copy(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
-        let words = scope.list(&step.rest)?;
+    pub(super) fn copy(
+        &self,
+        draft: &Draft,
+        step: &Instruction,
+        scope: &Scope,
+    ) -> Result<StepResult, StepError> {
+        let words = scope.expand_list(&step.arguments)?;
         let Some((to, sources @ [_, ..])) = words.split_last() else {
             return Err(format!("expected {} SOURCE… DESTINATION", step.keyword).into());
         };
@@ -87,7 +92,7 @@ impl Build<'_> {
     }
 
     /// Creates the working directory if it is missing, owned by the current `USER`.
-    pub(super) fn make_workdir(&self, draft: &Draft) -> Result<Made, StepError> {
+    pub(super) fn make_workdir(&self, draft: &Draft) -> Result<StepResult, StepError> {
         let path = draft.path("");
         let user = draft.text("User");
         self.cached(draft, json!(["WORKDIR", path, user]), || {
@@ -112,7 +117,7 @@ impl Build<'_> {
         let has_parents = is_set("parents")? == Some(true);
 
         let excluded =
-            step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
+            step.flag("exclude").map(|pattern| scope.expand_word(pattern)).collect::<Result<Vec<_>, _>>()?;
         let excluded = Ignore::parse(&excluded.join("\n"))?;
 
         let item = |name: &Path, node, unpacks| -> io::Result<CopySource> {
@@ -169,7 +174,7 @@ impl Build<'_> {
         let path = url.split(['?', '#']).next().unwrap_or(url);
         if !url.starts_with("http") || path.ends_with(".git") {
             let message = "ADD supports only HTTP and HTTPS URLs: for a Git repository, use RUN git clone";
-            return Err(StepError::Wrong(message.into()));
+            return Err(StepError::Invalid(message.into()));
         }
 
         files::replace(to, b"", 0o600)?;
@@ -231,7 +236,7 @@ impl LayerBuilder<'_> {
             }
 
             let entry = match self.root.resolve(path)?.1 {
-                None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.mtime },
+                None => Entry::Directory { owner: self.owner.unwrap_or_default(), mtime: self.mtime },
                 Some(node) if node.stat.is_dir() => Entry::of(node),
                 Some(_) => {
                     return Err(format!("/{} is a file in the image, not a directory", path.display()).into());

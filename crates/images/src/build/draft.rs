@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Made, StepError};
+use super::{StepError, StepResult};
 use crate::dockerfile::ignore::clean;
 use crate::dockerfile::words::{Scope, Variables};
 use crate::manifest::{MAX_LAYERS, OCI_MANIFEST};
@@ -51,7 +51,7 @@ struct Document {
 
 impl Draft {
     /// Starts a draft from an image in the store.
-    pub fn of(store: &ImageStore, manifest: &Digest) -> Result<Draft, StepError> {
+    pub fn from_image(store: &ImageStore, manifest: &Digest) -> Result<Draft, StepError> {
         let manifest = store.manifest(manifest)?;
         let Document { config, history, author, created } =
             serde_json::from_slice(&store.document(&manifest.config.digest)?).map_err(io::Error::from)?;
@@ -98,7 +98,7 @@ impl Draft {
     }
 
     /// Appends a history entry and the step's layer, if any.
-    pub fn push(&mut self, mut history_entry: Value, result: Option<Made>) -> Result<(), String> {
+    pub fn push(&mut self, mut history_entry: Value, result: Option<StepResult>) -> Result<(), String> {
         self.created = result.map(|result| result.created.to_string()).or(self.created.take());
         history_entry["created"] = self.created();
 

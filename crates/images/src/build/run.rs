@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::sources::{self, Tree};
-use super::{Build, Draft, Made, StepError, flag, stages};
+use super::{Build, Draft, StepError, StepResult, flag, stages};
 use crate::dockerfile::Instruction;
 use crate::dockerfile::ignore::Ignore;
 use crate::dockerfile::words::{self, Scope, Variables};
@@ -50,7 +50,7 @@ pub enum Source {
         owner: (u32, u32),
     },
     Memory {
-        size: Option<u64>,
+        parse_size: Option<u64>,
     },
 }
 
@@ -72,11 +72,16 @@ struct BindCopy {
 }
 
 impl Build<'_> {
-    pub(super) fn run(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
+    pub(super) fn run(
+        &self,
+        draft: &Draft,
+        step: &Instruction,
+        scope: &Scope,
+    ) -> Result<StepResult, StepError> {
         let scratch = self.store.scratch()?;
         let mut mounts = Mounts::default();
         for (number, text) in step.flag("mount").enumerate() {
-            let options = MountOptions::parse(&scope.word(text)?)?;
+            let options = MountOptions::parse(&scope.expand_word(text)?)?;
             self.add_mount(draft, &options, scratch.0.join(number.to_string()), &mut mounts)?;
         }
 
@@ -91,7 +96,7 @@ impl Build<'_> {
             }
         };
 
-        let command = match (&step.heredocs[..], words::split(&step.rest, step.escape).len()) {
+        let command = match (&step.heredocs[..], words::split(&step.arguments, step.escape).len()) {
             ([script], 1) if script.body.starts_with("#!") => {
                 let path = scratch.0.join("script");
                 files::replace(&path, script.body.as_bytes(), 0o755)?;
@@ -155,7 +160,7 @@ impl Build<'_> {
             }
             "cache" if from.is_some() => {
                 let message = "from= is not supported for cache mounts, which start empty: remove it";
-                return Err(StepError::Wrong(message.into()));
+                return Err(StepError::Invalid(message.into()));
             }
             "cache" => {
                 let id = options.get("id").map(PathBuf::from).or(target.clone());
@@ -164,7 +169,7 @@ impl Build<'_> {
                 Source::Cache { id, is_shared, mode: options.number("mode", 8, 0o755)?, owner }
             }
             "tmpfs" => Source::Memory {
-                size: options
+                parse_size: options
                     .get("size")
                     .map(|text| {
                         parse_size(text).ok_or(format!("invalid size={text}: use a size such as 64m"))

@@ -10,30 +10,30 @@ use crate::dockerfile::{self, Instruction, words};
 impl Draft {
     /// Applies configuration instructions, as given to `commit --change`.
     pub fn change(&mut self, text: &str) -> Result<(), String> {
-        dockerfile::parse(text).map_err(|error| error.why)?.iter().try_for_each(|step| self.set(step))
+        dockerfile::parse(text).map_err(|error| error.message)?.iter().try_for_each(|step| self.set(step))
     }
 
     pub(super) fn set(&mut self, step: &Instruction) -> Result<(), String> {
         let scope = self.scope(step.escape);
-        let rest = step.rest.as_str();
+        let rest = step.arguments.as_str();
         match step.keyword {
             "ENV" => {
-                for (name, value) in &scope.pairs(rest)? {
+                for (name, value) in &scope.expand_pairs(rest)? {
                     self.set_variable(name, value);
                 }
             }
             "LABEL" => {
-                for (name, value) in &scope.pairs(rest)? {
+                for (name, value) in &scope.expand_pairs(rest)? {
                     self.insert("Labels", name, json!(value));
                 }
             }
             "VOLUME" => {
-                for path in &scope.list(rest)? {
+                for path in &scope.expand_list(rest)? {
                     self.insert("Volumes", path, json!({}));
                 }
             }
             "EXPOSE" => {
-                for word in scope.word(rest)?.split_whitespace() {
+                for word in scope.expand_word(rest)?.split_whitespace() {
                     let ports = expand_ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
                     for port in &ports {
@@ -42,16 +42,16 @@ impl Draft {
                 }
             }
             "MAINTAINER" => self.author = Some(rest.into()),
-            "USER" => self.put("User", json!(scope.word(rest)?)),
-            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.word(rest)?))),
+            "USER" => self.put("User", json!(scope.expand_word(rest)?)),
+            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.expand_word(rest)?))),
             "STOPSIGNAL" => {
-                let signal = scope.word(rest)?;
+                let signal = scope.expand_word(rest)?;
                 parse_signal(&signal)
                     .ok_or(format!("invalid signal {signal}: use a name such as SIGTERM or SIGQUIT"))?;
                 self.put("StopSignal", json!(signal));
             }
             "SHELL" => {
-                let shell = words::json(rest).filter(|words| !words.is_empty());
+                let shell = words::parse_json_list(rest).filter(|words| !words.is_empty());
                 self.put("Shell", json!(shell.ok_or(r#"SHELL takes a list such as ["/bin/bash", "-c"]"#)?));
             }
             "CMD" => {
@@ -68,7 +68,7 @@ impl Draft {
             "HEALTHCHECK" => self.put("Healthcheck", health_check(step)?),
             "ONBUILD" => {
                 let trigger = step.with_heredocs();
-                let inner = dockerfile::parse(&trigger).map_err(|error| error.why)?;
+                let inner = dockerfile::parse(&trigger).map_err(|error| error.message)?;
                 if let Some(forbidden) =
                     inner.iter().find(|inner| matches!(inner.keyword, "ONBUILD" | "FROM" | "MAINTAINER"))
                 {
@@ -93,7 +93,7 @@ impl Draft {
 
     /// Parses a command: a JSON list is used as is (exec form), and anything else runs in the shell.
     pub(super) fn command(&self, text: &str) -> Vec<String> {
-        if let Some(words) = words::json(text) {
+        if let Some(words) = words::parse_json_list(text) {
             return words;
         }
 
@@ -118,8 +118,8 @@ fn expand_ports(word: &str) -> Option<Vec<String>> {
 }
 
 fn health_check(step: &Instruction) -> Result<Value, String> {
-    let (word, command) = words::first(&step.rest, step.escape);
-    let test = match (word.to_uppercase().as_str(), words::json(command)) {
+    let (word, command) = words::split_first(&step.arguments, step.escape);
+    let test = match (word.to_uppercase().as_str(), words::parse_json_list(command)) {
         ("NONE", _) => json!(["NONE"]),
         ("CMD", Some(words)) => json!([vec!["CMD".into()], words].concat()),
         ("CMD", None) if !command.is_empty() => json!(["CMD-SHELL", command]),

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Build, StepError};
 use crate::Digest;
-use crate::dockerfile::ignore::{Ignore, clean, pattern};
+use crate::dockerfile::ignore::{Ignore, clean, parse_pattern};
 use crate::layer::pack::xattrs;
 use crate::layer::view::Node;
 
@@ -24,9 +24,9 @@ type FileIdentity = (u64, u64, u64, i64, i64);
 
 /// A cache of file digests, shared across builds.
 #[derive(Default)]
-pub struct Sums(Mutex<BTreeMap<FileIdentity, Digest>>);
+pub struct DigestCache(Mutex<BTreeMap<FileIdentity, Digest>>);
 
-impl Sums {
+impl DigestCache {
     fn digest_of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
         let stat = &node.stat;
         let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
@@ -79,7 +79,7 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
 
     let mut found = vec![(PathBuf::new(), root.clone())];
     for part in &path {
-        let pattern = pattern(&part.to_string_lossy())?;
+        let pattern = parse_pattern(&part.to_string_lossy())?;
         for (parent, node) in std::mem::take(&mut found) {
             if part == "**" {
                 let directories =

@@ -26,7 +26,7 @@ pub(super) struct Stage {
 }
 
 #[derive(Default)]
-pub struct Recipe {
+pub struct BuildPlan {
     /// The values of ARG before the first FROM.
     pub(super) globals: Variables,
     contexts: Variables,
@@ -36,14 +36,17 @@ pub struct Recipe {
     /// The images that those stages reference, each with a line that references it.
     pub images: Vec<(String, usize)>,
     /// Build arguments without a matching `ARG`.
-    pub unused: Vec<String>,
+    pub unused_args: Vec<String>,
 }
 
-impl Recipe {
-    pub fn of(options: &BuildOptions) -> Result<Recipe, LineError> {
-        let mut plan =
-            Recipe { globals: platform_variables(), contexts: options.contexts.clone(), ..Recipe::default() };
-        plan.unused = options
+impl BuildPlan {
+    pub fn of(options: &BuildOptions) -> Result<BuildPlan, LineError> {
+        let mut plan = BuildPlan {
+            globals: platform_variables(),
+            contexts: options.contexts.clone(),
+            ..BuildPlan::default()
+        };
+        plan.unused_args = options
             .args
             .keys()
             .filter(|name| !is_proxy(name) && !options.dockerfile.contains(*name))
@@ -51,7 +54,7 @@ impl Recipe {
             .collect();
 
         for step in dockerfile::parse(&options.dockerfile)? {
-            plan.add_instruction(&step, options).map_err(|why| step.wrong(why))?;
+            plan.add_instruction(&step, options).map_err(|why| step.error(why))?;
         }
 
         let names: Vec<&str> = plan.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
@@ -63,7 +66,11 @@ impl Recipe {
             None => plan.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
 
-        plan.visit(target.map_err(|why| LineError { line: 0, why })?, options, &mut BTreeSet::new())?;
+        plan.visit(
+            target.map_err(|why| LineError { line: 0, message: why })?,
+            options,
+            &mut BTreeSet::new(),
+        )?;
         Ok(plan)
     }
 
@@ -71,7 +78,7 @@ impl Recipe {
         let scope = Scope { variables: self.globals.clone(), escape: step.escape };
         match (step.keyword, self.stages.last_mut()) {
             ("FROM", _) => {
-                let (base, name) = match &scope.list(&step.rest)?[..] {
+                let (base, name) = match &scope.expand_list(&step.arguments)?[..] {
                     [base] => (base.clone(), None),
                     [base, word, name] if word.eq_ignore_ascii_case("as") => {
                         (base.clone(), Some(name.clone()))
@@ -150,7 +157,7 @@ impl Recipe {
             match base {
                 Base::Stage(other) if self.order.contains(&other) => {}
                 Base::Stage(other) if visited.contains(&other) => {
-                    return Err(LineError { line, why: "circular dependency between stages".into() });
+                    return Err(LineError { line, message: "circular dependency between stages".into() });
                 }
                 Base::Stage(other) => self.visit(other, options, visited)?,
                 Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
@@ -167,18 +174,18 @@ impl Recipe {
     fn dependencies(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
         let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
         let native = format!("linux/{}", api::ARCHITECTURE);
-        let requested = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
+        let requested = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.error(why))?;
         if let Some(other) =
             requested.filter(|requested| !native.contains(requested) && !requested.starts_with(&native))
         {
             return Err(stage
                 .from
-                .wrong(format!("cannot build for platform {other}: this node builds only {native}")));
+                .error(format!("cannot build for platform {other}: this node builds only {native}")));
         }
 
         let mut dependencies = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {
-            step.check_supported().map_err(|why| step.wrong(why))?;
+            step.check_supported().map_err(|why| step.error(why))?;
             if step.keyword == "ARG" {
                 scope
                     .variables
@@ -189,7 +196,7 @@ impl Recipe {
                 .flag("mount")
                 .flat_map(|mount| mount.split(','))
                 .filter_map(|part| part.strip_prefix("from="));
-            let names = step.flag("from").chain(mounted).filter_map(|name| scope.word(name).ok());
+            let names = step.flag("from").chain(mounted).filter_map(|name| scope.expand_word(name).ok());
             dependencies.extend(names.map(|name| (step.line, self.resolve(&name))));
         }
 
@@ -206,11 +213,11 @@ pub(super) fn declare(
     globals: &Variables,
 ) -> Result<Variables, String> {
     let mut declared = Variables::new();
-    for word in words::split(&step.rest, step.escape) {
+    for word in words::split(&step.arguments, step.escape) {
         let (name, default) =
             word.split_once('=').map_or((word, None), |(name, default)| (name, Some(default)));
         let value = match (build_args.get(name), default) {
-            (None, Some(default)) => Some(scope.word(default)?),
+            (None, Some(default)) => Some(scope.expand_word(default)?),
             (build_args, _) => build_args.or(globals.get(name)).cloned(),
         };
         declared.extend(value.map(|value| (name.into(), value)));
@@ -248,9 +255,9 @@ mod tests {
             ..BuildOptions::default()
         };
 
-        let plan = Recipe::of(&options(None)).unwrap();
+        let plan = BuildPlan::of(&options(None)).unwrap();
         assert_eq!((plan.order, plan.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
-        assert_eq!(Recipe::of(&options(Some("b"))).err().unwrap().line, 4, "it needs itself");
-        assert!(Recipe::of(&options(Some("c"))).err().unwrap().why.ends_with("a, b"));
+        assert_eq!(BuildPlan::of(&options(Some("b"))).err().unwrap().line, 4, "it needs itself");
+        assert!(BuildPlan::of(&options(Some("c"))).err().unwrap().message.ends_with("a, b"));
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Fault;
+use super::DistributionError;
 use crate::Digest;
 use crate::manifest::{DOCKER_INDEX, DOCKER_MANIFEST, Descriptor, OCI_INDEX, OCI_MANIFEST};
 
@@ -34,10 +34,10 @@ pub struct Document {
 
 impl Document {
     /// `content_type` is the request's header.
-    pub fn parse(bytes: &[u8], content_type: &str) -> Result<Document, Fault> {
-        let invalid = |why: &str| Fault::Manifest(why.into());
+    pub fn parse(bytes: &[u8], content_type: &str) -> Result<Document, DistributionError> {
+        let invalid = |why: &str| DistributionError::InvalidManifest(why.into());
         let mut document: Document = serde_json::from_slice(bytes)
-            .map_err(|error| Fault::Manifest(format!("invalid JSON document: {error}")))?;
+            .map_err(|error| DistributionError::InvalidManifest(format!("invalid JSON document: {error}")))?;
         if document.schema_version != 2 {
             return Err(invalid("schemaVersion must be 2; older versions are not supported"));
         }
@@ -123,7 +123,7 @@ mod tests {
         json!({"mediaType": kind, "digest": Digest::of(b"x"), "size": 1})
     }
 
-    fn parsed(document: &Value, content_type: &str) -> Result<Document, Fault> {
+    fn parsed(document: &Value, content_type: &str) -> Result<Document, DistributionError> {
         Document::parse(document.to_string().as_bytes(), content_type)
     }
 

@@ -27,7 +27,7 @@ pub struct Entry {
 
 impl Entry {
     /// Returns `None` for an image from another registry.
-    pub fn of(image: &Object) -> Option<Entry> {
+    pub fn from_image(image: &Object) -> Option<Entry> {
         let reference = Reference::parse(image.text("/spec/reference")).ok()?;
         if reference.registry() != OWN_REGISTRY {
             return None;
@@ -62,17 +62,17 @@ impl Entry {
 
 /// The registry's repositories. `K` is the key of an image record.
 #[derive(Clone, Debug)]
-pub struct Shelf<K> {
+pub struct RepositoryIndex<K> {
     repositories: BTreeMap<String, BTreeMap<K, Entry>>,
 }
 
-impl<K> Default for Shelf<K> {
+impl<K> Default for RepositoryIndex<K> {
     fn default() -> Self {
         Self { repositories: BTreeMap::new() }
     }
 }
 
-impl<K: Ord + Clone> Shelf<K> {
+impl<K: Ord + Clone> RepositoryIndex<K> {
     /// Applies the creation, update or deletion of a record.
     pub fn change(&mut self, key: &K, before: Option<&Entry>, after: Option<&Entry>) {
         if let Some(before) = before
@@ -94,7 +94,7 @@ impl<K: Ord + Clone> Shelf<K> {
         self.repositories.get(repository).into_iter().flatten()
     }
 
-    pub fn has(&self, repository: &str) -> bool {
+    pub fn has_repository(&self, repository: &str) -> bool {
         self.repositories.contains_key(repository)
     }
 
@@ -129,7 +129,7 @@ impl<K: Ord + Clone> Shelf<K> {
     }
 
     /// The size of a blob, if it is in any repository that the caller may read.
-    pub fn anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
+    pub fn readable_blob_size(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         self.repositories.keys().find_map(|name| {
             let (_, size) = self.blob(name, digest)?;
             may_read(name).then_some(size)
@@ -137,7 +137,7 @@ impl<K: Ord + Clone> Shelf<K> {
     }
 
     /// The records that resolve to `digest`, under any name.
-    pub fn meaning(&self, repository: &str, digest: &Digest) -> Vec<K> {
+    pub fn records_for_digest(&self, repository: &str, digest: &Digest) -> Vec<K> {
         let matching = self.entries(repository).filter(|(_, entry)| entry.digest == *digest);
         matching.map(|(key, _)| key.clone()).collect()
     }
@@ -148,7 +148,7 @@ impl<K: Ord + Clone> Shelf<K> {
     }
 
     /// The records that contain a manifest, directly or through an index.
-    pub fn holding(&self, repository: &str, digest: &Digest) -> impl Iterator<Item = &K> {
+    pub fn records_containing(&self, repository: &str, digest: &Digest) -> impl Iterator<Item = &K> {
         self.entries(repository)
             .filter(move |(_, entry)| entry.manifests.contains(digest))
             .map(|(key, _)| key)
@@ -157,7 +157,7 @@ impl<K: Ord + Clone> Shelf<K> {
     /// The untagged records that a new record makes redundant. `digests` are the new record's manifests,
     /// top-level first. A child manifest with a subject keeps its record, because the referrers API finds it
     /// through that.
-    pub fn nameless(&self, repository: &str, digests: &[Digest]) -> Vec<K> {
+    pub fn redundant_records(&self, repository: &str, digests: &[Digest]) -> Vec<K> {
         let is_redundant = |entry: &Entry| {
             let is_top_level = digests.first() == Some(&entry.digest);
             entry.tag.is_none()
@@ -197,10 +197,10 @@ mod tests {
         Object(json!({"spec": {"reference": reference, "digest": Digest::of(manifest), "blobs": blobs}}))
     }
 
-    fn index_of(images: &[Object]) -> Shelf<usize> {
-        let mut index = Shelf::default();
+    fn index_of(images: &[Object]) -> RepositoryIndex<usize> {
+        let mut index = RepositoryIndex::default();
         for (key, image) in images.iter().enumerate() {
-            index.change(&key, None, Entry::of(image).as_ref());
+            index.change(&key, None, Entry::from_image(image).as_ref());
         }
         index
     }
@@ -236,12 +236,12 @@ mod tests {
 
     #[test]
     fn repository_disappears_with_its_last_image() {
-        let before = Entry::of(&image("registry.skein:5000/x:1", b"m", &[])).unwrap();
-        let mut index = Shelf::default();
+        let before = Entry::from_image(&image("registry.skein:5000/x:1", b"m", &[])).unwrap();
+        let mut index = RepositoryIndex::default();
         index.change(&0, None, Some(&before));
-        assert!(index.has("x"));
+        assert!(index.has_repository("x"));
 
         index.change(&0, Some(&before), None);
-        assert!(!index.has("x"));
+        assert!(!index.has_repository("x"));
     }
 }

@@ -3,7 +3,7 @@
 use api::reference::{OWN_REGISTRY, Reference};
 use hyper::Method;
 
-use super::Fault;
+use super::DistributionError;
 use crate::Digest;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,27 +36,27 @@ pub struct Page {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
+pub enum RegistryRequest {
     Ping,
     Repositories(Page),
     Tags { repository: String, page: Page },
     Referrers { repository: String, digest: Digest, artifact_type: Option<String> },
     Manifest { verb: Verb, repository: String, name: ManifestName },
     Blob { verb: Verb, repository: String, digest: Digest },
-    BeginUpload { repository: String, whole: Option<Digest>, mount: Option<Mount> },
+    BeginUpload { repository: String, digest: Option<Digest>, mount: Option<Mount> },
     UploadStatus { repository: String, id: String },
     Append { repository: String, id: String },
     Finish { repository: String, id: String, digest: Digest },
     Cancel { repository: String, id: String },
 }
 
-impl Call {
+impl RegistryRequest {
     /// `path` is already percent-decoded. `query` looks up a query parameter.
     pub fn parse<'a>(
         method: &Method,
         path: &str,
         query: impl Fn(&str) -> Option<&'a str>,
-    ) -> Result<Call, Fault> {
+    ) -> Result<RegistryRequest, DistributionError> {
         let verb = match *method {
             Method::GET => Some(Verb::Get),
             Method::HEAD => Some(Verb::Head),
@@ -65,25 +65,29 @@ impl Call {
             _ => None,
         };
 
-        let unsupported = || Fault::Unsupported(format!("{method} {path} is not a registry API operation"));
-        let page = || -> Result<Page, Fault> {
-            let invalid =
-                |_| Fault::InvalidParameter("the parameter n must be the number of results to return".into());
+        let unsupported =
+            || DistributionError::Unsupported(format!("{method} {path} is not a registry API operation"));
+        let page = || -> Result<Page, DistributionError> {
+            let invalid = |_| {
+                DistributionError::InvalidParameter(
+                    "the parameter n must be the number of results to return".into(),
+                )
+            };
             let count = query("n").map(|count| count.parse().map_err(invalid)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
 
-        let digest = |text: &str| text.parse::<Digest>().map_err(Fault::from);
+        let digest = |text: &str| text.parse::<Digest>().map_err(DistributionError::from);
         let rest = path.strip_prefix("/v2").ok_or_else(unsupported)?;
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
 
         match (parts.as_slice(), verb) {
-            ([""], Some(Verb::Get | Verb::Head)) => Ok(Call::Ping),
-            (["_catalog"], Some(Verb::Get)) => Ok(Call::Repositories(page()?)),
+            ([""], Some(Verb::Get | Verb::Head)) => Ok(RegistryRequest::Ping),
+            (["_catalog"], Some(Verb::Get)) => Ok(RegistryRequest::Repositories(page()?)),
             ([name @ .., "tags", "list"], Some(Verb::Get)) => {
-                Ok(Call::Tags { repository: repository(name)?, page: page()? })
+                Ok(RegistryRequest::Tags { repository: repository(name)?, page: page()? })
             }
-            ([name @ .., "referrers", reference], Some(Verb::Get)) => Ok(Call::Referrers {
+            ([name @ .., "referrers", reference], Some(Verb::Get)) => Ok(RegistryRequest::Referrers {
                 repository: repository(name)?,
                 digest: digest(reference)?,
                 artifact_type: query("artifactType").map(String::from),
@@ -99,9 +103,9 @@ impl Call {
                 }
 
                 let mount = query("mount").map(digest).transpose()?;
-                Ok(Call::BeginUpload {
+                Ok(RegistryRequest::BeginUpload {
                     repository: repository(name)?,
-                    whole: query("digest").map(digest).transpose()?,
+                    digest: query("digest").map(digest).transpose()?,
                     mount: mount.map(|digest| Mount { digest, from: query("from").map(String::from) }),
                 })
             }
@@ -109,38 +113,42 @@ impl Call {
                 let repository = repository(name)?;
                 let id = (*id).to_string();
                 match verb {
-                    None if method == Method::PATCH => Ok(Call::Append { repository, id }),
-                    Some(Verb::Get) => Ok(Call::UploadStatus { repository, id }),
-                    Some(Verb::Put) => {
-                        Ok(Call::Finish { repository, id, digest: digest(query("digest").unwrap_or(""))? })
-                    }
-                    Some(Verb::Delete) => Ok(Call::Cancel { repository, id }),
+                    None if method == Method::PATCH => Ok(RegistryRequest::Append { repository, id }),
+                    Some(Verb::Get) => Ok(RegistryRequest::UploadStatus { repository, id }),
+                    Some(Verb::Put) => Ok(RegistryRequest::Finish {
+                        repository,
+                        id,
+                        digest: digest(query("digest").unwrap_or(""))?,
+                    }),
+                    Some(Verb::Delete) => Ok(RegistryRequest::Cancel { repository, id }),
                     _ => Err(unsupported()),
                 }
             }
             ([name @ .., "blobs", reference], Some(verb)) if verb != Verb::Put => {
-                Ok(Call::Blob { verb, repository: repository(name)?, digest: digest(reference)? })
+                Ok(RegistryRequest::Blob { verb, repository: repository(name)?, digest: digest(reference)? })
             }
             ([name @ .., "manifests", reference], Some(verb)) => {
                 let repository = repository(name)?;
                 let name = manifest_name(&repository, reference)?;
-                Ok(Call::Manifest { verb, repository, name })
+                Ok(RegistryRequest::Manifest { verb, repository, name })
             }
             _ => Err(unsupported()),
         }
     }
 }
 
-fn repository(parts: &[&str]) -> Result<String, Fault> {
+fn repository(parts: &[&str]) -> Result<String, DistributionError> {
     let name = parts.join("/");
     match Reference::parse(&format!("{OWN_REGISTRY}/{name}")) {
         Ok(parsed) if parsed.path() == name => Ok(name),
-        Ok(_) => Err(Fault::Name(name, "the name must not include a tag or digest".into())),
-        Err(why) => Err(Fault::Name(name.chars().take(60).collect(), why.to_string())),
+        Ok(_) => {
+            Err(DistributionError::InvalidName(name, "the name must not include a tag or digest".into()))
+        }
+        Err(why) => Err(DistributionError::InvalidName(name.chars().take(60).collect(), why.to_string())),
     }
 }
 
-fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
+fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, DistributionError> {
     if text.contains(':') {
         return Ok(ManifestName::Digest(text.parse()?));
     }
@@ -148,7 +156,7 @@ fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
     match Reference::parse(&format!("{OWN_REGISTRY}/{repository}:{text}")) {
         Ok(parsed) if parsed.tag() == text => Ok(ManifestName::Tag(text.into())),
         // No manifest can have an invalid tag, so report it as not found.
-        _ => Err(Fault::NoManifest {
+        _ => Err(DistributionError::NoManifest {
             repository: repository.into(),
             reference: text.chars().take(60).collect(),
         }),
@@ -157,7 +165,7 @@ fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
 
 /// Checks that a chunk starts at the upload's current `size` and that its `Content-Range` (`range`) matches
 /// `length`.
-pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault> {
+pub fn check_chunk_range(range: &str, length: Option<u64>, size: u64) -> Result<(), DistributionError> {
     let range = range.trim_start_matches("bytes").trim_start_matches(['=', ' ']);
     let range = range.split('/').next().and_then(|range| range.split_once('-'));
     let range = range.and_then(|(first, last)| {
@@ -167,14 +175,14 @@ pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault>
     match range {
         Some((first, last)) if first == size && first <= last => {
             let length_matches = length.is_none_or(|length| length.checked_sub(1) == Some(last - first));
-            if length_matches { Ok(()) } else { Err(Fault::Size) }
+            if length_matches { Ok(()) } else { Err(DistributionError::SizeMismatch) }
         }
-        _ => Err(Fault::Gap(size)),
+        _ => Err(DistributionError::WrongOffset(size)),
     }
 }
 
-/// The first and last byte that a `Range` header requests, or `None` if the header should be ignored.
-pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> {
+/// The first and last byte that a `InvalidRange` header requests, or `None` if the header should be ignored.
+pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, DistributionError> {
     let Some((first, last)) = header.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
         return Ok(None);
     };
@@ -184,22 +192,24 @@ pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> 
         (Ok(first), Ok(last)) if first <= last => (first, last.min(end)),
         (Ok(first), Err(_)) if last.trim().is_empty() => (first, end),
         (Err(_), Ok(count)) if first.trim().is_empty() && count > 0 => (size.saturating_sub(count), end),
-        (Ok(_), Ok(_)) => return Err(Fault::Range(size)),
+        (Ok(_), Ok(_)) => return Err(DistributionError::InvalidRange(size)),
         // Multiple or unparsable ranges: responding with the whole blob is allowed.
         _ => return Ok(None),
     };
 
-    if first < size { Ok(Some((first, last))) } else { Err(Fault::Range(size)) }
+    if first < size { Ok(Some((first, last))) } else { Err(DistributionError::InvalidRange(size)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(method: &Method, target: &str) -> Result<Call, Fault> {
+    fn parsed(method: &Method, target: &str) -> Result<RegistryRequest, DistributionError> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let pairs: Vec<(&str, &str)> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
-        Call::parse(method, path, |name| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value))
+        RegistryRequest::parse(method, path, |name| {
+            pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
+        })
     }
 
     #[test]
@@ -207,17 +217,18 @@ mod tests {
         let digest = Digest::of(b"");
         let repository = "blobs/tags/list/manifests".to_string();
         let last = Some("b".to_string());
-        let tags = Call::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
+        let tags =
+            RegistryRequest::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
         assert_eq!(parsed(&Method::GET, &format!("/v2/{repository}/tags/list?n=2&last=b")), Ok(tags));
 
         let name = ManifestName::Digest(digest);
-        let manifest = Call::Manifest { verb: Verb::Put, repository: "a/b".into(), name };
+        let manifest = RegistryRequest::Manifest { verb: Verb::Put, repository: "a/b".into(), name };
         assert_eq!(parsed(&Method::PUT, &format!("/v2/a/b/manifests/{digest}")), Ok(manifest));
 
         let mount = Some(Mount { digest, from: Some("c".into()) });
-        let begin = Call::BeginUpload { repository: "a".into(), whole: None, mount };
+        let begin = RegistryRequest::BeginUpload { repository: "a".into(), digest: None, mount };
         assert_eq!(parsed(&Method::POST, &format!("/v2/a/blobs/uploads/?mount={digest}&from=c")), Ok(begin));
-        assert_eq!(parsed(&Method::GET, "/v2/"), Ok(Call::Ping));
+        assert_eq!(parsed(&Method::GET, "/v2/"), Ok(RegistryRequest::Ping));
     }
 
     #[test]
@@ -254,7 +265,7 @@ mod tests {
         }
 
         for header in ["bytes=10-", "bytes=5-3"] {
-            assert_eq!(byte_range(header, 10), Err(Fault::Range(10)), "{header}");
+            assert_eq!(byte_range(header, 10), Err(DistributionError::InvalidRange(10)), "{header}");
         }
     }
 
@@ -263,16 +274,19 @@ mod tests {
         for (range, expected) in [
             ("4-5", Ok(())),
             ("bytes 4-5/9", Ok(())),
-            ("4-6", Err(Fault::Size)),
-            ("0-1", Err(Fault::Gap(4))),
-            ("5-6", Err(Fault::Gap(4))),
-            ("4-3", Err(Fault::Gap(4))),
-            ("4", Err(Fault::Gap(4))),
+            ("4-6", Err(DistributionError::SizeMismatch)),
+            ("0-1", Err(DistributionError::WrongOffset(4))),
+            ("5-6", Err(DistributionError::WrongOffset(4))),
+            ("4-3", Err(DistributionError::WrongOffset(4))),
+            ("4", Err(DistributionError::WrongOffset(4))),
         ] {
-            assert_eq!(follows(range, Some(2), 4), expected, "{range}");
+            assert_eq!(check_chunk_range(range, Some(2), 4), expected, "{range}");
         }
 
-        assert_eq!(follows("4-18446744073709551615", None, 4), Ok(()));
-        assert_eq!(follows("0-18446744073709551615", Some(1), 0), Err(Fault::Size));
+        assert_eq!(check_chunk_range("4-18446744073709551615", None, 4), Ok(()));
+        assert_eq!(
+            check_chunk_range("0-18446744073709551615", Some(1), 0),
+            Err(DistributionError::SizeMismatch)
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Fault;
+use super::DistributionError;
 use crate::{Digest, ImageStore, Upload};
 
 /// Idle time after which an upload is cancelled and a blob without a manifest is forgotten.
@@ -49,7 +49,7 @@ struct Session {
 /// An upload that one request holds exclusively. Dropping it discards the data; `put_back` keeps it for the
 /// next request.
 #[derive(Debug)]
-pub struct Uploading {
+pub struct ActiveUpload {
     pub id: String,
     pub upload: Upload,
 }
@@ -64,7 +64,7 @@ impl Uploads {
     }
 
     /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.
-    pub fn give_up(&self, now_ms: u64) {
+    pub fn expire_idle(&self, now_ms: u64) {
         let State { open, linked } = &mut *self.state();
         let is_fresh = |last_active_ms: u64| now_ms.saturating_sub(last_active_ms) < IDLE_TIMEOUT_MS;
 
@@ -81,23 +81,32 @@ impl Uploads {
     }
 
     /// Starts an upload, which counts against the limit of `user` if one is given.
-    pub fn begin(&self, id: String, repository: &str, user: Option<&str>, now_ms: u64) -> Result<(), Fault> {
+    pub fn begin(
+        &self,
+        id: String,
+        repository: &str,
+        user: Option<&str>,
+        now_ms: u64,
+    ) -> Result<(), DistributionError> {
         let mut state = self.state();
         if let Some(name) = user
             && state.open.values().filter(|open| open.user.as_deref() == user).count() >= MAX_UPLOADS_PER_USER
         {
-            return Err(Fault::Unavailable(format!(
+            return Err(DistributionError::Unavailable(format!(
                 "{name} already has {MAX_UPLOADS_PER_USER} uploads in progress on this node: finish or cancel some, or try again later"
             )));
         }
 
         if state.open.len() >= MAX_UPLOADS {
-            return Err(Fault::Unavailable(format!(
+            return Err(DistributionError::Unavailable(format!(
                 "{MAX_UPLOADS} uploads are already in progress on this node: try again later"
             )));
         }
 
-        let upload = self.store.upload().map_err(|error| Fault::Unavailable(no_room(&error)))?;
+        let upload = self
+            .store
+            .upload()
+            .map_err(|error| DistributionError::Unavailable(disk_error_message(&error)))?;
         let open = Session {
             user: user.map(String::from),
             repository: repository.into(),
@@ -110,20 +119,24 @@ impl Uploads {
     }
 
     /// The number of bytes uploaded so far.
-    pub fn size(&self, repository: &str, id: &str) -> Result<u64, Fault> {
+    pub fn size(&self, repository: &str, id: &str) -> Result<u64, DistributionError> {
         let state = self.state();
-        let open = state.open.get(id).filter(|open| open.repository == repository).ok_or(Fault::NoUpload)?;
+        let open = state
+            .open
+            .get(id)
+            .filter(|open| open.repository == repository)
+            .ok_or(DistributionError::NoUpload)?;
         open.upload.as_ref().map(Upload::size).ok_or_else(busy)
     }
 
-    pub fn take(&self, repository: &str, id: &str) -> Result<Uploading, Fault> {
+    pub fn take(&self, repository: &str, id: &str) -> Result<ActiveUpload, DistributionError> {
         let mut state = self.state();
         let open = state.open.get_mut(id).filter(|open| open.repository == repository);
-        let upload = open.ok_or(Fault::NoUpload)?.upload.take().ok_or_else(busy)?;
-        Ok(Uploading { id: id.into(), upload })
+        let upload = open.ok_or(DistributionError::NoUpload)?.upload.take().ok_or_else(busy)?;
+        Ok(ActiveUpload { id: id.into(), upload })
     }
 
-    pub fn put_back(&self, uploading: Uploading, now_ms: u64) {
+    pub fn put_back(&self, uploading: ActiveUpload, now_ms: u64) {
         if let Some(open) = self.state().open.get_mut(&uploading.id) {
             open.upload = Some(uploading.upload);
             open.last_active_ms = now_ms;
@@ -135,12 +148,12 @@ impl Uploads {
     }
 
     /// Records an uploaded blob, so that a manifest in this repository may reference it.
-    pub fn bring(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
+    pub fn link_blob(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
         self.state().linked.insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
     }
 
     /// The size of a blob that was uploaded to this repository. Resets its idle timer.
-    pub fn brought(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
+    pub fn linked_blob_size(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
         let blob = state.linked.get_mut(&(repository.into(), *digest))?;
         blob.last_used_ms = now_ms;
@@ -148,29 +161,29 @@ impl Uploads {
     }
 
     /// The size of a blob, if it was uploaded to any repository that the caller may read.
-    pub fn brought_anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
+    pub fn readable_blob_size(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let state = self.state();
         let mut links = state.linked.iter().filter(|((_, linked), _)| linked == digest);
         links.find_map(|((repository, _), blob)| may_read(repository).then_some(blob.size))
     }
 
     /// Forgets an uploaded blob, so that manifests can no longer reference it. Returns `false` if it was unknown.
-    pub fn take_away(&self, repository: &str, digest: &Digest) -> bool {
+    pub fn unlink_blob(&self, repository: &str, digest: &Digest) -> bool {
         self.state().linked.remove(&(repository.into(), *digest)).is_some()
     }
 
     /// Blobs that must be kept although no image references them yet.
-    pub fn needed(&self) -> Vec<Digest> {
+    pub fn linked_blobs(&self) -> Vec<Digest> {
         self.state().linked.keys().map(|(_, digest)| *digest).collect()
     }
 }
 
-fn busy() -> Fault {
-    Fault::Unavailable("another request is writing to this upload".into())
+fn busy() -> DistributionError {
+    DistributionError::Unavailable("another request is writing to this upload".into())
 }
 
 /// The client-facing message for a disk error.
-pub fn no_room(error: &std::io::Error) -> String {
+pub fn disk_error_message(error: &std::io::Error) -> String {
     format!("this node cannot store the upload: {error}; free some space with 'skein image rm'")
 }
 
@@ -192,29 +205,29 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         uploads.begin("1".into(), "a", None, 0).unwrap();
-        assert_eq!(uploads.size("b", "1"), Err(Fault::NoUpload));
+        assert_eq!(uploads.size("b", "1"), Err(DistributionError::NoUpload));
 
         let mut uploading = uploads.take("a", "1").unwrap();
-        assert!(matches!(uploads.take("a", "1"), Err(Fault::Unavailable(_))));
+        assert!(matches!(uploads.take("a", "1"), Err(DistributionError::Unavailable(_))));
 
         uploading.upload.write(b"text").unwrap();
         uploads.put_back(uploading, 1);
         assert_eq!(uploads.size("a", "1"), Ok(4));
 
-        uploads.bring("a", Digest::of(b"before"), 6, 0);
-        uploads.give_up(IDLE_TIMEOUT_MS);
+        uploads.link_blob("a", Digest::of(b"before"), 6, 0);
+        uploads.expire_idle(IDLE_TIMEOUT_MS);
 
         let uploading = uploads.take("a", "1").unwrap();
-        uploads.give_up(2 * IDLE_TIMEOUT_MS);
+        uploads.expire_idle(2 * IDLE_TIMEOUT_MS);
         uploads.put_back(uploading, 2 * IDLE_TIMEOUT_MS);
         assert_eq!(uploads.size("a", "1"), Ok(4), "an upload does not expire during a write");
-        assert_eq!(uploads.needed(), [Digest::of(b"before")], "its manifest is still to come");
+        assert_eq!(uploads.linked_blobs(), [Digest::of(b"before")], "its manifest is still to come");
 
-        uploads.give_up(3 * IDLE_TIMEOUT_MS);
-        assert_eq!(uploads.size("a", "1"), Err(Fault::NoUpload));
+        uploads.expire_idle(3 * IDLE_TIMEOUT_MS);
+        assert_eq!(uploads.size("a", "1"), Err(DistributionError::NoUpload));
 
-        uploads.give_up(4 * IDLE_TIMEOUT_MS);
-        assert_eq!(uploads.needed(), []);
+        uploads.expire_idle(4 * IDLE_TIMEOUT_MS);
+        assert_eq!(uploads.linked_blobs(), []);
         assert_eq!(std::fs::read_dir(data.path().join("staging")).unwrap().count(), 0);
     }
 
@@ -223,8 +236,11 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         let digest = Digest::of(b"text");
-        uploads.bring("a", digest, 4, 0);
-        assert_eq!((uploads.brought("a", &digest, 0), uploads.brought("b", &digest, 0)), (Some(4), None));
-        assert!(uploads.take_away("a", &digest) && !uploads.take_away("a", &digest));
+        uploads.link_blob("a", digest, 4, 0);
+        assert_eq!(
+            (uploads.linked_blob_size("a", &digest, 0), uploads.linked_blob_size("b", &digest, 0)),
+            (Some(4), None)
+        );
+        assert!(uploads.unlink_blob("a", &digest) && !uploads.unlink_blob("a", &digest));
     }
 }

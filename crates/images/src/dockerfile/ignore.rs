@@ -31,7 +31,7 @@ impl Ignore {
             let line = line.trim();
             let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
             rules.push(Rule {
-                parse_pattern: pattern(&path.to_string_lossy())?,
+                parse_pattern: parse_pattern(&path.to_string_lossy())?,
                 is_exception: line.starts_with('!'),
             });
         }
@@ -60,7 +60,7 @@ impl Ignore {
 }
 
 /// Parses a pattern in Docker's syntax, including `\` escapes, `[^…]`, and `**` within a name.
-pub fn pattern(text: &str) -> Result<Pattern, String> {
+pub fn parse_pattern(text: &str) -> Result<Pattern, String> {
     let mut out = String::new();
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {

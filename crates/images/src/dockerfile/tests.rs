@@ -10,7 +10,7 @@ use super::words::Scope;
 fn continuations_skip_comments_with_any_line_ending() {
     for text in ["\n\nrun a \\ \n # c\n\n b\n", "\u{feff}# syntax=x\r\n#escape = `\r\nRUN a `\r\n b"] {
         let [run] = &parse(text).unwrap()[..] else { panic!("{text}") };
-        assert_eq!((run.line, run.keyword, run.rest.as_str()), (3, "RUN", "a  b"));
+        assert_eq!((run.line, run.keyword, run.arguments.as_str()), (3, "RUN", "a  b"));
     }
 }
 
@@ -32,7 +32,7 @@ fn syntax_errors_name_their_line() {
         ("USER", "requires at least one argument"),
     ] {
         let error = parse(&format!("FROM a\n{text}")).unwrap_err();
-        assert!(error.line == 2 && error.why.contains(message), "{error:?}");
+        assert!(error.line == 2 && error.message.contains(message), "{error:?}");
     }
 }
 
@@ -48,11 +48,11 @@ fn variables_are_expanded_once() {
         ("${V%.*} ${V%%.*} ${V#*.} ${V##*.} ${V/./-} ${V//./}", "1.2 1 2.3 3 1-2.3 123"),
         ("$Q", "'$V"),
     ] {
-        assert_eq!(scope.word(text).unwrap(), expected);
+        assert_eq!(scope.expand_word(text).unwrap(), expected);
     }
 
     for invalid in ["${N:?say it}", "${V", "\"a", "'a", "${V:1}", &"${N:-".repeat(9999)] {
-        assert!(scope.word(invalid).is_err(), "{invalid}");
+        assert!(scope.expand_word(invalid).is_err(), "{invalid}");
     }
 }
 

@@ -13,7 +13,7 @@ const MAX_EXPANDED_BYTES: usize = 1 << 20;
 pub type Variables = BTreeMap<String, String>;
 
 /// Splits off the first word, unexpanded, from the rest. Whitespace within quotes does not end a word.
-pub fn first(text: &str, escape: char) -> (&str, &str) {
+pub fn split_first(text: &str, escape: char) -> (&str, &str) {
     let mut quote = None;
     let mut is_escaped = false;
     for (at, c) in text.char_indices() {
@@ -32,12 +32,13 @@ pub fn first(text: &str, escape: char) -> (&str, &str) {
 }
 
 pub fn split(text: &str, escape: char) -> Vec<&str> {
-    let all = std::iter::successors(Some(first(text, escape)), |(_, rest)| Some(first(rest, escape)));
+    let all =
+        std::iter::successors(Some(split_first(text, escape)), |(_, rest)| Some(split_first(rest, escape)));
     all.map(|(word, _)| word).take_while(|word| !word.is_empty()).collect()
 }
 
 /// The form `["a", "b"]`.
-pub fn json(text: &str) -> Option<Vec<String>> {
+pub fn parse_json_list(text: &str) -> Option<Vec<String>> {
     serde_json::from_str(text).ok()
 }
 
@@ -58,7 +59,7 @@ enum Quoting {
 type Text<'a> = Peekable<Chars<'a>>;
 
 impl Scope {
-    pub fn word(&self, text: &str) -> Result<String, String> {
+    pub fn expand_word(&self, text: &str) -> Result<String, String> {
         self.read(&mut text.chars().peekable(), Quoting::Word, 0)
     }
 
@@ -68,22 +69,24 @@ impl Scope {
     }
 
     /// Expands whitespace-separated words or a JSON list.
-    pub fn list(&self, text: &str) -> Result<Vec<String>, String> {
-        match json(text) {
+    pub fn expand_list(&self, text: &str) -> Result<Vec<String>, String> {
+        match parse_json_list(text) {
             Some(words) => words.iter().map(|word| self.expand_heredoc(word)).collect(),
-            None => split(text, self.escape).into_iter().map(|word| self.word(word)).collect(),
+            None => split(text, self.escape).into_iter().map(|word| self.expand_word(word)).collect(),
         }
     }
 
     /// `A=1 B=2`, or the older `A all the rest`.
-    pub fn pairs(&self, text: &str) -> Result<Vec<(String, String)>, String> {
-        let (name, value) = first(text, self.escape);
+    pub fn expand_pairs(&self, text: &str) -> Result<Vec<(String, String)>, String> {
+        let (name, value) = split_first(text, self.escape);
         if !name.contains('=') && !value.is_empty() {
-            return Ok(vec![(self.word(name)?, self.word(value)?)]);
+            return Ok(vec![(self.expand_word(name)?, self.expand_word(value)?)]);
         }
 
         let pairs = split(text, self.escape).into_iter().map(|word| match word.split_once('=') {
-            Some((name, value)) if !name.is_empty() => Ok((self.word(name)?, self.word(value)?)),
+            Some((name, value)) if !name.is_empty() => {
+                Ok((self.expand_word(name)?, self.expand_word(value)?))
+            }
             _ => Err(format!("{word} is not NAME=VALUE: quote values that contain spaces")),
         });
 

@@ -20,7 +20,7 @@ pub struct Changes {
 
 impl Changes {
     /// Compares the overlayfs `upper` directory with `layers`, lowest first.
-    pub fn of(layers: &[PathBuf], upper: &Path, mounts: &[String]) -> io::Result<Changes> {
+    pub fn between(layers: &[PathBuf], upper: &Path, mounts: &[String]) -> io::Result<Changes> {
         let now = Node::root(&[layers, &[upper.into()]].concat(), Ignore::default())?;
         let before = (!layers.is_empty()).then(|| Node::root(layers, Ignore::default())).transpose()?;
         let mounts = mounts.iter().filter_map(|path| Some(now.resolve(Path::new(path)).ok()?.0)).collect();

@@ -49,8 +49,10 @@ pub fn extract(
 
     read.map_err(|error| match error {
         LayerError::Write { path, source } => with_path(&path)(source),
-        LayerError::Damaged(cause) if cause.kind() == ErrorKind::ConnectionAborted => cause,
-        LayerError::Damaged(cause) => io::Error::other(format!("invalid or incomplete tar archive: {cause}")),
+        LayerError::Corrupted(cause) if cause.kind() == ErrorKind::ConnectionAborted => cause,
+        LayerError::Corrupted(cause) => {
+            io::Error::other(format!("invalid or incomplete tar archive: {cause}"))
+        }
         other => io::Error::other(other.to_string().replace("layer", "archive")),
     })?;
 

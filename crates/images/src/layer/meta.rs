@@ -40,7 +40,8 @@ impl Meta {
             Some(time) => time,
             None => TimeSpec::new(i64::try_from(numeric_field(&old.mtime, header.mtime())?).unwrap_or(0), 0),
         };
-        let xattrs = records.below("SCHILY.xattr.").map(|(name, value)| (OsStr::from_bytes(name), value));
+        let xattrs =
+            records.with_prefix("SCHILY.xattr.").map(|(name, value)| (OsStr::from_bytes(name), value));
         let xattrs = xattrs.filter(|(name, _)| is_allowed_xattr(name));
         let xattrs = xattrs.map(|(name, value)| (name.to_owned(), value.to_vec())).collect();
 

@@ -25,7 +25,7 @@ pub enum Entry {
     /// A new directory, with its modification time in seconds.
     Directory {
         owner: (u32, u32),
-        seconds: u64,
+        mtime: u64,
     },
     Deleted,
 }
@@ -62,7 +62,7 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
                 let whiteout = path.with_file_name(OsString::from_iter([".wh.".as_ref(), name]));
                 tar.append_data(&mut header(EntryType::Regular, 0, (0, 0), 0), whiteout, io::empty())
             }
-            Entry::Directory { owner, seconds: mtime } => tar.append_data(
+            Entry::Directory { owner, mtime } => tar.append_data(
                 &mut header(EntryType::Directory, 0o755, *owner, *mtime),
                 path.join(""),
                 io::empty(),

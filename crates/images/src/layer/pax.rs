@@ -11,14 +11,14 @@ const BLOCK: usize = 512;
 /// Records the bytes read while `header_budget` is `Some`, which are the headers that precede an entry's data.
 pub(super) struct HeaderRecorder<'a, R> {
     pub inner: R,
-    pub wanted: &'a Cell<Option<u64>>,
+    pub header_budget: &'a Cell<Option<u64>>,
     pub headers: &'a RefCell<Vec<u8>>,
 }
 
 impl<R: Read> Read for HeaderRecorder<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        if self.wanted.get().is_some() {
+        if self.header_budget.get().is_some() {
             self.headers.borrow_mut().extend_from_slice(&buffer[..count]);
         }
         Ok(count)
@@ -86,7 +86,7 @@ impl<'a> Records<'a> {
     }
 
     /// The records whose keys start with `prefix`, with the prefix removed.
-    pub fn below(&self, prefix: &'static str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + '_ {
+    pub fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + '_ {
         self.0.iter().filter_map(move |(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, *value)))
     }
 }

@@ -14,7 +14,7 @@ const BLOCK: u64 = 512;
 pub(super) fn size(records: &Records<'_>) -> Option<Option<u64>> {
     let is_supported =
         records.get("GNU.sparse.major") == Some(b"1") && records.get("GNU.sparse.minor") == Some(b"0");
-    let is_sparse = records.below("GNU.sparse.").next().is_some();
+    let is_sparse = records.with_prefix("GNU.sparse.").next().is_some();
     is_sparse.then(|| records.number("GNU.sparse.realsize").filter(|_| is_supported))
 }
 

@@ -65,7 +65,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Opens the directory at a path, creating it if it is missing.
-    pub fn place(&mut self, path: &Path) -> io::Result<Rc<OpenDirectory>> {
+    pub fn ensure_directory(&mut self, path: &Path) -> io::Result<Rc<OpenDirectory>> {
         if let Some((_, directory)) = self.last_parent.as_ref().filter(|(known, _)| known == path) {
             return Ok(directory.clone());
         }
@@ -181,7 +181,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Records that an entry was created. For a directory, `directory` is the metadata that `finish` applies.
-    pub fn made(&mut self, path: PathBuf, directory: Option<Meta>) {
+    pub fn record_created(&mut self, path: PathBuf, directory: Option<Meta>) {
         self.copied_up.remove(&path);
         if let Some(meta) = directory {
             self.directories.insert(path, meta);
@@ -197,7 +197,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Hides the lower layers' contents of a directory.
-    pub fn empty(&mut self, directory: &Path) -> io::Result<()> {
+    pub fn make_opaque(&mut self, directory: &Path) -> io::Result<()> {
         self.depends_on_lower = true;
         let directory = self.resolve(directory, false)?;
         self.opaque.insert(directory);
@@ -205,7 +205,7 @@ impl<'a> Tree<'a> {
     }
 
     /// The parent directory and name of a hard link's target, which is copied up if necessary.
-    pub fn linked<'p>(&mut self, target: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
+    pub fn link_source<'p>(&mut self, target: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let path = self.resolve(target.parent().unwrap_or(Path::new("")), true)?.join(name);
         let (parent, _) = self.open_parent(&path)?;

@@ -16,7 +16,7 @@ pub enum Challenge {
 }
 
 /// Returns the first supported challenge of a response.
-pub fn of(headers: &HeaderMap) -> Option<Challenge> {
+pub fn from_headers(headers: &HeaderMap) -> Option<Challenge> {
     headers.get_all(WWW_AUTHENTICATE).iter().find_map(|header| parse(header.to_str().ok()?))
 }
 

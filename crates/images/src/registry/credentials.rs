@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// A username and password, and the registry that they apply to.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub struct Credential {
     /// A registry, optionally with a path prefix. `*` is a wildcard within one label of the host name.
     #[serde(rename = "place")]
     scope: String,
@@ -41,19 +41,19 @@ struct Entry {
 /// The username with which a credential helper marks the password as an identity token.
 const TOKEN_USER: &str = "<token>";
 
-impl Key {
+impl Credential {
     /// Parses a `config.json`, as stored in a Secret of type `kubernetes.io/dockerconfigjson`.
-    pub fn of_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
+    pub fn from_docker_config(json: &[u8]) -> Result<Vec<Credential>, serde_json::Error> {
         Ok(credentials(serde_json::from_slice::<Config>(json)?.auths))
     }
 
     /// Parses the legacy `.dockercfg` format.
-    pub fn of_old_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
+    pub fn from_dockercfg(json: &[u8]) -> Result<Vec<Credential>, serde_json::Error> {
         Ok(credentials(serde_json::from_slice(json)?))
     }
 
     /// The `Authorization` header value for Basic authentication.
-    pub fn basic(&self) -> String {
+    pub fn basic_authorization(&self) -> String {
         format!("Basic {}", STANDARD.encode(format!("{}:{}", self.user, self.password)))
     }
 
@@ -62,7 +62,7 @@ impl Key {
     }
 
     /// Whether the credentials apply to this registry and repository path.
-    pub fn fits(&self, registry: &str, path: &str) -> bool {
+    pub fn applies_to(&self, registry: &str, path: &str) -> bool {
         let (host, prefix) = self.scope.split_once('/').unwrap_or((&self.scope, ""));
         let patterns = host.split(['.', ':']);
         let parts = registry.split(['.', ':']);
@@ -76,15 +76,15 @@ impl Key {
     }
 }
 
-fn credentials(entries: BTreeMap<String, Entry>) -> Vec<Key> {
-    let mut credentials: Vec<Key> =
+fn credentials(entries: BTreeMap<String, Entry>) -> Vec<Credential> {
+    let mut credentials: Vec<Credential> =
         entries.into_iter().filter_map(|(scope, entry)| credential(&scope, entry)).collect();
     // Credentials for a path take precedence over those for a whole registry.
     credentials.sort_by_key(|credential| std::cmp::Reverse(credential.scope.len()));
     credentials
 }
 
-fn credential(scope: &str, entry: Entry) -> Option<Key> {
+fn credential(scope: &str, entry: Entry) -> Option<Credential> {
     let mut user = entry.username;
     let mut password = entry.password;
     let mut identity = entry.identitytoken;
@@ -105,7 +105,7 @@ fn credential(scope: &str, entry: Entry) -> Option<Key> {
         _ => scope.to_string(),
     };
 
-    Some(Key { scope, user, password, identity })
+    Some(Credential { scope, user, password, identity })
 }
 
 fn matches_wildcard(pattern: &str, text: &str) -> bool {
@@ -133,7 +133,7 @@ mod tests {
             "helper.io": {"username": "<token>", "password": "long"},
         }});
 
-        let credentials = Key::of_config(config.to_string().as_bytes()).unwrap();
+        let credentials = Credential::from_docker_config(config.to_string().as_bytes()).unwrap();
         for (registry, path, users) in [
             ("docker.io", "library/nginx", vec!["hub"]),
             ("r.io:5000", "team/app", vec!["team", "plain"]),
@@ -145,21 +145,21 @@ mod tests {
         ] {
             let found = credentials
                 .iter()
-                .filter(|credential| credential.fits(registry, path))
+                .filter(|credential| credential.applies_to(registry, path))
                 .map(|credential| credential.user.as_str());
             assert_eq!(found.collect::<Vec<_>>(), users, "{registry}/{path}");
         }
 
         let of_port = credentials.iter().find(|credential| credential.user == "plain").unwrap();
-        assert_eq!(of_port.basic(), format!("Basic {}", STANDARD.encode("plain:with:colons")));
+        assert_eq!(of_port.basic_authorization(), format!("Basic {}", STANDARD.encode("plain:with:colons")));
 
         for scope in ["identity.io", "helper.io"] {
-            let credential = credentials.iter().find(|credential| credential.fits(scope, "x")).unwrap();
+            let credential = credentials.iter().find(|credential| credential.applies_to(scope, "x")).unwrap();
             assert_eq!(credential.identity(), Some("long"), "{scope}");
         }
 
         assert_eq!(of_port.identity(), None);
-        assert!(Key::of_config(b"{").is_err());
-        assert_eq!(Key::of_old_config(br#"{"a.io": {"username": "u"}}"#).unwrap().len(), 1);
+        assert!(Credential::from_docker_config(b"{").is_err());
+        assert_eq!(Credential::from_dockercfg(br#"{"a.io": {"username": "u"}}"#).unwrap().len(), 1);
     }
 }

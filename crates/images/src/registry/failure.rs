@@ -19,7 +19,7 @@ impl Registry {
         what: &str,
     ) -> RegistryError {
         let (head, body) = response.into_parts();
-        let body = http::whole(body, &self.name, MAX_RESPONSE_BYTES).await.unwrap_or_default();
+        let body = http::read_to_end(body, &self.name, MAX_RESPONSE_BYTES).await.unwrap_or_default();
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let message =
             ["/errors/0/message", "/details"].iter().find_map(|pointer| json.pointer(pointer)?.as_str());
@@ -28,15 +28,15 @@ impl Registry {
         match (head.status, head.extensions.get::<Redirected>()) {
             // A CDN takes no login, and a registry responds in JSON.
             (StatusCode::FORBIDDEN, Some(Redirected(at))) => {
-                RegistryError::Blocked { at: at.clone(), said: explanation }
+                RegistryError::Blocked { server: at.clone(), message: explanation }
             }
             (StatusCode::FORBIDDEN, None) if json.is_null() && !body.is_empty() => RegistryError::Blocked {
-                at: format!("registry {}", server.host.authority()),
-                said: explanation,
+                server: format!("registry {}", server.host.authority()),
+                message: explanation,
             },
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => match message {
                 Some(message) if !GENERIC.contains(&message.to_lowercase().as_str()) => {
-                    RegistryError::Explained { denial: self.denied(server).into(), said: explanation }
+                    RegistryError::Explained { denial: self.denied(server).into(), message: explanation }
                 }
                 _ => self.denied(server),
             },
@@ -46,11 +46,11 @@ impl Registry {
                 let what = if what.starts_with("blobs/") { format!("{what} of {image}") } else { image };
                 RegistryError::NotFound { registry: self.name.clone(), what }
             }
-            (status, _) => RegistryError::Refused {
-                at: self.name.clone(),
+            (status, _) => RegistryError::Status {
+                server: self.name.clone(),
                 status,
-                said: explanation,
-                pause: retry_after::asked(&head.headers),
+                message: explanation,
+                retry_after: retry_after::from_headers(&head.headers),
             },
         }
     }

@@ -10,23 +10,23 @@ use toml::{Table, Value};
 
 /// A registry server or mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct RegistryHost {
     /// The base URL, including `/v2`.
     pub base: String,
     /// A mirror has its own credentials, and requests to it name the upstream registry.
     pub is_mirror: bool,
     /// Whether it may resolve tags to digests.
-    pub resolves: bool,
-    pub pulls: bool,
-    pub pushes: bool,
-    pub tls: Tls,
+    pub can_resolve: bool,
+    pub can_pull: bool,
+    pub can_push: bool,
+    pub tls: TlsOptions,
     /// Added to every request.
     pub headers: Vec<(HeaderName, String)>,
 }
 
 /// How to authenticate a server, and to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tls {
+pub struct TlsOptions {
     /// Certificates to trust in addition to the system's.
     pub authorities: Vec<PathBuf>,
     pub skip_verify: bool,
@@ -34,7 +34,7 @@ pub struct Tls {
     pub client: Option<(PathBuf, PathBuf)>,
 }
 
-impl Place {
+impl RegistryHost {
     /// Host and port.
     pub fn authority(&self) -> &str {
         self.base.split('/').nth(2).unwrap_or_default()
@@ -46,8 +46,8 @@ impl Place {
 pub enum HostsConfigError {
     #[error("{path}: {source}")]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{path}: {why}")]
-    Malformed { path: PathBuf, why: String },
+    #[error("{path}: {reason}")]
+    Malformed { path: PathBuf, reason: String },
 }
 
 #[derive(Default, Deserialize)]
@@ -75,7 +75,7 @@ struct HostOptions {
 }
 
 /// Mirrors first, then the registry itself.
-pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, HostsConfigError> {
+pub fn load_hosts(directory: &Path, registry: &str) -> Result<Vec<RegistryHost>, HostsConfigError> {
     let specific = directory.join(registry);
     let default = directory.join("_default");
     let hosts = match read_hosts_file(&specific, registry)? {
@@ -90,7 +90,7 @@ pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, HostsConfi
     let mut hosts = match hosts {
         Some(hosts) => hosts,
         None => parse_hosts_file("", directory, registry)
-            .map_err(|reason| HostsConfigError::Malformed { path: directory.into(), why: reason })?,
+            .map_err(|reason| HostsConfigError::Malformed { path: directory.into(), reason })?,
     };
 
     if let Some((files, server)) = files.zip(hosts.last_mut()) {
@@ -102,19 +102,19 @@ pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, HostsConfi
 }
 
 /// The servers in a directory's hosts.toml, if it has one.
-fn read_hosts_file(directory: &Path, registry: &str) -> Result<Option<Vec<Place>>, HostsConfigError> {
+fn read_hosts_file(directory: &Path, registry: &str) -> Result<Option<Vec<RegistryHost>>, HostsConfigError> {
     let path = directory.join("hosts.toml");
     match std::fs::read_to_string(&path) {
         Ok(text) => parse_hosts_file(&text, directory, registry)
             .map(Some)
-            .map_err(|reason| HostsConfigError::Malformed { path, why: reason.trim().replace('\n', " ") }),
+            .map_err(|reason| HostsConfigError::Malformed { path, reason: reason.trim().replace('\n', " ") }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(HostsConfigError::Unreadable { path, source }),
     }
 }
 
 /// Docker's layout, for a directory without hosts.toml: `*.crt` are CAs, and `NAME.cert` with `NAME.key` is a client certificate.
-fn certificate_files(directory: &Path) -> Option<Tls> {
+fn certificate_files(directory: &Path) -> Option<TlsOptions> {
     let mut files: Vec<PathBuf> = directory.read_dir().ok()?.flatten().map(|entry| entry.path()).collect();
     files.sort();
 
@@ -125,18 +125,19 @@ fn certificate_files(directory: &Path) -> Option<Tls> {
         let key = Some(certificate.with_extension("key")).filter(|key| files.contains(key));
         (certificate.clone(), key.unwrap_or_else(|| certificate.clone()))
     });
-    let tls = Tls { authorities: with_extension("crt").cloned().collect(), skip_verify: false, client };
+    let tls =
+        TlsOptions { authorities: with_extension("crt").cloned().collect(), skip_verify: false, client };
 
-    (tls != Tls::default()).then_some(tls)
+    (tls != TlsOptions::default()).then_some(tls)
 }
 
 /// The host and port of each of a registry's mirrors, which have their own credentials.
 pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, HostsConfigError> {
-    let hosts = places(directory, registry)?;
+    let hosts = load_hosts(directory, registry)?;
     Ok(hosts.iter().filter(|host| host.is_mirror).map(|host| host.authority().into()).collect())
 }
 
-fn parse_hosts_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<Place>, String> {
+fn parse_hosts_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<RegistryHost>, String> {
     let file: HostsFile = toml::from_str(text).map_err(|error| error.to_string())?;
     let mut hosts = Vec::new();
     for (url, options) in file.host {
@@ -154,7 +155,7 @@ fn registry_host(
     options: HostOptions,
     directory: &Path,
     is_mirror: bool,
-) -> Result<Place, String> {
+) -> Result<RegistryHost, String> {
     let url = if url.contains("://") { url.to_string() } else { format!("https://{url}") };
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!("{url:?} must begin with https:// or http://"));
@@ -188,13 +189,13 @@ fn registry_host(
     }
 
     let client = options.client.map(|client| client_files(&client, directory)).transpose()?.flatten();
-    Ok(Place {
+    Ok(RegistryHost {
         base,
         is_mirror,
-        resolves: can("resolve"),
-        pulls: can("pull"),
-        pushes: can("push"),
-        tls: Tls { authorities, skip_verify: options.skip_verify, client },
+        can_resolve: can("resolve"),
+        can_pull: can("pull"),
+        can_push: can("push"),
+        tls: TlsOptions { authorities, skip_verify: options.skip_verify, client },
         headers,
     })
 }
@@ -265,7 +266,7 @@ mod tests {
         "#;
 
         let hosts = parse_hosts_file(text, "/c".as_ref(), "r.io").unwrap();
-        let can = |host: &Place| [host.resolves, host.pulls, host.pushes];
+        let can = |host: &RegistryHost| [host.can_resolve, host.can_pull, host.can_push];
         let entries: Vec<_> = hosts
             .iter()
             .map(|host| (host.base.as_str(), host.is_mirror, can(host), host.tls.skip_verify))

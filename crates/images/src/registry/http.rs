@@ -36,7 +36,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::RegistryError;
-use super::hosts::Tls;
+use super::hosts::TlsOptions;
 use super::proxy::{Proxies, ProxyConnector};
 use super::resolver::Resolver;
 
@@ -56,7 +56,7 @@ type Body = BoxBody<Bytes, io::Error>;
 /// `Authorization` values by the scheme, host and port of the server that each is for.
 pub type Tokens = BTreeMap<String, String>;
 
-pub struct Http {
+pub struct HttpClient {
     client: Client<HttpsConnector<ProxyConnector>, Body>,
     proxies: Proxies,
     resolver: Resolver,
@@ -68,7 +68,7 @@ pub struct Redirected(pub String);
 
 /// A request body, which is recreated for each attempt.
 pub enum Payload<'a> {
-    Nothing,
+    Empty,
     Document(&'a [u8]),
     /// Contains credentials, so it is never redirected to another server.
     Secret(&'a [u8]),
@@ -82,28 +82,28 @@ pub enum Payload<'a> {
 
 /// Downloads a URL to a file, with the same proxies and timeouts as an image pull.
 pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
-    let http = Http::new(&Tls::default()).map_err(io::Error::other)?;
+    let http = HttpClient::new(&TlsOptions::default()).map_err(io::Error::other)?;
     let response =
-        http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await.map_err(io::Error::other)?;
+        http.send(&Method::GET, url, Vec::new(), &Payload::Empty).await.map_err(io::Error::other)?;
     if !response.status().is_success() {
         return Err(io::Error::other(format!("the server returned {}", response.status())));
     }
 
     let mut body = RateCheckedBody::new(response.into_body(), url);
-    while let Some(chunk) = body.piece().await.map_err(io::Error::other)? {
+    while let Some(chunk) = body.next_chunk().await.map_err(io::Error::other)? {
         io::Write::write_all(to, &chunk)?;
     }
 
     Ok(())
 }
 
-impl Http {
+impl HttpClient {
     /// Creates a client that trusts the system's CAs and those in `options`.
-    pub fn new(options: &Tls) -> Result<Http, RegistryError> {
-        Http::by(Proxies::of_environment()?, options)
+    pub fn new(options: &TlsOptions) -> Result<HttpClient, RegistryError> {
+        HttpClient::with_proxies(Proxies::from_environment()?, options)
     }
 
-    pub fn by(proxies: Proxies, options: &Tls) -> Result<Http, RegistryError> {
+    pub fn with_proxies(proxies: Proxies, options: &TlsOptions) -> Result<HttpClient, RegistryError> {
         let resolver = Resolver::default();
         let mut direct = HttpConnector::new_with_resolver(resolver.clone());
         direct.enforce_http(false);
@@ -117,7 +117,7 @@ impl Http {
         let mut builder = Client::builder(TokioExecutor::new());
         let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(connector));
 
-        Ok(Http { client, proxies, resolver })
+        Ok(HttpClient { client, proxies, resolver })
     }
 
     /// Sends a request and follows redirects. Returns the response with its body unread.
@@ -131,7 +131,7 @@ impl Http {
         self.send_with_tokens(method, url, headers, payload, &Tokens::new()).await
     }
 
-    /// Like [`Http::send`], and gives each server on the way its own token, if it has one.
+    /// Like [`HttpClient::send`], and gives each server on the way its own token, if it has one.
     pub async fn send_with_tokens(
         &self,
         method: &Method,
@@ -140,13 +140,14 @@ impl Http {
         payload: &Payload<'_>,
         tokens: &Tokens,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let malformed = |url: &str| RegistryError::Nonsense { at: url.into(), why: "invalid URL".into() };
+        let malformed =
+            |url: &str| RegistryError::InvalidResponse { server: url.into(), reason: "invalid URL".into() };
         let mut url: Uri = url.parse().map_err(|_| malformed(url))?;
         let requested = server(&url);
         for _ in 0..MAX_REDIRECTS {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
             let mut request = Request::builder().method(method).uri(&url).header(USER_AGENT, "skein");
-            if self.proxies.to(&url).is_none() {
+            if self.proxies.for_server(&url).is_none() {
                 // Done first, because it may take long and has its own error. A proxy resolves the name itself.
                 self.resolver.resolve(&host).await?;
             } else if let Some(value) = self.proxies.authorization(&url) {
@@ -154,7 +155,7 @@ impl Http {
             }
 
             // Google's registry rejects an empty POST without a length.
-            if matches!(payload, Payload::Nothing) && matches!(*method, Method::POST | Method::PUT) {
+            if matches!(payload, Payload::Empty) && matches!(*method, Method::POST | Method::PUT) {
                 request = request.header(CONTENT_LENGTH, 0);
             }
 
@@ -177,16 +178,16 @@ impl Http {
                 _ => return Ok(response),
             };
 
-            let next = next.to_str().ok().and_then(|next| follow(&url, next));
-            let next = next.ok_or_else(|| RegistryError::Nonsense {
-                at: server(&url),
-                why: "invalid or disallowed redirect".into(),
+            let next = next.to_str().ok().and_then(|next| resolve_redirect(&url, next));
+            let next = next.ok_or_else(|| RegistryError::InvalidResponse {
+                server: server(&url),
+                reason: "invalid or disallowed redirect".into(),
             })?;
             if server(&next) != server(&url) {
                 if matches!(payload, Payload::Secret(_)) {
                     let reason =
                         "refusing to follow a redirect that would send credentials to another server".into();
-                    return Err(RegistryError::Nonsense { at: server(&url), why: reason });
+                    return Err(RegistryError::InvalidResponse { server: server(&url), reason: reason });
                 }
 
                 // Custom headers from hosts.toml may contain credentials too.
@@ -196,7 +197,7 @@ impl Http {
             url = next;
         }
 
-        Err(RegistryError::Nonsense { at: server(&url), why: "too many redirects".into() })
+        Err(RegistryError::InvalidResponse { server: server(&url), reason: "too many redirects".into() })
     }
 
     async fn send_once(
@@ -205,13 +206,14 @@ impl Http {
         request: Builder,
         payload: &Payload<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let malformed = |_| RegistryError::Nonsense { at: url.to_string(), why: "invalid URL".into() };
-        let unreachable = |reason: String| match self.proxies.to(url) {
+        let malformed =
+            |_| RegistryError::InvalidResponse { server: url.to_string(), reason: "invalid URL".into() };
+        let unreachable = |reason: String| match self.proxies.for_server(url) {
             Some(proxy) => {
                 let reason = format!("through the proxy {}: {reason}", server(proxy.uri()));
-                RegistryError::Unreachable { at: server(url), why: reason }
+                RegistryError::Unreachable { server: server(url), reason: reason }
             }
-            None => RegistryError::Unreachable { at: server(url), why: reason },
+            None => RegistryError::Unreachable { server: server(url), reason: reason },
         };
 
         let send = async |request: Request<Body>| {
@@ -219,7 +221,7 @@ impl Http {
         };
         let (open, size, sent) = match payload {
             Payload::Blob { open, size, sent } => (open, *size, sent),
-            Payload::Nothing | Payload::Document(_) | Payload::Secret(_) => {
+            Payload::Empty | Payload::Document(_) | Payload::Secret(_) => {
                 let body = match payload {
                     Payload::Document(bytes) | Payload::Secret(bytes) => {
                         Full::new(Bytes::copy_from_slice(bytes)).map_err(|never| match never {}).boxed()
@@ -293,8 +295,9 @@ impl<'a> RateCheckedBody<'a> {
     }
 
     /// The next chunk, or `None` at the end.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
-        let interrupted = |reason: String| RegistryError::Unreachable { at: self.server.into(), why: reason };
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, RegistryError> {
+        let interrupted =
+            |reason: String| RegistryError::Unreachable { server: self.server.into(), reason: reason };
         loop {
             let frame = tokio::select! {
                 biased;
@@ -320,14 +323,14 @@ impl<'a> RateCheckedBody<'a> {
 }
 
 /// Reads a whole body. Fails if it is larger than `limit` bytes.
-pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
+pub async fn read_to_end(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
     let mut bytes = Vec::new();
     let mut body = RateCheckedBody::new(body, at);
-    while let Some(chunk) = body.piece().await? {
+    while let Some(chunk) = body.next_chunk().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > limit {
             let reason = format!("the response is larger than {limit} bytes");
-            return Err(RegistryError::Nonsense { at: at.into(), why: reason });
+            return Err(RegistryError::InvalidResponse { server: at.into(), reason: reason });
         }
     }
 
@@ -341,7 +344,7 @@ pub fn server(url: &Uri) -> String {
 }
 
 /// Resolves a redirect's target. A downgrade from HTTPS to HTTP is rejected.
-pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
+pub fn resolve_redirect(from: &Uri, to: &str) -> Option<Uri> {
     let next = if to.contains("://") {
         to.to_string()
     } else if to.starts_with("//") {
@@ -380,9 +383,9 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     }
 }
 
-fn client_config(options: &Tls) -> Result<ClientConfig, RegistryError> {
+fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
-    let unusable = |reason: String| RegistryError::Authority { why: reason };
+    let unusable = |reason: String| RegistryError::Certificates { reason: reason };
 
     let mut pinned = Vec::new();
     for path in &options.authorities {
@@ -488,10 +491,10 @@ mod tests {
             ("http://cdn.io/b", None),
             ("file:///etc/passwd", None),
         ] {
-            assert_eq!(follow(&from, to).map(|url| url.to_string()).as_deref(), next, "{to}");
+            assert_eq!(resolve_redirect(&from, to).map(|url| url.to_string()).as_deref(), next, "{to}");
         }
 
         let plain: Uri = "http://r.io/".parse().unwrap();
-        assert!(follow(&plain, "http://cdn.io/b").is_some());
+        assert!(resolve_redirect(&plain, "http://cdn.io/b").is_some());
     }
 }

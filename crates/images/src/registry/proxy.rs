@@ -28,7 +28,7 @@ use super::resolver::Resolver;
 pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    pub fn of_environment() -> Result<Proxies, RegistryError> {
+    pub fn from_environment() -> Result<Proxies, RegistryError> {
         let read = |name: &'static str| {
             let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
             (name, value.unwrap_or_default())
@@ -55,7 +55,7 @@ impl Proxies {
         Ok(Proxies(Arc::new(Matcher::builder().https(https.1).http(http.1).no(no_proxy).build())))
     }
 
-    pub fn to(&self, server: &Uri) -> Option<Intercept> {
+    pub fn for_server(&self, server: &Uri) -> Option<Intercept> {
         let host = server.host()?.trim_matches(['[', ']']);
         let is_local = host == "localhost"
             || OWN_REGISTRY.split(':').next() == Some(host)
@@ -70,7 +70,7 @@ impl Proxies {
             return None;
         }
 
-        self.to(server)?.basic_auth().cloned()
+        self.for_server(server)?.basic_auth().cloned()
     }
 }
 
@@ -86,22 +86,24 @@ pub struct ProxyConnector {
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Service<Uri> for ProxyConnector {
-    type Response = Line;
+    type Response = ProxyStream;
     type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Line, BoxError>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<ProxyStream, BoxError>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.direct.poll_ready(context).map_err(Into::into)
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let Some(proxy) = self.proxies.to(&server) else {
+        let Some(proxy) = self.proxies.for_server(&server) else {
             let connecting = self.direct.call(server);
-            return Box::pin(async { Ok(Line { stream: connecting.await?.into(), is_http_proxy: false }) });
+            return Box::pin(async {
+                Ok(ProxyStream { stream: connecting.await?.into(), is_http_proxy: false })
+            });
         };
         if server.scheme_str() == Some("http") {
             let connecting = self.to_proxy.call(proxy.uri().clone());
-            return Box::pin(async { Ok(Line { stream: connecting.await?, is_http_proxy: true }) });
+            return Box::pin(async { Ok(ProxyStream { stream: connecting.await?, is_http_proxy: true }) });
         }
 
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.to_proxy.clone());
@@ -110,24 +112,24 @@ impl Service<Uri> for ProxyConnector {
         }
 
         let connecting = tunnel.call(server);
-        Box::pin(async { Ok(Line { stream: connecting.await?, is_http_proxy: false }) })
+        Box::pin(async { Ok(ProxyStream { stream: connecting.await?, is_http_proxy: false }) })
     }
 }
 
 /// A connection to a server or proxy.
-pub struct Line {
+pub struct ProxyStream {
     stream: MaybeHttpsStream<TokioIo<TcpStream>>,
     /// Whether the peer is an HTTP proxy, so that requests must carry absolute URLs.
     is_http_proxy: bool,
 }
 
-impl Connection for Line {
+impl Connection for ProxyStream {
     fn connected(&self) -> Connected {
         self.stream.connected().proxy(self.is_http_proxy)
     }
 }
 
-impl Read for Line {
+impl Read for ProxyStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -137,7 +139,7 @@ impl Read for Line {
     }
 }
 
-impl Write for Line {
+impl Write for ProxyStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -15,8 +15,8 @@ use hyper::{Method, Response, StatusCode, Uri};
 
 use super::http::{self, Payload, Redirected};
 use super::{
-    Key, MAX_FAILURES, RETRY_DELAY_MS, Registry, RegistryCall, RegistryError, Server, challenge,
-    encode_query_value, places,
+    Credential, MAX_FAILURES, RETRY_DELAY_MS, Registry, RegistryCall, RegistryError, Server, challenge,
+    encode_query_value, load_hosts,
 };
 use crate::Digest;
 
@@ -25,7 +25,7 @@ pub struct Blob<'a> {
     pub digest: Digest,
     pub size: u64,
     /// A repository in the same registry that may already have the blob, to mount it from.
-    pub perhaps_of: Option<&'a str>,
+    pub mount_from: Option<&'a str>,
     pub open: &'a (dyn Fn() -> io::Result<File> + Sync),
     /// The number of bytes sent so far.
     pub sent: &'a AtomicU64,
@@ -33,8 +33,8 @@ pub struct Blob<'a> {
 
 /// The outcome of pushing a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sent {
-    WasThere,
+pub enum PushOutcome {
+    AlreadyExists,
     /// Mounted from this repository.
     Mounted(String),
     Uploaded,
@@ -43,14 +43,14 @@ pub enum Sent {
 impl Registry {
     /// Creates a client for the first server that accepts pushes. `mount_sources` are repositories to mount
     /// blobs from.
-    pub fn to_push(
+    pub fn for_push(
         reference: &Reference,
         config_directory: &Path,
-        credentials: &[Key],
+        credentials: &[Credential],
         mount_sources: BTreeSet<String>,
     ) -> Result<Registry, RegistryError> {
-        let mut hosts = places(config_directory, reference.registry())?;
-        hosts.retain(|host| host.pushes);
+        let mut hosts = load_hosts(config_directory, reference.registry())?;
+        hosts.retain(|host| host.can_push);
         hosts.truncate(1);
 
         if hosts.is_empty() {
@@ -79,7 +79,7 @@ impl Registry {
     }
 
     /// Ensures that the registry has a blob. After a transient error, the upload restarts from the beginning.
-    pub async fn push_blob(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
+    pub async fn push_blob(&self, blob: &Blob<'_>) -> Result<PushOutcome, RegistryError> {
         let mut failures = 0;
         loop {
             match self.push_once(blob).await {
@@ -92,10 +92,10 @@ impl Registry {
         }
     }
 
-    async fn push_once(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
+    async fn push_once(&self, blob: &Blob<'_>) -> Result<PushOutcome, RegistryError> {
         let subpath = format!("blobs/{}", blob.digest);
-        match self.push_request(&Method::HEAD, &subpath, Payload::Nothing, None).await {
-            Ok(_) => return Ok(Sent::WasThere),
+        match self.push_request(&Method::HEAD, &subpath, Payload::Empty, None).await {
+            Ok(_) => return Ok(PushOutcome::AlreadyExists),
             Err(error @ (RegistryError::Unreachable { .. } | RegistryError::Unresolved { .. })) => {
                 return Err(error);
             }
@@ -104,11 +104,11 @@ impl Registry {
         }
 
         let mut session = None;
-        if let Some(other) = blob.perhaps_of {
+        if let Some(other) = blob.mount_from {
             let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, encode_query_value(other));
-            match self.push_request(&Method::POST, &mount, Payload::Nothing, None).await {
+            match self.push_request(&Method::POST, &mount, Payload::Empty, None).await {
                 Ok(response) if response.status() == StatusCode::CREATED => {
-                    return Ok(Sent::Mounted(other.into()));
+                    return Ok(PushOutcome::Mounted(other.into()));
                 }
                 response => session = response.ok(),
             }
@@ -116,13 +116,15 @@ impl Registry {
 
         let session = match session {
             Some(session) => session,
-            None => self.push_request(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
+            None => self.push_request(&Method::POST, "blobs/uploads/", Payload::Empty, None).await?,
         };
 
         let server = self.server()?;
         let base: Uri = self.url(server, "").parse().map_err(|_| self.invalid_response("invalid URL"))?;
-        let location =
-            session.headers().get(LOCATION).and_then(|location| http::follow(&base, location.to_str().ok()?));
+        let location = session
+            .headers()
+            .get(LOCATION)
+            .and_then(|location| http::resolve_redirect(&base, location.to_str().ok()?));
         let location = location
             .ok_or_else(|| self.invalid_response("the upload response has no Location header"))?
             .to_string();
@@ -134,7 +136,7 @@ impl Registry {
         let call = RegistryCall { method: &Method::PUT, subpath: &subpath, headers: &headers, payload };
         self.request_with_auth(server, &url, &call).await?;
 
-        Ok(Sent::Uploaded)
+        Ok(PushOutcome::Uploaded)
     }
 
     /// Pushes a manifest under `digest` if given, or else under the image's tag. Its blobs must be pushed first.
@@ -152,16 +154,17 @@ impl Registry {
     }
 
     /// Verifies credentials with a registry. A registry that requires no authentication accepts any.
-    pub async fn check_user(
+    pub async fn check_login(
         registry: &str,
         config_directory: &Path,
-        credential: &Key,
+        credential: &Credential,
     ) -> Result<(), RegistryError> {
         let name = registry.to_string();
-        let invalid = |reason: &str| RegistryError::Nonsense { at: name.clone(), why: reason.into() };
+        let invalid =
+            |reason: &str| RegistryError::InvalidResponse { server: name.clone(), reason: reason.into() };
         let reference =
             Reference::parse(&format!("{registry}/any")).map_err(|reason| invalid(&reason.to_string()))?;
-        let mut hosts = places(config_directory, registry)?;
+        let mut hosts = load_hosts(config_directory, registry)?;
         hosts.retain(|host| !host.is_mirror);
 
         let client = Registry { path: String::new(), ..Registry::with_hosts(&reference, hosts, &[])? };
@@ -173,7 +176,7 @@ impl Registry {
                 &Method::GET,
                 &url,
                 [server.host.headers.clone(), headers].concat(),
-                &Payload::Nothing,
+                &Payload::Empty,
             )
         };
 
@@ -185,10 +188,14 @@ impl Registry {
             return Err(RegistryError::RedirectDenied { registry: name.clone(), to: to.clone() });
         }
 
-        let challenge = challenge::of(response.headers())
+        let challenge = challenge::from_headers(response.headers())
             .ok_or_else(|| invalid("the response has no supported authentication challenge"))?;
         let refused = |error: RegistryError| {
-            if error.is_denial() { RegistryError::NoSuchUser { registry: name.clone() } } else { error }
+            if error.is_denial() {
+                RegistryError::InvalidCredentials { registry: name.clone() }
+            } else {
+                error
+            }
         };
         let authorization =
             client.authorization(server, &challenge, Some(credential)).await.map_err(refused)?;
@@ -227,7 +234,7 @@ impl Registry {
 fn is_retryable(error: &RegistryError) -> bool {
     match error {
         RegistryError::Unreachable { .. } => true,
-        RegistryError::Refused { status, .. } => {
+        RegistryError::Status { status, .. } => {
             status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
         }
         _ => false,

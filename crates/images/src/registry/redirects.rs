@@ -65,7 +65,7 @@ impl Registry {
         server: &Server,
         response: &Response<Incoming>,
     ) -> Result<Option<String>, RegistryError> {
-        let Some(challenge) = challenge::of(response.headers()) else { return Ok(None) };
+        let Some(challenge) = challenge::from_headers(response.headers()) else { return Ok(None) };
 
         match self.authorization(server, &challenge, None).await {
             Err(error) if error.is_denial() => Ok(None),

@@ -6,11 +6,11 @@ use std::time::Duration;
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
 
 /// A pull waits out a `Retry-After` up to this long, at most `MAX_WAITS` times per request. Otherwise it fails.
-pub const SHORT: Duration = Duration::from_secs(10);
+pub const MAX_WAIT: Duration = Duration::from_secs(10);
 pub const MAX_WAITS: usize = 3;
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
-pub fn asked(headers: &HeaderMap) -> Option<Duration> {
+pub fn from_headers(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
     let date = |name| httpdate::parse_http_date(text(name)?).ok();
     let seconds = text(RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
@@ -19,7 +19,7 @@ pub fn asked(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Formats the delay as a suffix for an error message.
-pub fn told(delay: &Option<Duration>) -> String {
+pub fn retry_after_suffix(delay: &Option<Duration>) -> String {
     delay.map(|delay| format!(" (retry after {} s)", delay.as_secs())).unwrap_or_default()
 }
 
@@ -32,7 +32,7 @@ mod tests {
         let seconds = |text: &str| {
             let headers = [(RETRY_AFTER, text), (DATE, "Thu, 01 Jan 2026 10:00:00 GMT")];
             let headers = headers.into_iter().map(|(name, text)| (name, text.parse().unwrap())).collect();
-            asked(&headers).map(|delay| delay.as_secs())
+            from_headers(&headers).map(|delay| delay.as_secs())
         };
         assert_eq!(
             ["7", "Thu, 01 Jan 2026 10:02:00 GMT", "99999999999"].map(seconds),

@@ -14,7 +14,7 @@ mod services;
 const LAYER: &[u8] = b"not a layer, but the bytes of one";
 
 /// Builds an HTTP response from the status line and headers in `head`, and a body.
-pub fn answer(head: &str, body: &[u8]) -> Vec<u8> {
+pub fn http_response(head: &str, body: &[u8]) -> Vec<u8> {
     let length = if head.contains("Content-Length") {
         String::new()
     } else {
@@ -54,43 +54,43 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
     if let Some(query) = path.strip_prefix("/token?") {
         assert_eq!(query, "scope=repository:team/app:pull&service=a,%20b");
         return if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
-            answer("200 OK", br#"{"access_token": "T"}"#)
+            http_response("200 OK", br#"{"access_token": "T"}"#)
         } else {
-            answer("401 Unauthorized", b"")
+            http_response("401 Unauthorized", b"")
         };
     }
 
     if path == "/store" {
         assert_eq!(header("authorization"), None);
         return match header("range") {
-            None => answer(&format!("200 OK\r\nContent-Length: {}", LAYER.len()), &LAYER[..5]),
+            None => http_response(&format!("200 OK\r\nContent-Length: {}", LAYER.len()), &LAYER[..5]),
             Some(range) => {
                 assert_eq!(range, "bytes=5-");
-                answer("206 Partial Content", &LAYER[5..])
+                http_response("206 Partial Content", &LAYER[5..])
             }
         };
     }
 
     if path.starts_with("/v2/round") {
-        return answer(&format!("302 Found\r\nLocation: {path}"), b"");
+        return http_response(&format!("302 Found\r\nLocation: {path}"), b"");
     }
 
     if header("authorization") != Some("Bearer T") {
         let challenge = format!("Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"a, b\"");
-        return answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b"");
+        return http_response(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b"");
     }
 
     match path {
-        "/v2/team/app/manifests/1" => answer("200 OK", &index()),
-        _ if path == manifest_path => answer("200 OK", &manifest()),
+        "/v2/team/app/manifests/1" => http_response("200 OK", &index()),
+        _ if path == manifest_path => http_response("200 OK", &manifest()),
         _ if path.contains("/blobs/") => {
-            answer(&format!("307 Temporary Redirect\r\nLocation: http://localhost:{port}/store"), b"")
+            http_response(&format!("307 Temporary Redirect\r\nLocation: http://localhost:{port}/store"), b"")
         }
-        "/v2/team/app/manifests/busy" => answer(
+        "/v2/team/app/manifests/busy" => http_response(
             "429 Too Many Requests",
             br#"{"errors": [{"code": "TOOMANYREQUESTS", "message": "slow\ndown"}]}"#,
         ),
-        _ => answer("404 Not Found", b""),
+        _ => http_response("404 Not Found", b""),
     }
 }
 
@@ -126,23 +126,23 @@ fn with_registry<T>(act: impl AsyncFnOnce(u16) -> T) -> T {
     })
 }
 
-fn client_for(port: u16, name: &str, keys: &[Key]) -> Registry {
+fn client_for(port: u16, name: &str, keys: &[Credential]) -> Registry {
     let reference = Reference::parse(&format!("127.0.0.1:{port}/{name}")).unwrap();
     Registry::new(&reference, "/nowhere".as_ref(), keys).unwrap()
 }
 
-pub fn keys(port: u16) -> Vec<Key> {
+pub fn credentials(port: u16) -> Vec<Credential> {
     let auths = json!({"auths": {
         format!("127.0.0.1:{port}/team"): {"username": "other", "password": "wrong"},
         format!("127.0.0.1:{port}"): {"username": "user", "password": "secret"},
     }});
-    Key::of_config(auths.to_string().as_bytes()).unwrap()
+    Credential::from_docker_config(auths.to_string().as_bytes()).unwrap()
 }
 
 #[test]
 fn pull_handles_tokens_redirects_and_interruptions() {
     with_registry(async |port| {
-        let registry = client_for(port, "team/app:1", &keys(port));
+        let registry = client_for(port, "team/app:1", &credentials(port));
         assert_eq!(registry.digest().await.unwrap(), Digest::of(&index()));
 
         let found = registry.find(&[api::ARCHITECTURE.into()]).await.unwrap().remove(0);
@@ -152,7 +152,7 @@ fn pull_handles_tokens_redirects_and_interruptions() {
         assert_eq!((digest, size), (Digest::of(LAYER), LAYER.len() as u64));
 
         let (sender, mut chunks) = mpsc::channel(16);
-        registry.blob(&digest, size, &sender, &AtomicU64::new(0)).await.unwrap();
+        registry.download_blob(&digest, size, &sender, &AtomicU64::new(0)).await.unwrap();
         drop(sender);
 
         let mut bytes = Vec::new();
@@ -167,10 +167,10 @@ fn pull_handles_tokens_redirects_and_interruptions() {
 #[test]
 fn failed_pulls_report_the_reason() {
     with_registry(async |port| {
-        let pull_error = async |name: &str, keys: &[Key]| {
+        let pull_error = async |name: &str, keys: &[Credential]| {
             client_for(port, name, keys).find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
-        let keys = keys(port);
+        let keys = credentials(port);
         for (error, words, is_final) in [
             (pull_error("team/app:1", &[]).await, "add a pull secret", true),
             (
@@ -183,7 +183,7 @@ fn failed_pulls_report_the_reason() {
             (pull_error("round/app:1", &keys).await, "too many redirects", false),
         ] {
             assert!(error.to_string().contains(words), "{error}");
-            assert_eq!(error.is_settled(), is_final, "{error}");
+            assert_eq!(error.is_same_on_every_node(), is_final, "{error}");
         }
     });
 
@@ -204,14 +204,14 @@ fn mirror_errors_are_reported_except_not_found() {
     with_registry(async |port| {
         std::fs::write(folder.join("hosts.toml"), format!("[host.\"http://127.0.0.1:{port}\"]")).unwrap();
         let reference = Reference::parse(&format!("{closed}/team/app:none")).unwrap();
-        let pull_error = async |keys: &[Key]| {
+        let pull_error = async |keys: &[Credential]| {
             let registry = Registry::new(&reference, config_directory.path(), keys).unwrap();
             registry.find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
 
         let error = pull_error(&[]).await;
         let text = error.to_string();
-        assert!(text.contains("Connection refused") && !error.is_settled(), "{text}");
+        assert!(text.contains("Connection refused") && !error.is_same_on_every_node(), "{text}");
 
         assert!(
             text.contains(&format!(
@@ -221,7 +221,7 @@ fn mirror_errors_are_reported_except_not_found() {
         );
 
         // A mirror that merely lacks the image is not mentioned in the error.
-        let text = pull_error(&keys(port)).await.to_string();
+        let text = pull_error(&credentials(port)).await.to_string();
         assert!(text.contains("Connection refused") && !text.contains("mirror"), "{text}");
     });
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::challenge::Challenge;
 use super::http::{self, Payload};
-use super::{Key, MAX_RESPONSE_BYTES, Registry, RegistryError, Server, encode_query_value};
+use super::{Credential, MAX_RESPONSE_BYTES, Registry, RegistryError, Server, encode_query_value};
 
 #[derive(Default, Deserialize)]
 struct Token {
@@ -21,10 +21,12 @@ impl Registry {
         &self,
         server: &Server,
         challenge: &Challenge,
-        credential: Option<&Key>,
+        credential: Option<&Credential>,
     ) -> Result<Option<String>, RegistryError> {
         let Challenge::Bearer { realm, service, scope } = challenge else {
-            return Ok(credential.filter(|credential| credential.identity().is_none()).map(Key::basic));
+            return Ok(credential
+                .filter(|credential| credential.identity().is_none())
+                .map(Credential::basic_authorization));
         };
         if server.host.base.starts_with("https://") && !realm.starts_with("https://") {
             return Err(self.invalid_response("refusing to send credentials over plain HTTP"));
@@ -32,7 +34,7 @@ impl Registry {
 
         let scopes = self.scopes(scope.as_deref());
         let service = service.iter().map(|service| format!("service={}", encode_query_value(service)));
-        let response = if let Some(identity) = credential.and_then(Key::identity) {
+        let response = if let Some(identity) = credential.and_then(Credential::identity) {
             let form = [
                 "grant_type=refresh_token".into(),
                 "client_id=skein".into(),
@@ -47,13 +49,15 @@ impl Registry {
             let scopes = scopes.iter().map(|scope| format!("scope={}", encode_query_value(scope)));
             let query = scopes.chain(service).collect::<Vec<_>>().join("&");
             let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
-            let headers =
-                credential.map(|credential| (AUTHORIZATION, credential.basic())).into_iter().collect();
-            server.http.send(&Method::GET, &url, headers, &Payload::Nothing).await?
+            let headers = credential
+                .map(|credential| (AUTHORIZATION, credential.basic_authorization()))
+                .into_iter()
+                .collect();
+            server.http.send(&Method::GET, &url, headers, &Payload::Empty).await?
         };
 
         let response = self.error_for_status(server, response, "token").await?;
-        let bytes = http::whole(response.into_body(), realm, MAX_RESPONSE_BYTES).await?;
+        let bytes = http::read_to_end(response.into_body(), realm, MAX_RESPONSE_BYTES).await?;
         let token: Token = serde_json::from_slice(&bytes).unwrap_or_default();
         let token = token
             .token

@@ -43,7 +43,7 @@ fn brief(error: &io::Error) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error("the archive is corrupted or truncated: {}; recreate it, for example with skopeo", brief(.0))]
-    Damaged(#[source] io::Error),
+    Corrupted(#[source] io::Error),
     #[error("the archive is compressed with {0}: decompress it with '{0} -dc FILE | skein load'")]
     UnsupportedCompression(&'static str),
     #[error("the archive has more than {MAX_ENTRIES} entries")]
@@ -123,14 +123,14 @@ impl ImageStore {
         architectures: &[String],
         refuses: impl Fn(Option<&str>) -> Option<String>,
     ) -> Result<Vec<Loaded>, ArchiveError> {
-        match reader.fill_buf().map_err(ArchiveError::Damaged)? {
+        match reader.fill_buf().map_err(ArchiveError::Corrupted)? {
             [0xfd, b'7', b'z', b'X', b'Z', ..] => return Err(ArchiveError::UnsupportedCompression("xz")),
             [b'B', b'Z', b'h', ..] => return Err(ArchiveError::UnsupportedCompression("bzip2")),
             _ => {}
         }
 
         let mut load = Loader { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
-        load.read(decompress(reader).map_err(ArchiveError::Damaged)?)?;
+        load.read(decompress(reader).map_err(ArchiveError::Corrupted)?)?;
 
         let mut images = load.images(architectures)?;
         let is_single_image = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
@@ -164,14 +164,14 @@ enum Entry {
 impl Loader<'_> {
     fn read(&mut self, reader: impl Read) -> Result<(), ArchiveError> {
         let header_budget = Cell::new(Some(MAX_HEADER_BYTES));
-        let mut archive = tar::Archive::new(LimitedReader { inner: reader, left: &header_budget });
-        let entries = archive.entries().map_err(ArchiveError::Damaged)?;
+        let mut archive = tar::Archive::new(LimitedReader { inner: reader, remaining: &header_budget });
+        let entries = archive.entries().map_err(ArchiveError::Corrupted)?;
         for (count, entry) in entries.enumerate() {
             if count >= MAX_ENTRIES {
                 return Err(ArchiveError::TooManyEntries);
             }
 
-            let mut entry = entry.map_err(ArchiveError::Damaged)?;
+            let mut entry = entry.map_err(ArchiveError::Corrupted)?;
             header_budget.set(None);
 
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
@@ -197,7 +197,7 @@ impl Loader<'_> {
             }
 
             // Drain the remaining data, so that it does not count against the next entry's header limit.
-            io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Damaged)?;
+            io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Corrupted)?;
             header_budget.set(Some(MAX_HEADER_BYTES));
         }
 
@@ -215,7 +215,7 @@ impl Loader<'_> {
         let (got, size) = copy_hashed(entry, &staged.0)?;
         if size < announced {
             let truncated = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
-            return Err(ArchiveError::Damaged(truncated));
+            return Err(ArchiveError::Corrupted(truncated));
         }
 
         let named = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());
@@ -426,7 +426,7 @@ fn copy_hashed(reader: &mut impl Read, path: &Path) -> Result<(Digest, u64), Arc
             Ok(0) => break,
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(ArchiveError::Damaged(error)),
+            Err(error) => return Err(ArchiveError::Corrupted(error)),
         };
 
         hasher.update(&buffer[..count]);

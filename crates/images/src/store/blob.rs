@@ -73,7 +73,7 @@ impl ImageStore {
     }
 
     /// Whether the blob is missing because it was quarantined.
-    pub fn is_damaged(&self, digest: &Digest) -> bool {
+    pub fn is_quarantined(&self, digest: &Digest) -> bool {
         !self.has(digest) && quarantine_path(&self.blobs, digest).exists()
     }
 

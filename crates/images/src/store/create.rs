@@ -64,7 +64,7 @@ impl ImageStore {
     /// Creates an empty temporary directory.
     pub(crate) fn scratch(&self) -> io::Result<StagedTree> {
         let staged = StagedTree(self.staging_path());
-        files::open_dir(&staged.0).map(|()| staged)
+        files::create_public_dir(&staged.0).map(|()| staged)
     }
 }
 

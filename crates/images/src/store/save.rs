@@ -17,7 +17,7 @@ const BLOCK: u64 = 512;
 
 /// An image to save, with zero or more names.
 #[derive(Clone, Debug)]
-pub struct Saved {
+pub struct ImageToSave {
     pub manifest: Digest,
     pub names: Vec<String>,
 }
@@ -31,11 +31,11 @@ pub struct PlannedArchive {
 
 impl ImageStore {
     /// Plans an archive of these images. All their blobs must be in the store.
-    pub fn save(&self, images: &[Saved]) -> Result<PlannedArchive, ManifestError> {
+    pub fn save(&self, images: &[ImageToSave]) -> Result<PlannedArchive, ManifestError> {
         let mut index = Vec::new();
         let mut docker_manifest = Vec::new();
         let mut blobs = BTreeMap::new();
-        for Saved { manifest: digest, names } in images {
+        for ImageToSave { manifest: digest, names } in images {
             let (document, manifest) = self.with_manifest(digest)?;
             let kind = if manifest.media_type.is_empty() { OCI_MANIFEST } else { &manifest.media_type };
             let descriptor = |name: Option<&String>| {

@@ -38,9 +38,9 @@ pub enum UnpackError {
 
 impl UnpackError {
     /// The blob that was found corrupted and is now missing from the store.
-    pub fn damaged(&self) -> Option<Digest> {
+    pub fn corrupted_blob(&self) -> Option<Digest> {
         match self {
-            Self::CorruptedBlob(digest) | Self::Manifest(ManifestError::Damaged(digest)) => Some(*digest),
+            Self::CorruptedBlob(digest) | Self::Manifest(ManifestError::Corrupted(digest)) => Some(*digest),
             _ => None,
         }
     }
@@ -113,10 +113,10 @@ impl ImageStore {
 
         let staged = StagedTree(self.staging_path());
         let store_error = |source| UnpackError::Store { blob, source };
-        files::open_dir(&staged.0).map_err(store_error)?;
+        files::create_public_dir(&staged.0).map_err(store_error)?;
 
         let file = fs::File::open(self.blob_path(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
-        let corrupted = |error| UnpackError::Layer { blob, source: LayerError::Damaged(error) };
+        let corrupted = |error| UnpackError::Layer { blob, source: LayerError::Corrupted(error) };
         let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(corrupted)?;
         let mut hashed = HashingReader { reader, hasher: Sha256::new() };
         let depends = unpack(&mut hashed, &staged.0, lower_layers);

@@ -85,7 +85,7 @@ impl History {
     }
 
     /// Records why an attempt failed, and the CA's `Retry-After`.
-    pub fn explain(&mut self, reason: String, retry_after: Option<i64>, now: i64) {
+    pub fn record_failure(&mut self, reason: String, retry_after: Option<i64>, now: i64) {
         self.reason = reason;
         self.retry_after = retry_after.map_or(0, |time| time.min(now + MAX_RETRY_AFTER));
     }

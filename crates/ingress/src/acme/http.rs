@@ -35,7 +35,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 pub struct Proxies(Arc<Matcher>);
 
 impl Proxies {
-    pub fn of_environment() -> Result<Proxies, Failure> {
+    pub fn from_environment() -> Result<Proxies, Failure> {
         Proxies::from_variables(|name| {
             std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
         })

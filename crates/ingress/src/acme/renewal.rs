@@ -36,7 +36,7 @@ impl Certificate {
             return None;
         }
 
-        let pair = certificates::of(secret).ok()?;
+        let pair = certificates::from_secret(secret).ok()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(pair.cert.first()?).ok()?;
 
         let alt_names = &certificate.subject_alternative_name().ok()??.value.general_names;

@@ -142,7 +142,7 @@ fn new_settings_reset_back_off_but_not_retry_after() {
     };
     assert_eq!([next(&history, "names", "a", DAY), next(&history, "names", "b", DAY)], [DAY + 60, 0]);
 
-    history.explain(String::new(), Some(2 * DAY), DAY);
+    history.record_failure(String::new(), Some(2 * DAY), DAY);
     assert_eq!([next(&history, "names", "b", DAY), next(&history, "others", "a", DAY)], [2 * DAY, 0]);
     assert_eq!(next(&history, "names", "a", 0), 0, "the clock was wrong");
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use crate::clock;
 
 /// How long a client may leave a response unread.
-pub const UNREAD: Duration = Duration::from_secs(300);
+pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 tokio::task_local! {
     /// Since when this HTTP/2 stream's latest chunk has waited for the client. None while the response has no data.
@@ -102,13 +102,13 @@ impl<B: Body + Unpin> Body for Tracked<B> {
 /// Runs HTTP/2 streams, and resets one whose [`Tracked`] body stays unread for too long. TCP timeouts miss such a
 /// client, because it still acknowledges every packet.
 #[derive(Clone)]
-pub struct Streams {
-    pub unread: Option<Duration>,
+pub struct StreamExecutor {
+    pub unread_timeout: Option<Duration>,
 }
 
-impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Streams {
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        let Some(limit) = self.unread else { return clock::spawn(stream) };
+        let Some(limit) = self.unread_timeout else { return clock::spawn(stream) };
         let is_stalled = move || UNREAD_SINCE.with(Cell::get).is_some_and(|at| clock::now() - at >= limit);
         clock::spawn(UNREAD_SINCE.scope(Cell::new(None), async move {
             let mut stream = pin!(stream);
@@ -157,7 +157,8 @@ mod tests {
             let body = Chunks(request.uri().path()[1..].parse().unwrap());
             std::future::ready(Ok::<_, Infallible>(counted.begin().until_end_of(Response::new(body))))
         });
-        let builder = hyper::server::conn::http2::Builder::new(Streams { unread: Some(limit) });
+        let builder =
+            hyper::server::conn::http2::Builder::new(StreamExecutor { unread_timeout: Some(limit) });
         clock::spawn(builder.serve_connection(TokioIo::new(server), service));
 
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));

@@ -15,11 +15,11 @@ use crate::log::Entry;
 use crate::upstream::Lease;
 
 pub enum Source {
-    Own(Bytes),
+    Local(Bytes),
     Backend {
         body: Incoming,
         _lease: Lease,
-        silence: Option<Duration>,
+        idle_timeout: Option<Duration>,
         /// The idle timer, which runs while waiting for data from the backend.
         timer: Option<Pin<Box<Sleep>>>,
     },
@@ -30,7 +30,7 @@ pub struct Download {
     pub entry: Box<Entry>,
 }
 
-pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
+pub fn local_response(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
     let why = match status.as_u16() {
         404 => ": no Ingress matches this host and path",
         502 => ": the service refused or closed the connection",
@@ -39,7 +39,7 @@ pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Res
         _ => "",
     };
 
-    let mut response = Response::new(Source::Own(format!("{status}{why}\n").into()));
+    let mut response = Response::new(Source::Local(format!("{status}{why}\n").into()));
     *response.status_mut() = status;
     response
         .headers_mut()
@@ -57,8 +57,10 @@ impl Body for Download {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let frame = match &mut self.source {
-            Source::Own(text) => Some(std::mem::take(text)).filter(|text| !text.is_empty()).map(Frame::data),
-            Source::Backend { body, silence: idle_timeout, timer, .. } => {
+            Source::Local(text) => {
+                Some(std::mem::take(text)).filter(|text| !text.is_empty()).map(Frame::data)
+            }
+            Source::Backend { body, idle_timeout, timer, .. } => {
                 match (Pin::new(body).poll_frame(cx)?, *idle_timeout) {
                     (Poll::Ready(frame), _) => {
                         *timer = None;
@@ -80,14 +82,14 @@ impl Body for Download {
 
     fn is_end_stream(&self) -> bool {
         match &self.source {
-            Source::Own(text) => text.is_empty(),
+            Source::Local(text) => text.is_empty(),
             Source::Backend { body, .. } => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.source {
-            Source::Own(text) => SizeHint::with_exact(text.len() as u64),
+            Source::Local(text) => SizeHint::with_exact(text.len() as u64),
             Source::Backend { body, .. } => body.size_hint(),
         }
     }

@@ -72,7 +72,7 @@ async fn the_client_is_the_last_untrusted_forwarded_address() {
         assert!(expected.iter().all(|header| response.contains(header)), "{headers}: {response}");
     }
 
-    let log = String::from_utf8(front.proxy.logged().await).unwrap();
+    let log = String::from_utf8(front.proxy.take_log_lines().await).unwrap();
     assert!(log.contains("\n2001:db8::1 - - ["), "{log}");
 }
 

@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn the_oldest_files_beyond_the_budget_are_removed() {
         let directory = std::env::temp_dir().join(format!("skein-prune-{}", std::process::id()));
-        files::private_dir(&directory).unwrap();
+        files::create_private_dir(&directory).unwrap();
 
         for name in ["2.log", "9.log.2", "9.log.1", "9.log", "10.log"] {
             std::fs::write(directory.join(name), "1").unwrap();

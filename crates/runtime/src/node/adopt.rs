@@ -150,7 +150,7 @@ fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, event: ShimEvent) {
 
     match event {
         ShimEvent::Exited { name, attempt, exit } => {
-            if pod.exited(&name, attempt, &exit) {
+            if pod.record_exit(&name, attempt, &exit) {
                 inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
             }
             spawn_kill_remaining(inner, pod, uid.clone());
@@ -217,7 +217,7 @@ fn spawn_recovery(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
 fn report_missed_exits(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerReport>) {
     for ContainerReport { name, attempt, exit, .. } in reports {
         if let Some(exit) = exit
-            && pod.exited(&name, attempt, &exit)
+            && pod.record_exit(&name, attempt, &exit)
         {
             inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }
@@ -246,7 +246,7 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
 
     // Remove the OCI runtime's state for the dead containers.
     let _ = files::remove_tree(&pod.paths.oci_root());
-    let _ = files::private_dir(&pod.paths.oci_root());
+    let _ = files::create_private_dir(&pod.paths.oci_root());
     record_missing_exits(inner, pod, uid);
     inner.emit(Event::ShimLost { uid: uid.clone() });
 }
@@ -272,7 +272,7 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
             exit
         });
 
-        if pod.exited(&name, attempt, &exit) {
+        if pod.record_exit(&name, attempt, &exit) {
             inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }
     }

@@ -41,7 +41,7 @@ impl Runtime {
                 .ok_or_else(gone)?;
             let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
             let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
-            let read_changes = || read(record.image, &Changes::of(&layers, &paths.upper(), &mounts)?);
+            let read_changes = || read(record.image, &Changes::between(&layers, &paths.upper(), &mounts)?);
 
             let is_running = matches!(state.status, ContainerStatus::Running(_)) && !pod.is_paused(&name);
             if !pause || !is_running {
@@ -57,7 +57,7 @@ impl Runtime {
 
     /// Waits for a container to exit. Returns `None` if it has been removed.
     pub async fn wait(&self, uid: &PodUid, name: &ContainerName) -> Option<Exit> {
-        self.inner.find(uid)?.end_of(name).await
+        self.inner.find(uid)?.wait_for_exit(name).await
     }
 
     /// A path on tmpfs that is deleted with the pod.

@@ -89,7 +89,7 @@ impl Shim {
     pub async fn call_with(&self, call: Call, fds: &[OwnedFd]) -> Result<Response, ShimError> {
         let (sender, receiver) = oneshot::channel();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let limit = call.limit() + RESPONSE_MARGIN;
+        let limit = call.timeout() + RESPONSE_MARGIN;
         self.pending.responses.lock().insert(id, sender);
 
         if let Err(error) = self.send(&Request { id, call }, fds).await {
@@ -106,7 +106,7 @@ impl Shim {
     }
 
     /// Allocates an exec session ID and a receiver for its exit code. Call it before sending the exec request.
-    pub fn session(&self) -> (u64, oneshot::Receiver<i32>) {
+    pub fn new_session(&self) -> (u64, oneshot::Receiver<i32>) {
         let (sender, receiver) = oneshot::channel();
         let session = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.pending.sessions.lock().insert(session, sender);
@@ -125,14 +125,14 @@ impl Shim {
 
     /// Kills the shim if it is still running, and waits for it to exit.
     pub async fn kill(&self) {
-        if tokio::time::timeout(Duration::ZERO, self.ended()).await.is_err() {
+        if tokio::time::timeout(Duration::ZERO, self.wait_for_exit()).await.is_err() {
             // It has not exited, so its PID cannot have been reused.
             let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);
-            self.ended().await;
+            self.wait_for_exit().await;
         }
     }
 
-    pub async fn ended(&self) {
+    pub async fn wait_for_exit(&self) {
         // An error means that the tokio runtime is shutting down.
         let _ = self.pidfd.readable().await;
     }

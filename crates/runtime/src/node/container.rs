@@ -90,7 +90,7 @@ impl Runtime {
 
         match create_and_start(&self.inner, &pod, uid, &spec).await {
             Ok(started) => {
-                pod.started(&name, started);
+                pod.record_start(&name, started);
                 Ok(started)
             }
             Err(error) => Err(roll_back_start(&self.inner, &pod, &spec, error).await),
@@ -118,7 +118,7 @@ impl Runtime {
     }
 
     /// Sets the CPU weights of a running pod and its containers, in the unit of `Resources::cpu_shares`.
-    pub async fn weigh(
+    pub async fn set_cpu_weights(
         &self,
         uid: &PodUid,
         shares: u64,
@@ -157,7 +157,7 @@ impl Runtime {
     ) -> Result<Exit, StopError> {
         self.stop_containers(uid, std::slice::from_ref(name), grace).await?;
         let pod = self.inner.find(uid).ok_or(StopError::Unknown)?;
-        pod.end_of(name).await.ok_or(StopError::Unknown)
+        pod.wait_for_exit(name).await.ok_or(StopError::Unknown)
     }
 
     /// Sends each container its stop signal, then SIGKILL to those still running after a shared `grace` period.
@@ -237,7 +237,7 @@ fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32
 
 async fn wait_for_exits(pod: &Pod, containers: &[(ContainerName, i32)]) {
     for (name, _) in containers {
-        pod.end_of(name).await;
+        pod.wait_for_exit(name).await;
     }
 }
 
@@ -350,7 +350,7 @@ async fn roll_back_start(
         tracing::warn!(container = %spec.name, %error, "cannot record the container's exit");
     }
 
-    pod.exited(&spec.name, spec.attempt, &exit);
+    pod.record_exit(&spec.name, spec.attempt, &exit);
     StartError::CannotRun(Box::new(exit))
 }
 

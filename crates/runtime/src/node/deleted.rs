@@ -172,7 +172,7 @@ fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> 
     };
 
     files::write_json(&paths.all_logs().join(DELETED_RECORD), &pod)?;
-    files::private_dir(&inner.paths.deleted_pods())?;
+    files::create_private_dir(&inner.paths.deleted_pods())?;
 
     // A pod that is restored from a backup has its old UID.
     inner.deleted.lock().retain(|old| old.uid != pod.uid);

@@ -106,7 +106,7 @@ impl Inner {
         let tty = exec.tty;
         let cwd = exec.cwd.clone();
 
-        let (session, code) = shim.session();
+        let (session, code) = shim.new_session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
         let process = paths.bundle.join(format!("exec-{session}.json"));
         let wants_input = exec.stdin;

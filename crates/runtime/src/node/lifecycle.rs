@@ -106,7 +106,7 @@ impl Runtime {
 
     pub fn mark_boot(&self, uid: &PodUid) -> io::Result<()> {
         let directory = self.inner.paths.pod(uid).run;
-        files::private_dir(&directory)?;
+        files::create_private_dir(&directory)?;
         files::replace(&directory.join("booted"), b"", 0o600)
     }
 
@@ -128,7 +128,7 @@ impl Runtime {
             return Err(ExecError::Paused);
         }
 
-        let (number, _) = shim.session();
+        let (number, _) = shim.new_session();
         shim.forget_session(number);
 
         let paths = pod.paths.container(name, state.attempt);
@@ -156,7 +156,7 @@ impl Runtime {
 fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareError> {
     let failed = |source| PrepareError::Io { action: "record the container", source };
     let pod_spec = pod.spec();
-    files::private_dir(&pod.paths.data).map_err(failed)?;
+    files::create_private_dir(&pod.paths.data).map_err(failed)?;
     durable::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
 
     // An earlier agent may have been interrupted here.

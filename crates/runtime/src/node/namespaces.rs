@@ -43,7 +43,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
     unpin(paths, &spec.uid)?;
     for (_, path) in &all {
         if let Some(directory) = path.parent() {
-            files::open_dir(directory)?;
+            files::create_public_dir(directory)?;
         }
         File::create(path)?;
     }

@@ -45,7 +45,7 @@ pub(super) fn mount(
 ) -> Result<PathBuf, VolumeError> {
     let failed = |message| VolumeError::Nfs { export: export.to_string(), message };
     let directory = inner.paths.nfs(uid);
-    files::private_dir(&directory).map_err(|error| failed(error.to_string()))?;
+    files::create_private_dir(&directory).map_err(|error| failed(error.to_string()))?;
 
     let point = directory.join(format!("volume_{name}"));
     let sub_path = sub_path.map(|path| (path.into(), directory.join(format!("subpath_{container}_{index}"))));

@@ -93,7 +93,7 @@ impl Pod {
         self.notify();
     }
 
-    pub fn started(&self, name: &ContainerName, started: Started) {
+    pub fn record_start(&self, name: &ContainerName, started: Started) {
         if let Some(state) = self.locked().containers.get_mut(name)
             && matches!(state.status, ContainerStatus::Creating)
         {
@@ -103,7 +103,7 @@ impl Pod {
     }
 
     /// Records an attempt's exit. Returns `false` if it was already recorded or the attempt is not the current one.
-    pub fn exited(&self, name: &ContainerName, attempt: u32, exit: &Exit) -> bool {
+    pub fn record_exit(&self, name: &ContainerName, attempt: u32, exit: &Exit) -> bool {
         let mut current = self.locked();
         let Some(state) = current.containers.get_mut(name).filter(|state| state.attempt == attempt) else {
             return false;
@@ -120,7 +120,7 @@ impl Pod {
     }
 
     /// Waits for the container to exit. Returns `None` if it has been removed.
-    pub async fn end_of(&self, name: &ContainerName) -> Option<Exit> {
+    pub async fn wait_for_exit(&self, name: &ContainerName) -> Option<Exit> {
         let mut version = self.version.subscribe();
         loop {
             version.borrow_and_update();

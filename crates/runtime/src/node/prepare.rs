@@ -21,7 +21,7 @@ use crate::ids::ContainerName;
 use crate::paths::{ContainerPaths, PodPaths};
 use crate::spec::{ContainerSpec, PodSpec};
 use images::Digest;
-use images::{ImageConfig, UnpackError, make_dirs_in_root, real_directory};
+use images::{ImageConfig, UnpackError, ensure_real_directory, make_dirs_in_root};
 use images::{durable, files};
 
 #[derive(Debug, thiserror::Error)]
@@ -171,7 +171,7 @@ pub(super) fn prepare(
 
 /// Without the marker, the attempt after an interrupted one would take the container for an old one.
 fn mark_unfilled(paths: &ContainerPaths) -> io::Result<()> {
-    files::private_dir(&paths.data)?;
+    files::create_private_dir(&paths.data)?;
     files::replace(&paths.unfilled(), b"", 0o600)?;
     durable::sync_parent(&paths.unfilled())
 }
@@ -270,7 +270,7 @@ pub(super) fn make_directories(
     spec: &ContainerSpec,
 ) -> io::Result<()> {
     for directory in [&paths.attempt, &paths.bundle, &pod.logs(&spec.name)] {
-        files::private_dir(directory)?;
+        files::create_private_dir(directory)?;
     }
 
     if spec.keeps_files && paths.kept().is_dir() {
@@ -278,7 +278,7 @@ pub(super) fn make_directories(
     }
 
     for directory in [paths.upper(), paths.work(), paths.rootfs()] {
-        files::open_dir(&directory)?;
+        files::create_public_dir(&directory)?;
     }
 
     Ok(())
@@ -293,7 +293,7 @@ pub(super) fn mount_root(
 ) -> Result<OwnedFd, PrepareError> {
     let empty = [paths.attempt.join("empty")];
     let layers = if layers.is_empty() {
-        files::open_dir(&empty[0]).map_err(failed_to("create the container's directories"))?;
+        files::create_public_dir(&empty[0]).map_err(failed_to("create the container's directories"))?;
         &empty
     } else {
         layers
@@ -305,7 +305,7 @@ pub(super) fn mount_root(
     let root = root.map_err(|error| failed_to("open the container's root")(error.into()))?;
 
     for name in ["dev", "proc", "sys", "etc"] {
-        real_directory(&root, name).map_err(|_| PrepareError::UnsafeRoot { name })?;
+        ensure_real_directory(&root, name).map_err(|_| PrepareError::UnsafeRoot { name })?;
     }
 
     for path in &image.volumes {

@@ -148,12 +148,12 @@ fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
 fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     let paths = inner.paths.pod(&spec.uid);
     for directory in [&paths.data, &paths.run, &paths.oci_root(), &paths.shm()] {
-        files::private_dir(directory)?;
+        files::create_private_dir(directory)?;
     }
 
     durable::write_json(&paths.spec(), spec)?;
     files::remove_file(&paths.released())?;
-    files::open_dir(&paths.data.join("etc"))?;
+    files::create_public_dir(&paths.data.join("etc"))?;
 
     let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     files::replace(&paths.etc("hostname"), format!("{}\n", spec.hostname).as_bytes(), 0o644)?;
@@ -246,7 +246,7 @@ pub(super) async fn stop_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) 
     }
 
     // A shim exits right after `Quit`. An unresponsive one is killed.
-    let _ = tokio::time::timeout(Duration::from_secs(1), shim.ended()).await;
+    let _ = tokio::time::timeout(Duration::from_secs(1), shim.wait_for_exit()).await;
     shim.kill().await;
     pod.set_shim(None);
 

@@ -29,7 +29,7 @@ pub(super) fn write(
     contents: &BTreeMap<String, VolumeFile>,
     group: Option<u32>,
 ) -> io::Result<()> {
-    files::open_dir(volume)?;
+    files::create_public_dir(volume)?;
     let current = fs::read_link(volume.join(DATA)).ok();
     if current.as_ref().is_some_and(|current| has_contents(&volume.join(current), contents)) {
         return Ok(());
@@ -39,12 +39,12 @@ pub(super) fn write(
     let name = format!("..{}", number.unwrap_or(0) + 1);
     let next = volume.join(&name);
     files::remove_tree(&next)?;
-    files::open_dir(&next)?;
+    files::create_public_dir(&next)?;
 
     for (path, file) in contents {
         let path = next.join(path);
         for directory in path.ancestors().skip(1).take_while(|directory| *directory != next) {
-            files::open_dir(directory)?;
+            files::create_public_dir(directory)?;
         }
 
         fs::write(&path, &file.bytes)?;

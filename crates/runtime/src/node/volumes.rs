@@ -182,7 +182,7 @@ fn source(
         MountSource::Files { name, files, memory } => {
             let path = container.files(name);
             if *memory {
-                files::open_dir(&path).map_err(io)?;
+                files::create_public_dir(&path).map_err(io)?;
                 if !is_mount_point(&path).map_err(io)? {
                     mounts::tmpfs(&path, "mode=0755").map_err(io)?;
                 }
@@ -237,7 +237,7 @@ fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u
     // After a crash, the directory is either missing or has its mode.
     if !path.is_dir() {
         let new = path.with_file_name(".new");
-        files::private_dir(&new)?;
+        files::create_private_dir(&new)?;
         open_to_all(&new)?;
         fs::rename(new, path)?;
     }

@@ -149,7 +149,7 @@ impl Container {
     /// Records the exit of the reaped main process. With its own PID namespace, all its processes are dead
     /// and the pipes hold all the output. With a shared one, later output from surviving processes is
     /// discarded.
-    pub fn ended(&mut self, code: i32, signal: Option<i32>, buffer: &mut [u8]) -> Exit {
+    pub fn record_exit(&mut self, code: i32, signal: Option<i32>, buffer: &mut [u8]) -> Exit {
         if self.create.awaits_viewer {
             self.viewers.hold_output();
         }
@@ -201,7 +201,7 @@ impl Output {
                     lines.clear();
                     self.lines[index].feed(STREAMS[index], clock::wall(), &buffer[..count], &mut lines);
                     self.file.append(&lines);
-                    viewers.show(index, &buffer[..count]);
+                    viewers.broadcast(index, &buffer[..count]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,

@@ -132,7 +132,7 @@ pub(super) fn spawn(
 
 impl Operation {
     /// Kills the call once its deadline has passed. It is reaped like any other child.
-    pub fn enforce(&mut self, pid: Pid, now: Instant) {
+    pub fn enforce_deadline(&mut self, pid: Pid, now: Instant) {
         if now >= self.deadline && !self.timed_out {
             self.timed_out = true;
             let _ = killpg(pid, Signal::SIGKILL);

@@ -30,7 +30,7 @@ pub(super) struct Pause {
 
 impl Pause {
     /// Creates the PID namespace and a symlink to it at `link`. Blocks until the pause process has isolated itself.
-    pub fn begin(link: &Path) -> io::Result<Pause> {
+    pub fn spawn(link: &Path) -> io::Result<Pause> {
         let own = File::open("/proc/self/ns/pid")?;
         unshare(CloneFlags::CLONE_NEWPID)?;
 

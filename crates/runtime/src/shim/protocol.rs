@@ -78,7 +78,7 @@ pub(crate) enum Call {
 
 impl Call {
     /// The timeout of the OCI runtime call that this request makes.
-    pub fn limit(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         Duration::from_millis(match self {
             Self::Create(create) => create.limit_ms,
             Self::Start { limit_ms, .. } | Self::Exec { limit_ms, .. } | Self::Delete { limit_ms, .. } => {

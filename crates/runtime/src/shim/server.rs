@@ -125,7 +125,7 @@ impl Server {
 
             let now = clock::monotonic();
             for (pid, operation) in &mut self.operations {
-                operation.enforce(*pid, now);
+                operation.enforce_deadline(*pid, now);
             }
         }
 
@@ -317,7 +317,7 @@ impl Server {
         let io = |error: io::Error| Refusal::Io(error.to_string());
 
         if create.shared_pid && self.pause.is_none() {
-            self.pause = Some(Pause::begin(&self.dir.join(SHARED_PID)).map_err(io)?);
+            self.pause = Some(Pause::spawn(&self.dir.join(SHARED_PID)).map_err(io)?);
         }
 
         let tty = create.tty;
@@ -450,7 +450,7 @@ impl Server {
             return;
         };
 
-        let exit = container.ended(end.code, end.signal, &mut self.buffer);
+        let exit = container.record_exit(end.code, end.signal, &mut self.buffer);
         let name = container.create.name.clone();
         let attempt = container.create.attempt;
         let message = Message::Exited { name, attempt, exit };

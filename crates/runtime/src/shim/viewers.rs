@@ -61,7 +61,7 @@ impl Viewers {
         })
     }
 
-    pub fn show(&mut self, stream: usize, bytes: &[u8]) {
+    pub fn broadcast(&mut self, stream: usize, bytes: &[u8]) {
         if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < MAX_HELD_BYTES) {
             held[stream].extend_from_slice(bytes);
         }

@@ -82,7 +82,10 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
             CgroupVersion::V2 => read("", "cpu.weight"),
         };
         let at_start = weight();
-        host.runtime().weigh(&uid, 512, vec![(crate::harness::container("main"), 512)]).await.unwrap();
+        host.runtime()
+            .set_cpu_weights(&uid, 512, vec![(crate::harness::container("main"), 512)])
+            .await
+            .unwrap();
         assert_eq!(weight(), at_start, "an adopted container has the same weight as a new one");
 
         let score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", started.pid)).unwrap();

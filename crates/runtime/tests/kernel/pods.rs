@@ -268,7 +268,7 @@ fn pod_cpu_weight_follows_its_requests() {
         let weight = read("/cpu", "cpu.shares").or_else(|_| read("", "cpu.weight")).unwrap();
         assert!(["512", "20"].contains(&weight.trim()), "{weight}");
 
-        host.runtime().weigh(&uid, 1024, vec![(container("main"), 2)]).await.unwrap();
+        host.runtime().set_cpu_weights(&uid, 1024, vec![(container("main"), 2)]).await.unwrap();
         let weights = ["", "main/"].map(|of| {
             let v1 = read("/cpu", &format!("{of}cpu.shares"));
             v1.or_else(|_| read("", &format!("{of}cpu.weight"))).unwrap().trim().to_owned()

@@ -164,11 +164,11 @@ fn damaged_blob_is_quarantined_and_replaced() {
         bad[letter.unwrap_or(good.len() / 2)] ^= 1;
         std::fs::write(&path, &bad).unwrap();
         let error = store.unpacked(&archive.manifest).unwrap_err();
-        assert_eq!(error.damaged(), Some(digest), "{error}");
-        assert!(!store.has(&digest) && store.is_damaged(&digest));
+        assert_eq!(error.corrupted_blob(), Some(digest), "{error}");
+        assert!(!store.has(&digest) && store.is_quarantined(&digest));
 
         store.put(&digest, good.len() as u64, good.as_slice()).unwrap();
-        assert!(store.has(&digest) && !store.is_damaged(&digest) && store.verify(&digest));
+        assert!(store.has(&digest) && !store.is_quarantined(&digest) && store.verify(&digest));
     }
 
     assert_eq!(dir.files("blobs/sha256"), 3, "the quarantined copies are removed");

@@ -13,7 +13,7 @@ const IGNORED_FIELDS: [&str; 4] = ["metadata", "status", "apiVersion", "kind"];
 
 pub fn unread(code: &str) -> Vec<String> {
     let cluster_managed = ["Node", "Event", "EndpointSlice", "Lease"];
-    let kinds = KINDS.iter().filter(|kind| !cluster_managed.contains(&kind.kind) && !kind.idle);
+    let kinds = KINDS.iter().filter(|kind| !cluster_managed.contains(&kind.kind) && !kind.is_inert);
     let mut types: Vec<&str> = kinds.map(|kind| kind.type_name).collect();
 
     let mut seen = BTreeSet::new();
@@ -25,7 +25,7 @@ pub fn unread(code: &str) -> Vec<String> {
         }
 
         let fields = kind.fields.values().filter(|field| !IGNORED_FIELDS.contains(&field.name.as_str()));
-        for field in fields.filter(|field| field.idle.is_none()) {
+        for field in fields.filter(|field| field.ignored.is_none()) {
             if is_named(code, &field.name) {
                 types.extend(type_of(&field.shape))
             } else {

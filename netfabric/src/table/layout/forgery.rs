@@ -8,7 +8,7 @@ use crate::table::Chain;
 
 pub fn chains(desired: &Desired) -> [Chain; 3] {
     let port = desired.vxlan_port;
-    let outside = super::tunnels::outside(desired);
+    let outside = super::tunnels::not_from_tunnel(desired);
 
     // Reassembly precedes `guard`, which sees only the interface of the last fragment to arrive.
     let fragments = r#"iifname "skp*" ip frag-off & 0x3fff != 0 iifname . ip saddr != @pod_sources counter name spoofed drop"#;

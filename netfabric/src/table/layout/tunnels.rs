@@ -6,7 +6,7 @@ use crate::encryption::RANGE;
 use crate::table::Chain;
 
 /// A match that exempts VXLAN from the checks of underlay addresses, if WireGuard has authenticated it.
-pub fn outside(desired: &Desired) -> &'static str {
+pub fn not_from_tunnel(desired: &Desired) -> &'static str {
     if desired.encryption.tunnels.is_empty() { "" } else { r#" iifname != "skxwg*""# }
 }
 

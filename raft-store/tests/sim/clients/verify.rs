@@ -2,7 +2,7 @@
 //! closed sessions have ended.
 
 use super::*;
-use raft_store::check::linear::{Undecided, within};
+use raft_store::check::linear::{Undecided, check_with_limit};
 
 /// The step limit of the linearizability search, beyond which the result is undecided.
 const MAX_SEARCH_STEPS: usize = 300_000;
@@ -40,7 +40,7 @@ impl Clients {
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
             all.extend(unanswered.filter_map(Request::as_unknown));
 
-            let verdict = within(&all, MAX_SEARCH_STEPS);
+            let verdict = check_with_limit(&all, MAX_SEARCH_STEPS);
             undecided += u64::from(verdict == Err(Undecided));
             assert_ne!(verdict, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
         }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use agent::server::store_stream::protocol::{self, Answer, Ask, Question, Read, Reply};
+use agent::server::store_stream::protocol::{self, Answer, Operation, Read, Reply, StoreRequest};
 use raft_store::{Key, Op, Transaction};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +14,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::ClientSettings;
 use crate::clock;
 
-type PendingRequest = (Ask, oneshot::Sender<Answer>);
+type PendingRequest = (Operation, oneshot::Sender<Answer>);
 
 /// A connection; clones share it.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ impl Client {
         Ok(Client { requests })
     }
 
-    pub async fn request(&self, ask: Ask) -> Result<Answer, String> {
+    pub async fn request(&self, ask: Operation) -> Result<Answer, String> {
         let (reply, answer) = oneshot::channel();
         let _ = self.requests.send((ask, reply));
         answer.await.map_err(|_| "the connection ended".into())
@@ -59,7 +59,7 @@ impl Client {
     }
 
     pub async fn transact(&self, transaction: Transaction) -> Result<(), String> {
-        match self.request(Ask::Transact(transaction)).await? {
+        match self.request(Operation::Transact(transaction)).await? {
             Answer::Done { .. } => Ok(()),
             answer => Err(format!("{answer:?}")),
         }
@@ -68,7 +68,7 @@ impl Client {
     /// Reads a key and returns the size of its value in bytes.
     pub async fn get(&self, key: &[u8], local: bool) -> Result<usize, String> {
         let read = if local { Read::Local } else { Read::Linearizable };
-        match self.request(Ask::Get { key: Key::from(key), read }).await? {
+        match self.request(Operation::Get { key: Key::from(key), read }).await? {
             Answer::Entry { entry, .. } => Ok(entry.map_or(0, |entry| entry.0.value().len())),
             answer => Err(format!("{answer:?}")),
         }
@@ -93,7 +93,7 @@ async fn drive(
                 for (ask, reply) in batch.drain(..) {
                     next += 1;
                     waiting.insert(next, reply);
-                    protocol::put_frame(&Question { id: next, ask }, &mut output);
+                    protocol::put_frame(&StoreRequest { id: next, operation: ask }, &mut output);
                 }
                 stream.write_all(&output).await?;
                 stream.flush().await?;

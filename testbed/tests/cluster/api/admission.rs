@@ -9,7 +9,7 @@ pub mod server;
 use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, app, pod};
@@ -114,7 +114,7 @@ fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, lea
     assert!(world.pods(host, "meshed").is_empty());
 
     server.is_holding.store(false, SeqCst);
-    world.host(leader).kill(Kind::Silent).unwrap();
+    world.host(leader).kill(KillMode::Silent).unwrap();
 
     world.until("other pods fail over, and the admitted ones run", || {
         (replicas("other"), replicas("meshed")) == (3, 3)

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app, pod};
 
@@ -165,7 +165,7 @@ fn replication_controller_survives_failover() {
     let other = (victim + 1) % 3;
     assert!(world.running(other, "web").iter().any(|node| leader == *node));
 
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("its pod is replaced", || {
         world.running(other, "web").iter().filter(|node| leader != **node).count() == 3
     });

@@ -36,14 +36,14 @@ fn custom_objects_are_collected_after_failover() {
     let maps = "/api/v1/namespaces/default/configmaps";
 
     // A node that has missed a definition does not deny that the kind exists.
-    let names: Vec<&str> = world.bed.hosts().iter().map(|host| host.name()).collect();
+    let names: Vec<&str> = world.testbed.hosts().iter().map(|host| host.name()).collect();
     let others: Vec<&str> = names.iter().copied().filter(|name| *name != names[follower]).collect();
-    world.bed.partition(&[&others, &[names[follower]]]).unwrap();
+    world.testbed.partition(&[&others, &[names[follower]]]).unwrap();
     world.api(0).post(DEFINITIONS, &definition("a.test", "v1", "Service", "services")).unwrap();
     let cut_off = world.api(follower).get(&collection("default", "services")).unwrap_err().to_string();
     assert!(cut_off.contains("no leader"), "{cut_off}");
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the node is back", || world.api(follower).get(maps).is_ok());
 
     // Kinds that are named like built-in ones get none of their behavior.
@@ -77,7 +77,7 @@ fn custom_objects_are_collected_after_failover() {
 
     // The next leader loads the custom objects from the store.
     let leader = world.status(follower).unwrap()["leader"].clone();
-    world.bed.host(leader.as_str().unwrap()).unwrap().stop_agent(Signal::SIGKILL).unwrap();
+    world.testbed.host(leader.as_str().unwrap()).unwrap().stop_agent(Signal::SIGKILL).unwrap();
     world.until("another node leads", || {
         world.status(follower).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use agent::server::store_stream::protocol::{Answer, Ask, Read};
+use agent::server::store_stream::protocol::{Answer, Operation, Read};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction};
@@ -18,8 +18,8 @@ fn put(key: &str, value: &str) -> Transaction {
     Transaction { compares, ops: vec![Op::Put { key: Key::from(key), value: value.into() }] }
 }
 
-fn get(key: &str, read: Read) -> Ask {
-    Ask::Get { key: Key::from(key), read }
+fn get(key: &str, read: Read) -> Operation {
+    Operation::Get { key: Key::from(key), read }
 }
 
 pub fn store_stream_serves_only_stream_keys(world: &World) {
@@ -33,7 +33,7 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
 
         for (index, client) in clients.iter().enumerate() {
             let key = format!("stream/{index}");
-            let answer = client.request(Ask::Transact(put(&key, "value"))).await.unwrap();
+            let answer = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
             let Answer::Done { revision } = answer else { panic!("{answer:?}") };
 
             for other in &clients {
@@ -43,23 +43,25 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
                 }
             }
 
-            let again = client.request(Ask::Transact(put(&key, "value"))).await.unwrap();
+            let again = client.request(Operation::Transact(put(&key, "value"))).await.unwrap();
             assert!(matches!(again, Answer::CompareFailed { index: 0, .. }), "{again:?}");
         }
 
         let start = Key::from("stream/");
         let end = Key::from("stream0");
-        let answer =
-            clients[1].request(Ask::Range { start: start.clone(), end, limit: 2, read: Read::Local }).await;
+        let answer = clients[1]
+            .request(Operation::Range { start: start.clone(), end, limit: 2, read: Read::Local })
+            .await;
         assert!(matches!(answer, Ok(Answer::Refused(_))), "the end lies outside: {answer:?}");
 
-        let range = Ask::Range { start, end: Key::from("stream/~"), limit: 2, read: Read::Linearizable };
+        let range =
+            Operation::Range { start, end: Key::from("stream/~"), limit: 2, read: Read::Linearizable };
         match clients[1].request(range).await.unwrap() {
             Answer::Entries { entries, more: true, .. } => assert_eq!(entries.len(), 2),
             answer => panic!("{answer:?}"),
         }
 
-        for ask in [get("o/core/namespaces/default", Read::Local), Ask::Transact(put("o/x", "y"))] {
+        for ask in [get("o/core/namespaces/default", Read::Local), Operation::Transact(put("o/x", "y"))] {
             let answer = clients[0].request(ask).await.unwrap();
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
@@ -78,7 +80,7 @@ pub fn store_stream_serves_only_stream_keys(world: &World) {
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
 
 /// The awaited revision is so far ahead that background writes alone do not reach it.
@@ -92,7 +94,7 @@ fn stream_waits_for_a_revision_until_timeout() {
     let steps = async {
         let near = Client::connect(&access, address(0)).await.unwrap();
         let far = Client::connect(&access, address(2)).await.unwrap();
-        let now = match near.request(Ask::Transact(put("stream/first", "1"))).await.unwrap() {
+        let now = match near.request(Operation::Transact(put("stream/first", "1"))).await.unwrap() {
             Answer::Done { revision } => revision,
             answer => panic!("{answer:?}"),
         };
@@ -125,7 +127,7 @@ fn stream_waits_for_a_revision_until_timeout() {
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
 
 #[test]
@@ -146,7 +148,7 @@ fn leader_without_followers_fails_and_recovers() {
 
         let others = (0..3).filter(|index| *index != leader).map(|index| Paused::new(&world, index));
         let others: Vec<Paused> = others.collect();
-        let answer = client.request(Ask::Transact(put("stream/silence", "value"))).await.unwrap();
+        let answer = client.request(Operation::Transact(put("stream/silence", "value"))).await.unwrap();
         assert!(matches!(answer, Answer::NoLeader(_) | Answer::Unknown(_)), "{answer:?}");
 
         drop(others);
@@ -164,7 +166,7 @@ fn leader_without_followers_fails_and_recovers() {
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
 
 /// Pauses an agent until this is dropped.

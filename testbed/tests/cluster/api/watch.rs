@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use agent::server::store_stream::protocol::{Answer, Ask};
+use agent::server::store_stream::protocol::{Answer, Operation};
 use raft_store::{Key, Op, Transaction};
 use serde_json::{Value, json};
 use testbed::bench::store::skein;
@@ -52,13 +52,13 @@ fn fill_history(world: &World) {
             let put =
                 |n: u64| Op::Put { key: Key::from(format!("stream/{n}")), value: value.as_str().into() };
             let transaction = Transaction { compares: Vec::new(), ops: (0..500).map(put).collect() };
-            let answer = client.request(Ask::Transact(transaction)).await.unwrap();
+            let answer = client.request(Operation::Transact(transaction)).await.unwrap();
             assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
         }
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
 
 /// Reads a watch up to change `last`, or to its end. Returns the next change's number and the closing events.

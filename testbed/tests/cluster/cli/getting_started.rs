@@ -3,7 +3,7 @@
 //! In the page's `console` blocks, a line that starts with `hostN# ` is a command, and the lines after it are its output.
 //! A line `...` stands for omitted output.
 
-use testbed::{Kind, small_image};
+use testbed::{KillMode, small_image};
 
 use crate::support::world::World;
 
@@ -114,7 +114,7 @@ fn guide_commands_print_what_it_shows() {
             world.wait_for_voters(3);
 
             assert!(world.running(0, "hello").contains(&world.host(step.host).name().to_owned()));
-            world.host(step.host).kill(Kind::Silent).unwrap();
+            world.host(step.host).kill(KillMode::Silent).unwrap();
             world.until("the pod of the dead node is replaced", || {
                 let nodes = world.running(0, "hello");
                 nodes.len() == 3 && nodes.iter().all(|node| node != world.host(step.host).name())

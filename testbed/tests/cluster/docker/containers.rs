@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::shell::sh;
 use crate::support::world::{World, app};
@@ -224,7 +224,7 @@ fn containers_survive_agent_restart_and_node_loss() {
 
     let states =
         || user.exit_and_output("skein inspect -f '{{.State.Status}}' moves waits rests ends | xargs").1;
-    world.host(2).kill(Kind::Silent).unwrap();
+    world.host(2).kill(KillMode::Silent).unwrap();
     world.until("one has moved", || states() == "running unknown exited unknown");
     user.fails("skein start rests", 1, "host3, which is not ready");
     world.host(2).boot().unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::{Kind, OUTSIDE_ADDRESS};
+use testbed::{KillMode, OUTSIDE_ADDRESS};
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, pod};
@@ -97,7 +97,7 @@ fn containers_keep_their_image_and_volumes() {
     let before = sh.volumes();
     // Its anonymous volumes would otherwise make it wait five minutes for its node.
     sh.run("skein annotate pod moves skein.dev/failover-delay=false");
-    world.host(2).kill(Kind::Silent).unwrap();
+    world.host(2).kill(KillMode::Silent).unwrap();
     sh.until("skein inspect -f '{{.State.Status}}' stays moves | xargs", "unknown running");
     sh.until("skein exec moves cat /data/runs", "1");
     assert_eq!(sh.volumes(), before + 2, "it has new volumes, and the old ones are kept");
@@ -276,7 +276,7 @@ fn udp_flows_reach_a_newly_published_port() {
     let world = &World::cluster(1, "udp-flows");
     let sh = Shell(world);
     let node = world.host(0).address();
-    let outside = || world.bed.outside().within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    let outside = || world.testbed.outside().within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     let inside = || world.host(0).within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     let run = |ports: &str| {
         sh.run(&format!("skein rm -f u; skein run -d --name u -l app=u {ports} small:1 sleep 1000"))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{Stage, cases, run_stages};
 use crate::support::world::World;
@@ -262,7 +262,7 @@ fn interrupted_copies_fail_cleanly(sh: &Shell<'_>) {
     let line = "cd /srv; mkfifo hold; exec 3<> hold; exec skein cp kept:/www/big - 2>&1 > hold";
     let download = sh.0.host(0).spawn(["sh", "-c", line]).unwrap();
     sh.0.until("the download has begun", || sh.attempt("test -p hold; head -c 1 hold > /dev/null").is_ok());
-    node.kill(Kind::Silent).unwrap();
+    node.kill(KillMode::Silent).unwrap();
     let _reader = sh.0.host(0).spawn(["sh", "-c", "cat /srv/hold > /dev/null"]).unwrap();
     assert_fails(download, "the copy is incomplete");
 

@@ -1,7 +1,7 @@
 //! The life cycle of Docker-style containers: created, healthy, paused and restarted, and their events.
 
 use nix::sys::signal::Signal;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::docker::containers::User;
 use crate::support::world::World;
@@ -229,7 +229,7 @@ fn states_survive_agent_kill_and_reboot() {
             == "health_status: healthy\nhealth_status: unhealthy\n"
     });
 
-    host.kill(Kind::Silent).unwrap();
+    host.kill(KillMode::Silent).unwrap();
     host.boot().unwrap();
     host.start_agent().unwrap();
     world.until("the node is back", || states() == "running exited exited created running exited");

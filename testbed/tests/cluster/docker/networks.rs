@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::operations::real_machines::serve_dns;
 use crate::support::services::{ECHO_SERVER, apply_service};
@@ -136,18 +136,18 @@ fn network_attachments_survive_failures() {
     assert_eq!(field(world, "app", ".State.StartedAt"), started);
 
     let names = |hosts: &[usize]| Vec::from_iter(hosts.iter().map(|host| world.host(*host).name()));
-    world.bed.partition(&[&names(&[1]), &names(&[0, 2])]).unwrap();
+    world.testbed.partition(&[&names(&[1]), &names(&[0, 2])]).unwrap();
     world.until("the majority writes", || {
         outcome(world, 0, "skein annotate --overwrite pod web a=b").ends_with("exit 0\n")
     });
 
     refused(world, 0, "skein run --rm --network back --ip 172.20.0.5 small:1 true", "already in use by app");
     refused(world, 0, "skein network connect front app", "has not confirmed");
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     reaches(world, "web", "app", "app");
 
     let in_front = address(world, "app", "front");
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();
     reaches(world, "db", "172.20.0.5", "app");

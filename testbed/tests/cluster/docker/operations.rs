@@ -3,7 +3,7 @@
 //! To test a race, a webhook holds one request between its checks and its transaction while another node writes.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::api::admission::server::Server;
 use crate::api::admission::{configure, webhook};
@@ -264,7 +264,7 @@ fn stack_and_compose_never_write_together(world: &World) {
 }
 
 fn containers_of_a_dead_node_still_count(world: &World) {
-    world.host(2).kill(Kind::Silent).unwrap();
+    world.host(2).kill(KillMode::Silent).unwrap();
     world.until("the container's state is unknown", || {
         sh(world, 0, "skein inspect -f '{{.State.Status}}' shop-db-1 || true") == "unknown\n"
     });

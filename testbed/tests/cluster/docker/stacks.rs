@@ -1,7 +1,7 @@
 //! `skein stack`. A stand-in for Compose prints the project, which is written as `compose config` would print it.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::services::ECHO_SERVER;
 use crate::support::shell::sh;
@@ -146,7 +146,7 @@ fn stack_starts_in_order_updates_and_fails_over() {
     };
 
     let victim = nodes().remove(0);
-    world.bed.hosts().iter().find(|host| host.name() == victim).unwrap().kill(Kind::Silent).unwrap();
+    world.testbed.hosts().iter().find(|host| host.name() == victim).unwrap().kill(KillMode::Silent).unwrap();
     world.until("the replicas have moved", || matches!(&nodes()[..], all @ [_, _] if !all.contains(&victim)));
 
     let many = "for i in 1 2 3 4 5 6 7 8; do busybox timeout 1 wget -qO- web:8080; done";

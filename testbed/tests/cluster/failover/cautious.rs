@@ -43,7 +43,7 @@ fn partition_overlaps_no_writers_and_spares_pods() {
     world.until("the pod with a local volume is preempted", || world.phase(0, "stored-0") == "Pending");
     assert_eq!(staying(), before);
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the pods that stayed are ready again", || before.iter().all(|name| is_ready(world, name)));
     for (name, start) in WRITERS.into_iter().zip(starts) {
         let end = last_beat(world, victim, name);

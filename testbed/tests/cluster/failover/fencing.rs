@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::faults::{isolate, until_state};
 use crate::support::shell::srv_file;
@@ -47,7 +47,7 @@ fn partitioned_pod_is_frozen_before_its_replacement() {
 
     let starts = ["db", "work"].map(|name| first_beat_elsewhere(&world, victim, name));
     world.run(victim, &["kill", "-CONT", &agent]);
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the old pods and the guard are gone", || {
         let remaining = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
         world.run(victim, &["sh", "-c", remaining]).is_empty()
@@ -75,16 +75,16 @@ fn fenced_pod_pauses_only_during_quorum_loss() {
     let before = uid(&world, "db-0");
     let node = world.host(victim).name();
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
-    world.bed.partition(&[&[node], &[&leader]]).unwrap();
+    world.testbed.partition(&[&[node], &[&leader]]).unwrap();
 
     let cut = uptime();
     world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut + BEYOND_LEASE);
 
-    world.bed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
+    world.testbed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
     world.until("it is frozen for longer than its probe's timeout", || {
         uptime() - last_beat(&world, victim, "db") > 6.0
     });
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
 
     let healed = uptime();
     world.until("it runs again", || last_beat(&world, victim, "db") > healed + 3.0);
@@ -112,7 +112,7 @@ fn clean_stop_disarms_fencing_until_confirm_dead() {
     let stopped = uptime();
     world.until("it outlives its lease", || last_beat(&world, victim, "db") > stopped + BEYOND_LEASE);
 
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     let advice = format!("skein node confirm-dead {node}");
     world.until("an event names the remedy", || world.run(0, &["skein", "events"]).contains(&advice));
     assert_eq!(uid(&world, "db-0"), before);

@@ -13,7 +13,7 @@ fn holder(world: &World, seen_by: usize) -> Option<usize> {
     let service = world.get(seen_by, "service", "web");
     let name = &service["metadata"]["annotations"]["skein.dev/holder"];
 
-    world.bed.hosts().iter().position(|host| *name == host.name())
+    world.testbed.hosts().iter().position(|host| *name == host.name())
 }
 
 /// The nodes with a ready endpoint of the Service.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app};
 
@@ -55,7 +55,7 @@ fn rebalancing_loses_no_request() {
     skein(&world, 0, "rollout status web");
     assert_eq!(skein(&world, 0, "rebalance").trim(), "Nothing to move.");
 
-    world.host(index).kill(Kind::Silent).unwrap();
+    world.host(index).kill(KillMode::Silent).unwrap();
     world.until("its pods run elsewhere", || {
         on_node(&world, &name) == 0 && world.running(0, "web").len() == 6
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app, pod};
 
@@ -31,7 +31,7 @@ fn mass_failure_pauses_eviction_until_confirmed() {
     let dead: BTreeSet<String> = (4..7).map(|index| world.host(index).name().to_string()).collect();
 
     for index in 4..7 {
-        world.host(index).kill(Kind::Silent).unwrap();
+        world.host(index).kill(KillMode::Silent).unwrap();
     }
 
     world.until("all three are dead", || dead.iter().all(|name| world.member_state(0, name) == "dead"));
@@ -90,8 +90,8 @@ fn node_cut_off_from_only_the_leader_is_alive() {
     world.until("four pods run", || world.running(witness, "web").len() == 4);
 
     let before = placements(&world, "web");
-    world.bed.cut(&old_leader, "host4").unwrap();
-    world.bed.cut("host4", &old_leader).unwrap();
+    world.testbed.cut(&old_leader, "host4").unwrap();
+    world.testbed.cut("host4", &old_leader).unwrap();
 
     // Indirect probes usually prevent a suspicion. If one arises, a voter vetoes it.
     let died = testbed::clock::observe(Duration::from_secs(10), Duration::from_millis(50), || {
@@ -104,10 +104,10 @@ fn node_cut_off_from_only_the_leader_is_alive() {
     });
     assert_eq!(placements(&world, "web"), before, "no pod was replaced");
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
 
     // A node that no other node reaches is declared dead.
-    world.host(3).kill(Kind::Silent).unwrap();
+    world.host(3).kill(KillMode::Silent).unwrap();
     world.until("now it is dead", || world.member_state(witness, "host4") == "dead");
 }
 
@@ -129,7 +129,7 @@ fn node_keeps_its_pods_until_it_is_unreachable() {
     }
 
     world.until("all are alive", || {
-        world.bed.hosts().iter().all(|host| world.member_state(0, host.name()) == "alive")
+        world.testbed.hosts().iter().all(|host| world.member_state(0, host.name()) == "alive")
     });
 
     let moved = "ip addr flush dev eth0; ip addr add 10.77.0.77/24 dev eth0; ip route replace default via 10.77.0.100";
@@ -153,7 +153,7 @@ fn node_keeps_its_pods_until_it_is_unreachable() {
     assert!(!world.running(0, "other").contains(&name), "nothing new goes there");
     assert_eq!(placements(&world, "web"), before, "nothing was replaced");
 
-    world.host(index).kill(Kind::Silent).unwrap();
+    world.host(index).kill(KillMode::Silent).unwrap();
     world.until("a silent node is dead", || world.member_state(0, &name) == "dead");
     world.until("its pods run elsewhere", || {
         let running = world.running(0, "web");
@@ -172,7 +172,7 @@ fn voter_vetoes_the_death_of_a_suspected_node() {
     let name = world.host(silent).name().to_string();
     let pid = world.host(silent).agent_pid().unwrap().unwrap().to_string();
     let vetoes = || {
-        let log = world.bed.logs(&old_leader).unwrap();
+        let log = world.testbed.logs(&old_leader).unwrap();
         log.lines().filter(|line| line.contains("a voter reached the suspected node: it is not dead")).count()
     };
 
@@ -186,14 +186,14 @@ fn voter_vetoes_the_death_of_a_suspected_node() {
         world.until("it is suspected", || {
             matches!(world.member_state(index, &name).as_str(), "suspected" | "agent-away")
         });
-        world.bed.cut(&old_leader, &name).unwrap();
-        world.bed.cut(&name, &old_leader).unwrap();
+        world.testbed.cut(&old_leader, &name).unwrap();
+        world.testbed.cut(&name, &old_leader).unwrap();
         world.run(silent, &["kill", "-CONT", &pid]);
 
         let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
             (world.member_state(witness, &name) == "dead").then_some(())
         });
-        world.bed.heal().unwrap();
+        world.testbed.heal().unwrap();
 
         died.is_none() && vetoes() > before
     });
@@ -216,7 +216,7 @@ fn image_is_replicated_when_its_holder_dies() {
 
     let lost = first.iter().find(|name| *name != "host1").unwrap().clone();
     let index = (0..4).find(|index| world.host(*index).name() == lost).unwrap();
-    world.host(index).kill(Kind::Silent).unwrap();
+    world.host(index).kill(KillMode::Silent).unwrap();
     world.until("two living machines hold it", || {
         world.status(0).is_some() && holders().iter().filter(|name| **name != lost).count() >= 2
     });

@@ -38,7 +38,7 @@ fn reconnected_node_stops_its_replaced_pods() {
 
     let others: Vec<&str> =
         (0..3).filter(|index| *index != victim).map(|index| world.host(index).name()).collect();
-    world.bed.partition(&[&[&name], &others]).unwrap();
+    world.testbed.partition(&[&[&name], &others]).unwrap();
     world.until("it is dead", || world.member_state(0, &name) == "dead");
     world.until("six pods run on the other two", || {
         let nodes = world.running(0, "web");
@@ -56,7 +56,7 @@ fn reconnected_node_stops_its_replaced_pods() {
         }
     }
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("it is alive", || world.member_state(0, &name) == "alive");
 
     for uid in &old {

@@ -29,7 +29,7 @@ fn status_code(world: &World, index: usize, url: &str) -> String {
 }
 
 fn index_of(world: &World, name: &Value) -> Option<usize> {
-    world.bed.hosts().iter().position(|host| *name == host.name())
+    world.testbed.hosts().iter().position(|host| *name == host.name())
 }
 
 fn holder(world: &World, seen_by: usize, path: &str) -> Option<usize> {
@@ -41,13 +41,13 @@ fn arp_replies(world: &World, address: &str) -> usize {
     let address: std::net::Ipv4Addr = address.parse().unwrap();
     let replies = |index: &usize| {
         let others: Vec<&str> = (0..3).filter(|other| other != index).map(|i| world.host(i).name()).collect();
-        world.bed.partition(&[&["outside"], &others]).unwrap();
-        let claimed = world.bed.outside().within(|| netfabric::arp::claimed(&[address].into())).unwrap();
+        world.testbed.partition(&[&["outside"], &others]).unwrap();
+        let claimed = world.testbed.outside().within(|| netfabric::arp::claimed(&[address].into())).unwrap();
         !claimed.unwrap().is_empty()
     };
 
     let count = (0..3).filter(replies).count();
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     count
 }
 
@@ -78,7 +78,7 @@ fn broken_paths_are_avoided_and_reported() {
     let first = world.leader(0).unwrap();
     let cut = (first + 1) % 3;
     let hub = (first + 2) % 3;
-    world.bed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
+    world.testbed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
     world.until("the node that reaches both leads", || {
         (0..3).all(|seen_by| world.leader(seen_by) == Some(hub))
     });
@@ -92,7 +92,7 @@ fn broken_paths_are_avoided_and_reported() {
     assert_ne!(report(hub, hub)["status"], "True");
     assert!(world.run(hub, &["skein", "cluster", "status"]).contains("PeersUnreachable"));
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the reports end", || {
         [first, cut].iter().all(|index| report(hub, *index)["status"] == "False")
     });
@@ -226,7 +226,7 @@ fn removed_node_stops_serving() {
     world.run(0, &["skein", "node", "rm", world.host(victim).name()]);
     assert!(is_running(), "a partition alone stops nothing");
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("its pods stop", || !is_running());
     world.until("its Ingress closes", || world.http(&format!("{address}:80")).is_none());
     assert_eq!([code("6443/readyz"), code("6443/version"), code("5000/v2/")], ["503"; 3]);

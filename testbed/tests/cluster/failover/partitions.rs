@@ -62,7 +62,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
             world.host(victim).stop_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
         }
 
-        world.bed.heal().unwrap();
+        world.testbed.heal().unwrap();
         if restarts_agent {
             world.host(victim).start_agent().unwrap();
         }
@@ -92,7 +92,7 @@ fn short_partition_spares_or_stops_pods_gracefully() {
     world.until("the grace period has passed for the cluster", || agent::clock::wall() > end);
     assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted["metadata"]["uid"]);
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the database has been recreated", || life("database").ends_with(" start"));
     assert_eq!(life("database"), "start preStop TERM flushed start");
 }
@@ -129,7 +129,7 @@ fn pod_with_a_taken_host_port_is_rejected() {
     world.api(0).delete("/api/v1/namespaces/default/pods/first").unwrap();
     world.until("its pod runs once the port is free", || world.phase(0, "set-0") == "Running");
 
-    let logged = || world.bed.logs("host1").unwrap().matches("waiting for finalizers").count();
+    let logged = || world.testbed.logs("host1").unwrap().matches("waiting for finalizers").count();
     world.until("the wait is logged", || logged() > 0);
 
     // Each of these writes makes the pod's task try again.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app, pod};
 
@@ -94,7 +94,7 @@ fn prediction_matches_a_real_failure() {
     expected.retain(|_, count| *count > 0);
 
     let killed = testbed::clock::now();
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("the cluster is as predicted", || ready(&world, node) == expected);
     assert!(killed.elapsed().as_secs() >= 12, "the fenced pod waits for its lease");
 
@@ -105,6 +105,6 @@ fn prediction_matches_a_real_failure() {
     assert_eq!(forecast(&world, node)["isDown"], true);
     assert_eq!(forecast(&world, "host1")["quorum"], json!({"holds": false, "voters": 3, "remaining": 1}));
 
-    world.host(3 - victim).kill(Kind::Silent).unwrap();
+    world.host(3 - victim).kill(KillMode::Silent).unwrap();
     world.until("it works without a quorum", || check(&world, &[]).1.contains("no quorum now"));
 }

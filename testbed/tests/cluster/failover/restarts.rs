@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app, pod};
 
@@ -24,7 +24,7 @@ fn single_node_survives_agent_and_host_kills() {
     let container = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0].clone();
     assert_eq!(container(&before)["state"], container(&after)["state"], "the container was not restarted");
 
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();
     world.until("the pod runs again after the boot", || {
@@ -86,7 +86,7 @@ fn dead_node_is_replaced_and_cleans_up_on_return() {
     let name = world.host(victim).name().to_string();
     assert!(world.running(0, "web").contains(&name), "pods are spread over all hosts");
 
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     let witness = (0..3).find(|index| *index != victim).unwrap();
     world.until("six pods run on the other two", || {
         let nodes = world.running(witness, "web");

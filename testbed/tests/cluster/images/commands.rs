@@ -138,7 +138,7 @@ fn mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) {
     let folder = "/etc/skein/certs.d/mirrored.invalid";
     let text =
         format!("server = \"http://127.0.0.1:1\"\n[host.\"https://{mirror}\"]\nca = \"/srv/{PORT}.crt\"");
-    for host in 0..world.bed.hosts().len() {
+    for host in 0..world.testbed.hosts().len() {
         skein(world, host, &format!("mkdir -p {folder}; echo '{text}' > {folder}/hosts.toml"));
     }
 

@@ -432,7 +432,7 @@ fn check_push_of_lost_blobs(checks: &Checks, world: &World) {
     let layer = checks.client.push_blob("spec/a", b"lost");
     checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
 
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         let _ = std::fs::remove_file(host.data_path().join("blobs/sha256").join(layer.hex()));
     }
 

@@ -226,7 +226,7 @@ pub fn pods_pull_from_the_registry_they_name(world: &World) {
     let line = format!(
         "mkdir -p {directory} && echo 'server = \"http://registry.invalid\"' > {directory}/hosts.toml"
     );
-    for host in 0..world.bed.hosts().len() {
+    for host in 0..world.testbed.hosts().len() {
         world.run(host, &["sh", "-c", &line]);
     }
 

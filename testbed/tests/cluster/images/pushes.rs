@@ -6,7 +6,7 @@ use std::time::Duration;
 use images::Digest;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::registry_client::{Client, Response};
@@ -92,7 +92,7 @@ fn kill_during(
         });
 
         if let Some(host) = killed {
-            world.host(host).kill(Kind::Silent).unwrap();
+            world.host(host).kill(KillMode::Silent).unwrap();
         }
 
         killed
@@ -107,7 +107,7 @@ fn push_survives_death_of_the_receiver(world: &World, clients: &[Client]) {
     let mut half = clients[first].send_head("PATCH", &upload, "", LAYER_BYTES).unwrap();
     std::io::Write::write_all(&mut half, &layer[..LAYER_BYTES / 2]).unwrap();
     world.until("it has some of it", || staged(world, first) == 1);
-    world.host(first).kill(Kind::Silent).unwrap();
+    world.host(first).kill(KillMode::Silent).unwrap();
 
     let other = (first + 1) % 3;
     push(&clients[other], "taker", &layer);
@@ -165,7 +165,7 @@ fn quorum_loss_allows_pulls_but_no_pushes(world: &World, clients: &[Client]) {
     push(&clients[0], "last", &layer);
 
     for host in 1..3 {
-        world.host(host).kill(Kind::Silent).unwrap();
+        world.host(host).kill(KillMode::Silent).unwrap();
     }
 
     assert_complete(&clients[0], "last", &layer);

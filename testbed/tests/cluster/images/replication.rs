@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::images::image_with;
@@ -38,7 +38,8 @@ fn record(world: &World, seen_by: usize, name: &str) -> Option<Value> {
 fn holders(world: &World, seen_by: usize, name: &str) -> Vec<usize> {
     let image = record(world, seen_by, name).unwrap_or_default();
     let named = image["status"]["holders"].as_array().cloned().unwrap_or_default();
-    let index = |name: &Value| (0..world.bed.hosts().len()).find(|index| world.host(*index).name() == name);
+    let index =
+        |name: &Value| (0..world.testbed.hosts().len()).find(|index| world.host(*index).name() == name);
     named.iter().filter_map(index).collect()
 }
 
@@ -129,7 +130,7 @@ fn dead_holder_is_skipped(world: &World) {
     let other = (0..3).find(|index| !copies.contains(index)).unwrap();
     assert!(!layer(world, 0, other, "third").exists());
 
-    world.host(first).kill(Kind::Silent).unwrap();
+    world.host(first).kill(KillMode::Silent).unwrap();
     assert_runs_on(world, 0, "third", other);
 }
 
@@ -150,7 +151,7 @@ fn load_is_replicated_when_the_other_node_returns() {
     let world = World::cluster(2, "only");
     write_archive(&world, 0, "second");
     write_archive(&world, 0, "third");
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
 
     // Until then, it is a candidate for a replica.
     world.until("it is dead", || {

@@ -39,7 +39,7 @@ pub fn issuer(world: &World, server: &str) -> Value {
 }
 
 fn resolve_on_nodes(world: &World, name: &str, address: &str) {
-    for host in 0..world.bed.hosts().len() {
+    for host in 0..world.testbed.hosts().len() {
         sh(world, host, &format!("echo {address} {name} >> /etc/hosts"));
     }
 }

@@ -3,7 +3,7 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::services::echo_pod;
 use crate::support::shell::sh;
@@ -14,7 +14,7 @@ const NAMES: [&str; 3] = ["host1", "host2", "host3"];
 
 /// Saves a new kubeconfig for clients outside the cluster, and returns its path.
 fn kubeconfig(world: &World, name: &str, flags: &str) -> String {
-    let path = world.bed.directory().join(name);
+    let path = world.testbed.directory().join(name);
     std::fs::write(&path, sh(world, 0, &format!("skein kubeconfig {flags}"))).unwrap();
     path.display().to_string()
 }
@@ -22,7 +22,7 @@ fn kubeconfig(world: &World, name: &str, flags: &str) -> String {
 /// The response to kubectl, which verifies the certificate.
 fn get(world: &World, kubeconfig: &str, flags: &[&str], path: &str) -> Option<String> {
     let words = ["kubectl", "--kubeconfig", kubeconfig, "--request-timeout=1s", "get", "--raw", path];
-    world.bed.outside().run(words.iter().chain(flags)).unwrap().ok().ok()
+    world.testbed.outside().run(words.iter().chain(flags)).unwrap().ok().ok()
 }
 
 /// The node that answers, with or without a quorum.
@@ -116,11 +116,11 @@ fn api_address_fails_over_after_any_fault() {
             // The client still reaches both sides.
             "partition" => {
                 for other in &others {
-                    world.bed.cut(NAMES[holder], other).unwrap();
-                    world.bed.cut(other, NAMES[holder]).unwrap();
+                    world.testbed.cut(NAMES[holder], other).unwrap();
+                    world.testbed.cut(other, NAMES[holder]).unwrap();
                 }
             }
-            _ => host.kill(Kind::Silent).unwrap(),
+            _ => host.kill(KillMode::Silent).unwrap(),
         }
 
         world.until(fault, || responding_node(world, new, &[]).is_some_and(|node| node != holder));
@@ -128,7 +128,7 @@ fn api_address_fails_over_after_any_fault() {
         println!("{fault}: another node answered after {:?}", started.elapsed());
 
         for _ in 0..8 {
-            world.bed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
+            world.testbed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
             world.until("a new client is served", || {
                 responding_node(world, new, &[])
                     .inspect(|node| assert_ne!(*node, holder, "{fault}"))
@@ -141,7 +141,7 @@ fn api_address_fails_over_after_any_fault() {
                 host.start_agent().unwrap();
             }
             "freeze" => kill(agent, Signal::SIGCONT).unwrap(),
-            "partition" => world.bed.heal().unwrap(),
+            "partition" => world.testbed.heal().unwrap(),
             _ => {
                 let other = (holder + 1) % 3;
                 assert!(sh(world, other, "skein cluster api-address off").contains("off"));
@@ -200,9 +200,9 @@ fn shared_address_fails_over_for_all_services() {
 
     let others: Vec<&str> =
         NAMES.into_iter().filter(|name| *name != NAMES[holder]).chain(["outside"]).collect();
-    world.bed.partition(&[&[NAMES[holder]], &others]).unwrap();
+    world.testbed.partition(&[&[NAMES[holder]], &others]).unwrap();
     world.until("both answer from another node", both_answer);
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("one node has the address", || (0..3).filter(has_address).count() == 1);
 
     second["spec"]["loadBalancerSourceRanges"] = json!(["192.0.2.0/24"]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::workloads::condition;
 use crate::support::world::{World, pod};
@@ -78,7 +78,7 @@ fn idle_connections_close_and_streams_continue() {
         follower
     });
 
-    world.host(writer).kill(Kind::Silent).unwrap();
+    world.host(writer).kill(KillMode::Silent).unwrap();
     for (name, _, code) in &followers {
         world.until(&format!("the {name} log fails"), || log(name) == format!("first\nsecond\n{code}\n"));
     }

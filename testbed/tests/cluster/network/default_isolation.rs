@@ -15,7 +15,7 @@ fn only_published_ports_are_reachable() {
 
     let vip = format!("{}:80", apply_service(world, "web", json!({})));
     let route = format!("ip route add 10.42.0.0/15 via {node}");
-    assert!(world.bed.outside().run(route.split(' ')).unwrap().success());
+    assert!(world.testbed.outside().run(route.split(' ')).unwrap().success());
 
     sh(world, 0, "skein annotate namespace kube-system skein.dev/allowed-sources=10.77.0.0/24");
     world.until("an allowed source is served", || world.http(&vip).is_some());
@@ -38,7 +38,9 @@ fn only_published_ports_are_reachable() {
         (json!({middlewares: "login"}), "503"),
     ] {
         world.apply(0, &ingress("web", annotations, json!([])));
-        world.until(expected, || world.bed.outside().run(["sh", "-c", &status]).unwrap().stdout == expected);
+        world.until(expected, || {
+            world.testbed.outside().run(["sh", "-c", &status]).unwrap().stdout == expected
+        });
     }
 
     let other = ingress("web", json!({}), json!([]));

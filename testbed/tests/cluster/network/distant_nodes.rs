@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 use testbed::cluster::Distance;
 
 use crate::support::services::{connects, expose, start_server};
@@ -32,8 +32,8 @@ fn translate(world: &World) {
          }}'"
     );
 
-    world.bed.outside().run(["sh", "-ec", &script]).unwrap().ok().unwrap();
-    world.bed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
+    world.testbed.outside().run(["sh", "-ec", &script]).unwrap().ok().unwrap();
+    world.testbed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
 }
 
 fn until_three_voters(world: &World) {
@@ -131,7 +131,7 @@ fn nodes_behind_nat_use_advertised_addresses() {
     assert!(has_addresses(1, "10.77.0.12"));
 
     // The node dies, and returns without the flag and with another local address.
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     until_ready(&world, 0, 1, "Unknown");
     world.host(1).boot().unwrap();
     world.run(1, &["sh", "-ec", "ip -4 addr flush dev eth0; ip addr add 10.77.0.22/24 dev eth0; ip route add default via 10.77.0.100"]);
@@ -139,7 +139,7 @@ fn nodes_behind_nat_use_advertised_addresses() {
     let rules = format!(
         "nft insert rule nat inwards ip daddr {second} dnat to 10.77.0.22; nft add rule nat outwards ip saddr 10.77.0.22 snat to {second}"
     );
-    world.bed.outside().run(["sh", "-ec", &rules]).unwrap().ok().unwrap();
+    world.testbed.outside().run(["sh", "-ec", &rules]).unwrap().ok().unwrap();
     world.host(1).start_agent().unwrap();
     world.until("only the local address has changed", || has_addresses(1, "10.77.0.22"));
     until_ready(&world, 0, 1, "True");
@@ -149,7 +149,7 @@ fn nodes_behind_nat_use_advertised_addresses() {
 #[test]
 fn timeout_factor_keeps_distant_nodes_together() {
     let world = World::unjoined(3, "distant");
-    let _distance = Distance::between_hosts(&world.bed).unwrap();
+    let _distance = Distance::between_hosts(&world.testbed).unwrap();
     assert!(world.fails(0, &["skein", "init", "--timeout-factor", "7"]).contains("use 1 to 6"));
 
     world.run(0, &["skein", "init", "--timeout-factor", "2"]);
@@ -186,11 +186,11 @@ fn timeout_factor_keeps_distant_nodes_together() {
     let leader = world.leader(0).unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     world
-        .bed
+        .testbed
         .partition(&[&[world.host(leader).name()], &others.map(|index| world.host(index).name())])
         .unwrap();
     std::thread::sleep(Duration::from_millis(1_400));
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
 
     for index in 0..3 {
         write(index).unwrap();
@@ -200,7 +200,7 @@ fn timeout_factor_keeps_distant_nodes_together() {
     assert_eq!(count("a majority of the voters had no response"), 0);
 
     // A real failure is still detected, and a node that restarts without a quorum knows the factor.
-    world.host(leader).kill(Kind::Silent).unwrap();
+    world.host(leader).kill(KillMode::Silent).unwrap();
     until_ready(&world, others[0], leader, "Unknown");
 
     let changes = count_in_log(&world, others[0], "the timeout factor changed");
@@ -219,7 +219,7 @@ fn timeout_factor_can_be_raised_on_slow_links() {
     }
 
     until_three_voters(&world);
-    let distance = Distance::between_hosts(&world.bed).unwrap();
+    let distance = Distance::between_hosts(&world.testbed).unwrap();
 
     // One round trip now takes longer than a read waits before its first retry.
     distance.set_delay(Duration::from_millis(100));

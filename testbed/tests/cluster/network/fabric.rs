@@ -307,7 +307,7 @@ fn requests_survive_agent_outages_and_rollouts() {
 
         for signal in [Signal::SIGTERM, Signal::SIGKILL] {
             begin(format!("stopping the agents with {signal}"));
-            for host in world.bed.hosts() {
+            for host in world.testbed.hosts() {
                 host.stop_agent(signal).unwrap();
             }
 
@@ -315,7 +315,7 @@ fn requests_survive_agent_outages_and_rollouts() {
             world.until("requests continue", || sent.load(Ordering::Relaxed) > sent_before + 300);
             begin(format!("starting the agents after {signal}"));
 
-            for host in world.bed.hosts() {
+            for host in world.testbed.hosts() {
                 host.start_agent().unwrap();
             }
 

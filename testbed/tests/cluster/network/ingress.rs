@@ -114,7 +114,7 @@ fn ingress_is_served_through_changes_and_failures() {
         "a request waits for the address to move"
     );
 
-    world.bed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
+    world.testbed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
     assert_eq!(curl_outside(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
 
     world.host(first).start_agent().unwrap();
@@ -123,7 +123,7 @@ fn ingress_is_served_through_changes_and_failures() {
     let second = holder(first);
     let [lost, rest @ ..] = [3 - first - second, first, second].map(|host| world.host(host).name());
     let failures = failures_while(world, || {
-        world.bed.partition(&[&[lost], &[rest[0], rest[1], "outside"]]).unwrap();
+        world.testbed.partition(&[&[lost], &[rest[0], rest[1], "outside"]]).unwrap();
         world.until("it is dead", || sh(world, second, "skein node ls").contains("dead"));
     });
     assert_eq!(failures, [""; 0]);
@@ -167,7 +167,7 @@ fn trusted_proxies_apply_at_once_and_persist() {
 
     world.until("the next agent reads the header", || {
         let limit = std::time::Duration::from_secs(2);
-        let stream = world.bed.outside().connect(([10, 77, 0, 11], 80).into(), limit);
+        let stream = world.testbed.outside().connect(([10, 77, 0, 11], 80).into(), limit);
         let mut response = String::new();
         let _ = stream.and_then(|mut stream| {
             stream.write_all(
@@ -182,7 +182,7 @@ fn trusted_proxies_apply_at_once_and_persist() {
 
     world.until("a missing header is logged", || {
         assert!(get("web.test").starts_with("curl: "));
-        world.bed.logs("host1").unwrap().contains("10.77.0.100, because it sent no PROXY protocol header")
+        world.testbed.logs("host1").unwrap().contains("10.77.0.100, because it sent no PROXY protocol header")
     });
     assert!(
         sh(world, 0, "curl -s -H 'Host: web.test' 10.77.0.11").starts_with("308 "),

@@ -1,7 +1,7 @@
 //! What manifests for k3s rely on: Traefik's class, CoreDNS's names, and cert-manager's self-signed and CA issuers.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::ingress::{curl_outside, deploy_web, ingress, tls, until_event};
 use crate::support::shell::sh;
@@ -291,7 +291,7 @@ fn traefik_class_ca_and_dns_survive_failover() {
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     let victim = (0..3).find(|host| world.host(*host).name() == leader && *host != survivor).unwrap();
     let kept = save(world, survivor, "web-tls", "tls.crt", "web.crt");
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     assert_eq!(dig("nas.test"), "192.0.2.5\n");
 
     world.until("a new leader", || {

@@ -8,7 +8,7 @@ use agent::mesh::wire::JoinRequest;
 use nix::sys::signal::Signal;
 use raft_store::Supported;
 use serde_json::{Value, json};
-use testbed::{Kind, OUTSIDE_ADDRESS};
+use testbed::{KillMode, OUTSIDE_ADDRESS};
 
 use crate::network::ports::occupy_port;
 use crate::support::services::{ECHO_SERVER, apply_service};
@@ -94,7 +94,7 @@ fn custom_ranges_survive_failover_and_restore() {
     sh(world, near, "skein net check");
 
     // Another leader allocates from the same ranges.
-    world.host(first).kill(Kind::Silent).unwrap();
+    world.host(first).kill(KillMode::Silent).unwrap();
     world.until("a new leader", || world.leader(near).is_some_and(|new| new != first));
 
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
@@ -221,7 +221,7 @@ fn subnet_of_the_257th_node_works() {
             signing_request: pki::signing_request(&pki::new_key().unwrap()).unwrap(),
         };
 
-        join::connect(address, &token, Supported::OURS).await.unwrap().ask(&request).await.unwrap();
+        join::connect(address, &token, Supported::OURS).await.unwrap().send_request(&request).await.unwrap();
     };
 
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -231,7 +231,7 @@ fn subnet_of_the_257th_node_works() {
         }
     };
 
-    world.bed.outside().within(|| runtime().block_on(all)).unwrap();
+    world.testbed.outside().within(|| runtime().block_on(all)).unwrap();
     world.api(1).post("/skein/v1/join", &json!({"address": address, "token": token})).unwrap();
     assert_eq!(world.get(0, "node", "host2")["spec"]["podCIDR"], "10.49.0.0/24");
 

@@ -1,7 +1,7 @@
 //! Nodes get other addresses, as DHCP assigns them after a power cut.
 
 use nix::sys::signal::Signal;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::services::{connects, expose, start_server};
 use crate::support::workloads::condition;
@@ -16,7 +16,7 @@ fn set_address(world: &World, index: usize, last: u8) {
 
 /// Restarts all agents, with these last bytes in their addresses.
 fn restart_with(world: &World, addresses: [u8; 3]) {
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         host.stop_agent(Signal::SIGKILL).unwrap();
     }
 
@@ -24,7 +24,7 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
         set_address(world, index, *last);
     }
 
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         host.start_agent().unwrap();
     }
 }
@@ -82,10 +82,10 @@ fn cluster_heals_after_addresses_change() {
     }
 
     let state = || condition(&world.get(0, "node", "host3"), "Ready")["reason"].clone();
-    world.host(2).kill(Kind::Silent).unwrap();
+    world.host(2).kill(KillMode::Silent).unwrap();
 
     world
-        .bed
+        .testbed
         .outside()
         .run(["sh", "-c", "ip addr add 10.77.0.23/24 dev $(ip -o -4 addr | awk '/10.77.0.100/ {print $2}')"])
         .unwrap()

@@ -146,7 +146,13 @@ fn load_balancer_address_has_one_reachable_holder() {
     let first = wait_for_holder(world);
     assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE_ADDRESS}", names[first])));
     assert!(
-        world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
+        world
+            .testbed
+            .outside()
+            .run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")])
+            .unwrap()
+            .ok()
+            .is_err()
     );
     assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
 
@@ -163,11 +169,11 @@ fn load_balancer_address_has_one_reachable_holder() {
 
     let others: Vec<&str> =
         names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
-    world.bed.partition(&[&[names[first]], &others]).unwrap();
+    world.testbed.partition(&[&[names[first]], &others]).unwrap();
     world.until("another one answers", || from_outside(world, address).is_some());
 
     let responses = responses_during(world, address, || {
-        world.bed.heal().unwrap();
+        world.testbed.heal().unwrap();
         world.until("it is back", || {
             sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
         });
@@ -245,7 +251,7 @@ pub fn service_names_and_node_ports_work_everywhere(world: &World) {
     world.run(0, &["skein", "scale", "deployment/served", "--replicas", "0"]);
     world.until("without endpoints the connection is refused at once", || {
         let refused =
-            world.bed.outside().connect("10.77.0.11:30080".parse().unwrap(), Duration::from_secs(1));
+            world.testbed.outside().connect("10.77.0.11:30080".parse().unwrap(), Duration::from_secs(1));
         refused.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     });
 }

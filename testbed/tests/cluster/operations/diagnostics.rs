@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::shell::sh;
@@ -94,7 +94,7 @@ fn recreated_namespace_gets_no_old_logs(world: &World, host: usize) {
 
 fn returning_node_keeps_logs_of_replaced_pods(world: &World, host: usize) {
     run_until_logged(world, host, "default", "away", "farewell");
-    world.host(host).kill(Kind::Silent).unwrap();
+    world.host(host).kill(KillMode::Silent).unwrap();
     world.until("it is dead", || attempt(world, 0, "skein cluster history").contains("NodeDied"));
     sh(world, 0, "skein delete pod away --force");
     assert!(world.fails(0, &["skein", "logs", "away"]).contains("unreachable node"));
@@ -211,7 +211,7 @@ fn bundle(world: &World, name: &str, secrets: &[String]) -> String {
 #[test]
 fn bundle_has_no_secrets_and_needs_no_quorum() {
     let world = World::without_agents(2, "bundle");
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         let proxy = "HTTPS_PROXY=http://u:hunter2@localhost:1";
         let line = format!("{proxy} exec skein agent --cgroup-parent {}", host.cgroup_parent());
         host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();

@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::shell::sh;
 use crate::support::world::{World, pod};
@@ -245,7 +245,7 @@ fn broken_overlay_is_diagnosed_without_leaks() {
     world.host(0).start_agent().unwrap();
     wait_until_nothing_is_left(world);
 
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     let parts = ["pod traffic to host2 was not checked", "FAULT agent", "pods reach each other"];
     assert_contains(&report(world), &parts);
 }

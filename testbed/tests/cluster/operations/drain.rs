@@ -6,7 +6,7 @@ use std::time::Duration;
 use images::Digest;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::images::image_with;
 use crate::support::registry_client::Client;
@@ -246,7 +246,7 @@ fn drain_reports_failed_copies_and_survives_a_kill() {
         let staged = std::fs::read_dir(world.host(1).data_path().join("staging")).unwrap().flatten();
         staged.filter_map(|file| file.metadata().ok()).any(|file| file.len() > 1 << 16)
     });
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     world.until("host3 is uncordoned", || skein(world, 0, "uncordon host3").0);
     let output = drain.wait(Duration::from_secs(60)).unwrap();
     assert!(output.success(), "{}{}", output.stdout, output.stderr);
@@ -327,7 +327,7 @@ fn reset_stops_containers_and_names_lost_data() {
     assert_contains_all(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
     assert_contains_all(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
 
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     wait_for_state(world, 1, "dead");
 
     for _ in 0..2 {
@@ -366,7 +366,7 @@ fn restore_reports_lost_images_until_reloaded() {
     succeeds(world, 0, "cluster backup /srv/backup");
     world.run(0, &["cp", "-a", "/var/lib/skein/blobs", "/srv/blobs"]);
 
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     wait_for_state(world, 1, "dead");
     assert_contains_all(
         &reset(world, 0),

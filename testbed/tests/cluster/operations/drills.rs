@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::ingress::ingress;
 use crate::support::services::apply_service;
@@ -58,13 +58,14 @@ fn until_healthy(world: &World) {
 
 /// Whether a node accepts or refuses a connection from outside.
 fn responds(world: &World, host: usize, port: u16) -> bool {
-    let result = world.bed.outside().connect((world.host(host).address(), port).into(), SILENCE);
+    let result = world.testbed.outside().connect((world.host(host).address(), port).into(), SILENCE);
     result.map_or_else(|error| error.kind() != ErrorKind::TimedOut, |_| true)
 }
 
 /// Whether any machine answers ARP for the load balancer's address.
 fn is_claimed(world: &World) -> bool {
-    let claimed = world.bed.outside().within(|| netfabric::arp::claimed(&[BALANCER.parse().unwrap()].into()));
+    let claimed =
+        world.testbed.outside().within(|| netfabric::arp::claimed(&[BALANCER.parse().unwrap()].into()));
     !claimed.unwrap().unwrap().is_empty()
 }
 
@@ -81,7 +82,7 @@ impl Bystanders {
             let listener = world.host(host).within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
             let listener = listener.unwrap().unwrap();
             let address = (world.host(host).address(), port);
-            let client = world.bed.outside().connect(address.into(), Duration::from_secs(5)).unwrap();
+            let client = world.testbed.outside().connect(address.into(), Duration::from_secs(5)).unwrap();
             let server = listener.accept().unwrap().0;
             (listener, client, server)
         };
@@ -165,7 +166,7 @@ fn isolation_blocks_only_skein_and_always_ends() {
     });
 
     let mut established =
-        world.bed.outside().connect((world.host(victim).address(), 30080).into(), SILENCE).unwrap();
+        world.testbed.outside().connect((world.host(victim).address(), 30080).into(), SILENCE).unwrap();
     assert!(is_claimed(world) && reaches_pod(witness));
     assert!(chaos(world, witness, &format!("{isolate} --force")).contains("LOSES ITS QUORUM"));
 
@@ -340,7 +341,7 @@ fn kill_and_stop_agent_expire_or_can_be_stopped() {
     bystanders.assert_unaffected(world, victim);
 
     chaos(world, witness, &format!("kill {node} --for 10m --yes"));
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
     until_healthy(world);

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use agent::keyring::pki::{self, Token};
 use agent::mesh::join;
-use agent::mesh::wire::{JoinAnswer, JoinRequest};
+use agent::mesh::wire::{JoinRequest, JoinResponse};
 use nix::sys::signal::Signal;
 use raft_store::{Supported, Version};
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::faults::until_state;
 use crate::support::shell::{attempt, expect, expect_success};
@@ -29,7 +29,7 @@ fn dead_node_is_removed_and_can_join_as_new() {
     assert!(world.fails(0, &["skein", "node", "rm", &name]).contains("is alive"));
     assert!(world.fails(0, &["skein", "node", "rm", "nobody"]).contains("not found: list the nodes"));
 
-    world.host(gone).kill(Kind::Silent).unwrap();
+    world.host(gone).kill(KillMode::Silent).unwrap();
 
     until_state(&world, gone, "dead");
 
@@ -169,7 +169,7 @@ fn interrupted_join_is_repeated_or_removed() {
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
 
     // Alternatively, such a node can be removed.
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
 
     world.until("a silent node can be removed", || {
         let output = world.host(0).run(["skein", "node", "rm", "host2"]).unwrap();
@@ -201,9 +201,9 @@ fn join_with_incompatible_version_is_refused() {
     let try_join = |oldest, newest| {
         let supported = Supported { oldest: Version(oldest), newest: Version(newest) };
         let token = Token::parse(&words[4]).unwrap();
-        let joining = async { join::connect(address, &token, supported).await?.ask(&request).await };
+        let joining = async { join::connect(address, &token, supported).await?.send_request(&request).await };
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        world.bed.outside().within(|| runtime().block_on(joining)).unwrap()
+        world.testbed.outside().within(|| runtime().block_on(joining)).unwrap()
     };
 
     let refused =
@@ -224,7 +224,7 @@ fn join_with_incompatible_version_is_refused() {
     );
     assert!(world.run(0, &["skein", "version"]).contains(&format!("cluster versions {oldest} to {newest}")));
     assert!(
-        matches!(try_join(1, newest + 1), Ok(JoinAnswer::Welcome { .. })),
+        matches!(try_join(1, newest + 1), Ok(JoinResponse::Welcome { .. })),
         "a binary that also supports newer versions is admitted"
     );
 
@@ -291,7 +291,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     expect_success(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
     world.until("host2 has the state", || has_voters(1, 1));
 
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     world.join(0, 2);
     world.join(0, 3);
     world.until("the new nodes vote", || [0, 2, 3].iter().all(|index| has_voters(*index, 3)));
@@ -301,7 +301,7 @@ fn outdated_node_is_told_to_reset_and_join() {
     world.until("a new node is the only voter", || {
         has_voters(2, 1) && world.status(2).is_some_and(|status| status["leader"] == status["voters"][0])
     });
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
 
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();

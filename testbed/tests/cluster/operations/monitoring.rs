@@ -1,7 +1,7 @@
 //! Metrics, the metrics API, autoscaling and the cluster's history, through the loss of the leader.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, app};
 
@@ -91,8 +91,8 @@ fn usage_is_reported_and_scales_across_failover() {
     every_node_reports(&world, host, &leader, world.host(host).name());
 
     std::fs::write(world.host(host).srv_path().join("idle"), "").unwrap();
-    let victim = world.bed.hosts().iter().find(|node| node.name() == leader).unwrap();
-    victim.kill(Kind::Silent).unwrap();
+    let victim = world.testbed.hosts().iter().find(|node| node.name() == leader).unwrap();
+    victim.kill(KillMode::Silent).unwrap();
 
     let history = || world.run(host, &["skein", "cluster", "history"]);
     let has = |event: &str| {

@@ -51,7 +51,7 @@ fn assert_objects_unchanged(world: &World, release: &str) {
 /// Starts three agents on a release's data directories.
 fn open_stores(release: &str) -> World {
     let world = World::without_agents(3, &format!("released-{release}"));
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         let inside = format!("{}/data", host.name());
         let directory = host.data_path();
         let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &inside, "-Jf"];

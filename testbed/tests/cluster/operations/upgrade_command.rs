@@ -99,7 +99,7 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     let name = |index: usize| world.host(index).name();
     let isolate = |index: usize| {
         let others = [name((index + 1) % 3), name((index + 2) % 3)];
-        world.bed.partition(&[&[name(index)], &others]).unwrap();
+        world.testbed.partition(&[&[name(index)], &others]).unwrap();
     };
     let states = || -> Vec<Value> {
         let status = world.status(0).unwrap_or_default();
@@ -107,7 +107,7 @@ fn only_the_upgrading_node_outlasts_a_partition() {
     };
 
     let heal = || {
-        world.bed.heal().unwrap();
+        world.testbed.heal().unwrap();
         world.until("all nodes are alive", || states() == ["alive"; 3]);
     };
     let fails_over_quickly = |index: usize| {
@@ -145,7 +145,7 @@ fn only_the_upgrading_node_outlasts_a_partition() {
 
     isolate(1);
     world.until("the leader defers the death", || {
-        [0, 2].iter().any(|index| world.bed.logs(name(*index)).unwrap().contains("not declared dead yet"))
+        [0, 2].iter().any(|index| world.testbed.logs(name(*index)).unwrap().contains("not declared dead yet"))
     });
     let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
         (states()[1] == "dead").then_some(())

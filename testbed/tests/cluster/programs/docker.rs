@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use testbed::Kind;
+use testbed::KillMode;
 
 use super::{copy_program, curl};
 use crate::support::images::start_registry;
@@ -144,7 +144,7 @@ fn compose_project_survives_change_and_reboot() {
     let elsewhere = world.fails(1, &["skein", "run", "--name", "shop-db-1", "small:1"]);
     assert!(elsewhere.contains("on node host1") && elsewhere.contains("project name"), "{elsewhere}");
 
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();
     world.until("the project is back", || attempt(world, inside).1.starts_with("old\nnew\nnew\n"));

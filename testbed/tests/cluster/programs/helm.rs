@@ -1,7 +1,7 @@
 //! Helm 4 manages a release with its default, server-side apply.
 
 use serde_json::{Value, json};
-use testbed::{Kind, images};
+use testbed::{KillMode, images};
 
 use crate::support::world::World;
 
@@ -53,7 +53,7 @@ fn helm_manages_a_release_across_failover() {
 
     await_rollout();
 
-    world.host(leader).kill(Kind::Silent).unwrap();
+    world.host(leader).kill(KillMode::Silent).unwrap();
     world.until("another node leads", || {
         let now = world.status(other).map_or(Value::Null, |status| status["leader"].clone());
         now.is_string() && now != world.host(leader).name()

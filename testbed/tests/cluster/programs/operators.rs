@@ -1,7 +1,7 @@
 //! A kopf operator, Traefik and k9s work with custom resources, also after the leader's node is killed.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use super::{copy_program, curl, load_python};
 use crate::api::custom_resources::definition;
@@ -115,7 +115,7 @@ fn operators_follow_resources_across_failover() {
     );
 
     let leader = world.status(node).unwrap()["leader"].clone();
-    world.bed.host(leader.as_str().unwrap()).unwrap().kill(Kind::Silent).unwrap();
+    world.testbed.host(leader.as_str().unwrap()).unwrap().kill(KillMode::Silent).unwrap();
     world.until("another node leads", || {
         world.status(node).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });

@@ -1,6 +1,6 @@
 //! Stacks, read by the real Compose.
 
-use testbed::Kind;
+use testbed::KillMode;
 
 use super::{copy_program, curl};
 use crate::support::shell::sh;
@@ -61,6 +61,13 @@ fn stack_features_survive_a_node_failure() {
 
     let pods = sh(world, 0, "skein stack ps keys");
     let row = pods.lines().find(|line| line.starts_with("fixed")).unwrap();
-    world.bed.hosts().iter().find(|host| row.contains(host.name())).unwrap().kill(Kind::Silent).unwrap();
+    world
+        .testbed
+        .hosts()
+        .iter()
+        .find(|host| row.contains(host.name()))
+        .unwrap()
+        .kill(KillMode::Silent)
+        .unwrap();
     world.until("the address has moved", || sh(world, 0, fetch) == "builtexternal");
 }

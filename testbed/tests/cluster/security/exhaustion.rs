@@ -3,7 +3,7 @@
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::registry_client::Client;
 use crate::support::world::{World, pod};
@@ -176,7 +176,7 @@ fn pod_of_0_1_0_stays_exempt_from_limits() {
 
     let record = host.data_path().join(format!("pods/{}/pod.json", uid(world, "old")));
     // The pod's cgroup, with its limit, goes with the node. What remains is the record that 0.1.0 would have left.
-    host.kill(Kind::Silent).unwrap();
+    host.kill(KillMode::Silent).unwrap();
 
     let mut spec: Value = serde_json::from_str(&std::fs::read_to_string(&record).unwrap()).unwrap();
     for field in ["has_limits", "pids_limit"] {
@@ -192,7 +192,7 @@ fn pod_of_0_1_0_stays_exempt_from_limits() {
     assert_eq!(pid_limit(world, "old"), "max");
 
     // The second reboot reads the record that this version has written.
-    host.kill(Kind::Silent).unwrap();
+    host.kill(KillMode::Silent).unwrap();
     boot();
     exec(world, "old", "touch /scratch/fill /exit");
 

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use raft_store::rescue::Rescued;
 use raft_store::{ClusterId, Config, FileDisk, Key, NodeId, Op, Transaction};
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 use testbed::bench::store::skein;
 use testbed::bench::store::stream::Client;
 
@@ -35,7 +35,7 @@ fn generation(world: &World, index: usize) -> u64 {
 }
 
 fn index_of(world: &World, name: &str) -> usize {
-    (0..world.bed.hosts().len()).find(|index| world.host(*index).name() == name).unwrap()
+    (0..world.testbed.hosts().len()).find(|index| world.host(*index).name() == name).unwrap()
 }
 
 /// A host's own sealing key, and its raft id.
@@ -231,7 +231,7 @@ fn no_file_holds_a_secret_in_plain_text() {
         }
     };
 
-    world.bed.outside().within(write).unwrap();
+    world.testbed.outside().within(write).unwrap();
     world.until("snapshots have it", || (0..4).all(|index| sealed_in("snap-", index)));
     search_all_files();
     assert!(contains_bytes(&bytes, sealed.as_bytes()) && searched > 40, "{searched} files");
@@ -282,7 +282,7 @@ fn any_leader_signs_certificates() {
         }
     });
 
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
     world.until("another leads", || {
         world.status(1).is_some_and(|status| status["leader"].is_string() && status["leader"] != "host1")
     });
@@ -413,7 +413,7 @@ fn recovery_key_unlocks_a_surviving_observer() {
     });
 
     for name in &voters {
-        world.host(index_of(&world, name)).kill(Kind::Silent).unwrap();
+        world.host(index_of(&world, name)).kill(KillMode::Silent).unwrap();
     }
 
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
@@ -489,7 +489,7 @@ fn legacy_ca_key_file_moves_into_the_keyring() {
     let config = Config::new(id, ClusterId(cluster_id.try_into().unwrap()), 1);
     let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEY) }];
     let changes = Transaction { compares: Vec::new(), ops };
-    drop(rescued.begin_anew(FileDisk::open(&log).unwrap(), config, &changes).unwrap());
+    drop(rescued.bootstrap_new_epoch(FileDisk::open(&log).unwrap(), config, &changes).unwrap());
 
     let file = world.host(0).data_path().join("member/ca.key");
     std::fs::write(&file, &secrets.ca_key).unwrap();

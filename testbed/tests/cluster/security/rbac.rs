@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
+use api::kinds::{KINDS, KillMode, METRICS, OLDER, REVIEWS};
 use api::skein_v1::Endpoint;
 use serde_json::{Value, json};
-use testbed::Kind as Death;
+use testbed::KillMode as Death;
 
 use crate::support::api_client::ApiClient;
 use crate::support::cases::{cases, run_in_order};
@@ -48,7 +48,7 @@ fn team(world: &World) -> String {
 }
 
 /// Every path of a kind in a namespace, with the resource as a rule names it.
-fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
+fn paths_of(kind: &KillMode, namespace: Option<&str>) -> Vec<(String, String)> {
     let collection = kind.path(namespace);
     let mut paths = vec![(collection.clone(), kind.plural.to_string())];
     if kind.namespaced == namespace.is_some() && kind.verbs.contains(&"get") {

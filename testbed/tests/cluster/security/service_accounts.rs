@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::disks::MAPS;
 use crate::support::shell::kubectl;
@@ -292,7 +292,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     world.until("the watch has begun", || watch.stdout().contains("kube-root-ca.crt"));
     let started = testbed::clock::now();
 
-    world.host(old_leader).kill(Kind::Silent).unwrap();
+    world.host(old_leader).kill(KillMode::Silent).unwrap();
     let survivors = [watched, other, OBSERVER];
     assert_eq!(survivors.map(|index| status_with(&world, index, &first)), [200; 3]);
     assert_eq!(status_with(&world, other, &request_token(&world, OBSERVER)), 200);
@@ -316,7 +316,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     world.until("the token is refreshed", || mounted() != first);
     assert_eq!(status_with(&world, other, &mounted()), 200);
 
-    observer.kill(Kind::Silent).unwrap();
+    observer.kill(KillMode::Silent).unwrap();
     observer.boot().unwrap();
     observer.start_agent().unwrap();
     let after_reboot = token_of_start(2);
@@ -327,7 +327,7 @@ fn tokens_survive_failover_reboot_and_quorum_loss() {
     world.until("the watch shows the change", || watch.stdout().contains("still-watched"));
 
     for index in [watched, other] {
-        world.host(index).kill(Kind::Silent).unwrap();
+        world.host(index).kill(KillMode::Silent).unwrap();
     }
     std::fs::write(observer.srv_path().join("exit"), "").unwrap();
     assert_eq!(token_of_start(3), after_reboot);

@@ -1,7 +1,7 @@
 //! What the administrator of one namespace can and cannot do: Pod Security, networks, images and Ingresses.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::images::image_with;
@@ -120,7 +120,7 @@ fn namespace_admin_is_confined() {
 fn restrictions_hold_after_failover(ann: Ann<'_>) {
     let world = ann.world;
     let leader = world.status(ann.host).unwrap()["leader"].clone();
-    world.bed.hosts().iter().find(|host| leader == host.name()).unwrap().kill(Kind::Silent).unwrap();
+    world.testbed.hosts().iter().find(|host| leader == host.name()).unwrap().kill(KillMode::Silent).unwrap();
     world.until("another node leads", || {
         world.status(ann.host).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });

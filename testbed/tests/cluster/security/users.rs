@@ -7,7 +7,7 @@ use agent::server::store_stream::protocol;
 use base64::Engine;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 use testbed::bench::store::stream::Client;
 use testbed::bench::store::{ClientSettings, skein};
 use testbed::host::{Command, Process};
@@ -318,7 +318,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     let address = world.host(2).address();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connect = || runtime.block_on(Client::connect(&access, SocketAddr::new(address.into(), access.port)));
-    let store = world.bed.outside().within(connect).unwrap().unwrap();
+    let store = world.testbed.outside().within(connect).unwrap().unwrap();
     runtime.block_on(store.put(b"stream/a", b"")).unwrap();
 
     // The response arrives although the request revokes its own credential.
@@ -349,17 +349,17 @@ fn cli_fails_over(ann: &Account<'_>) {
     let names = [0, 1, 2].map(|node| world.host(node).name());
     let write = |name: &str| ann.prints(&format!("skein create configmap {name}"), "created");
     // The kubeconfig's server is the second node.
-    world.bed.partition(&[&[names[1]], &[names[0], names[2]]]).unwrap();
+    world.testbed.partition(&[&[names[1]], &[names[0], names[2]]]).unwrap();
     world.until("the others have a leader", || {
         world.status(0).is_some_and(|status| status["leader"].is_string() && status["leader"] != names[1])
     });
     write("without-quorum");
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
 
     let only = ann.pinned_to(1);
     world.until("the node is back", || only.command("skein get configmaps").run().unwrap().success());
     let watch = ann.start("skein get configmaps --watch");
-    world.host(1).kill(Kind::Silent).unwrap();
+    world.host(1).kill(KillMode::Silent).unwrap();
     write("black-holed");
     world.until("the watch continues on another node", || watch.stdout().contains("black-holed"));
     only.fails("skein get pods", "cannot reach any node");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::faults::{destroy, until_state};
 use crate::support::shell::{attempt, expect, expect_success, srv_file};
@@ -151,7 +151,7 @@ fn volume_restores_in_place_as_copy_and_after_loss() {
     expect(&world, victim, &process(&format!("{url} ${{url}}config")), 0, "200 OK");
     assert_ne!(attempt(&world, victim, &process(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
 
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     until_with_restic(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
     let last = &status(&world, 0)["last"];
     assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
@@ -230,7 +230,7 @@ fn cluster_restores_from_a_scheduled_backup() {
 
     let leader = world.leader(1).unwrap();
     start_long_backup(&world, 1, 2);
-    world.host(leader).kill(Kind::Silent).unwrap();
+    world.host(leader).kill(KillMode::Silent).unwrap();
     let witness = (leader + 1) % 3;
     until_with_restic(&world, witness, "the backup has failed", || {
         status(&world, witness)["last"]["result"] == "failed"

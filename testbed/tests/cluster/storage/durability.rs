@@ -17,7 +17,7 @@ fn node_with_disk(name: &str) -> World {
     let world = World::without_agents(1, name);
     let host = world.host(0);
 
-    host.kill(testbed::Kind::Silent).unwrap();
+    host.kill(testbed::KillMode::Silent).unwrap();
     File::create(host.disk_path()).unwrap().set_len(1 << 30).unwrap();
     let formatted = Command::new("/sbin/mkfs.ext4")
         .args(["-q", "-E", "lazy_journal_init=1"])

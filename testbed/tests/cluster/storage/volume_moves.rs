@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, pod};
 
@@ -65,7 +65,7 @@ impl Database {
     /// The index of a claim's node, and its directory there.
     fn location(&self, claim: &str) -> (usize, String) {
         let volume: Value = serde_json::from_str(&self.skein(&["volume", "inspect", claim])).unwrap();
-        let index = self.0.bed.hosts().iter().position(|host| volume[0]["Node"] == host.name());
+        let index = self.0.testbed.hosts().iter().position(|host| volume[0]["Node"] == host.name());
         (index.unwrap(), volume[0]["Mountpoint"].as_str().unwrap().into())
     }
 
@@ -283,7 +283,7 @@ fn move_loses_no_write_when_a_node_is_killed() {
             let case = format!("{phase}, source killed: {kills_source}");
             let victim = if kills_source { source } else { 1 - source };
             let path = db.start_move_until(phase);
-            db.0.host(victim).kill(Kind::Silent).unwrap();
+            db.0.host(victim).kill(KillMode::Silent).unwrap();
 
             match (phase, kills_source) {
                 ("Stopping", _) => db.hold(source, false),
@@ -316,10 +316,10 @@ fn failed_move_leaves_the_volume_in_place() {
     let from = world.host(source).name();
     let to = world.host(1 - source).name();
     let path = db.start_move_until("Stopping");
-    world.bed.partition(&[&[from], &[to, "host3"]]).unwrap();
+    world.testbed.partition(&[&[from], &[to, "host3"]]).unwrap();
     assert_eq!(db.until_ended(&path)["reason"], format!("node {from} is unreachable"));
     db.hold(source, false);
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     assert_eq!(db.check("partition"), source);
 
     db.start_move_until("Stopping");

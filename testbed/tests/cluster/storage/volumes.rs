@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::{World, pod};
 
@@ -35,7 +35,7 @@ fn directory(world: &World, claim: &str) -> PathBuf {
     let volume = world.get(0, "pv", &name);
     let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
     let node = &term["matchExpressions"][0]["values"][0];
-    let host = world.bed.hosts().iter().find(|host| host.name() == node.as_str().unwrap()).unwrap();
+    let host = world.testbed.hosts().iter().find(|host| host.name() == node.as_str().unwrap()).unwrap();
     let path = volume["spec"]["local"]["path"].as_str().unwrap();
 
     host.data_path().join(path.strip_prefix("/var/lib/skein/").unwrap())
@@ -103,7 +103,7 @@ fn pod_waits_for_the_node_that_has_its_volume() {
     }
 
     let unwanted = directory(&world, "unwanted");
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("it is dead", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "dead"))

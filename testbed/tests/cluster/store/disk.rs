@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent::recovery::order::{self, Order};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::disks::{
     MAPS, STORE, crc32c, fill_store_disk, free_store_disk, has_map, with_small_disks, write_large_map,
@@ -287,7 +287,7 @@ fn recovery_checks_free_space_and_cleans_up() {
     let other = 1 - voter;
     let lost = world.host(voter).name();
     let recover = ["skein", "cluster", "recover", "--lost", lost];
-    world.host(voter).kill(Kind::Silent).unwrap();
+    world.host(voter).kill(KillMode::Silent).unwrap();
 
     // Enough for the old store, which has a reserve.
     fill_store_disk(&world, other);
@@ -404,7 +404,7 @@ fn cloned_disk_stops_both_nodes() {
 
     let cloned = world.follower();
     let name = world.host(cloned).name().to_owned();
-    world.host(cloned).kill(Kind::Silent).unwrap();
+    world.host(cloned).kill(KillMode::Silent).unwrap();
     copy(&world.host(cloned).data_path().join("member"), &world.host(3).data_path().join("member"));
     copy(&store_of(&world, cloned), &store_of(&world, 3));
     world.host(cloned).boot().unwrap();

@@ -61,14 +61,14 @@ fn store(world: &World, index: usize) -> PathBuf {
 }
 
 fn sees_all_voting(world: &World, index: usize) -> bool {
-    let all = world.bed.hosts().len();
+    let all = world.testbed.hosts().len();
     world.status(index).is_some_and(|status| {
         status["voters"].as_array().map_or(0, Vec::len) == all && status["leader"].is_string()
     })
 }
 
 fn until_all_vote(world: &World) {
-    let all = world.bed.hosts().len();
+    let all = world.testbed.hosts().len();
     world.until("all vote", || (0..all).all(|index| sees_all_voting(world, index)));
 }
 
@@ -77,7 +77,7 @@ fn until_all_vote(world: &World) {
 fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()) -> Vec<String> {
     const MIN_WRITES: usize = 100;
 
-    let others: Vec<usize> = (0..world.bed.hosts().len()).filter(|index| *index != failing).collect();
+    let others: Vec<usize> = (0..world.testbed.hosts().len()).filter(|index| *index != failing).collect();
     let stop = AtomicBool::new(false);
     let acknowledged = Mutex::new(Vec::new());
 
@@ -120,7 +120,7 @@ fn write_during_fault(world: &World, failing: usize, inject_fault: impl FnOnce()
 }
 
 fn until_all_have(world: &World, written: &[String]) {
-    for index in 0..world.bed.hosts().len() {
+    for index in 0..world.testbed.hosts().len() {
         world.until("the host has all acknowledged writes", || {
             let list = world.api(index).get(&format!("{MAPS}?resourceVersion=0")).unwrap_or_default();
             let items = list["items"].as_array().cloned().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Observers replicate from any node, serve reads locally, and are promoted when a voter dies.
 
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::World;
 
@@ -74,7 +74,7 @@ fn observer_survives_its_source_and_is_promoted() {
     write(&world, 4, "before");
     assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
 
-    world.host(index_of(&dead)).kill(Kind::Silent).unwrap();
+    world.host(index_of(&dead)).kill(KillMode::Silent).unwrap();
     let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
     assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
 

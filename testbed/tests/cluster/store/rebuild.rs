@@ -143,7 +143,7 @@ fn rolled_back_store_rejoins_with_a_new_identity() {
 
     let old = member(&world, last, host.name());
     // No leader is running that could detect the rollback.
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         host.stop_agent(Signal::SIGTERM).unwrap();
     }
 

@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::disks::{STORE, fill_store_disk, free_store_disk, with_small_disks};
 use crate::support::faults::destroy;
@@ -49,15 +49,15 @@ fn recover_continues_after_losing_two_of_three() {
     assert!(world.fails(survivor, &["skein", "cluster", "recover"]).contains("nothing to recover"));
 
     let name = |index: usize| world.host(index).name();
-    world.bed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(other)]]).unwrap();
+    world.testbed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(other)]]).unwrap();
     world.apply(lost[1], &config_map("late"));
     world.until("the observer has it", || world.get(other, "configmap", "late")["data"]["k"] == "late");
 
     for index in &lost {
-        world.host(*index).kill(Kind::Silent).unwrap();
+        world.host(*index).kill(KillMode::Silent).unwrap();
     }
 
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     world.until("the majority is gone", || {
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("cannot be reached")
     });
@@ -171,20 +171,20 @@ fn recover_keeps_the_newest_log_and_its_tail() {
     let lost: Vec<usize> = voters.into_iter().filter(|voter| *voter != leader).collect();
 
     let name = |index: usize| world.host(index).name();
-    world.bed.partition(&[&[name(stale)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
+    world.testbed.partition(&[&[name(stale)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
     world.apply(leader, &config_map("late"));
 
     // The last write reaches no other voter, but is in the leader's log.
-    world.bed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
+    world.testbed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
     let maps = "/api/v1/namespaces/default/configmaps";
     assert!(world.api(leader).post(maps, &config_map("tail")).is_err());
 
     for index in &lost {
-        world.host(*index).kill(Kind::Silent).unwrap();
+        world.host(*index).kill(KillMode::Silent).unwrap();
     }
 
     assert!(world.fails(stale, &["skein", "get", "configmap", "late"]).contains("no leader"));
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
 
     let recover = ["skein", "cluster", "recover", "--lost", name(lost[0]), "--lost", name(lost[1])];
     world.until("both survivors are shown", || {
@@ -229,7 +229,7 @@ fn recover_and_reset_work_on_separate_disks() {
     });
 
     for index in &lost {
-        world.host(*index).kill(Kind::Silent).unwrap();
+        world.host(*index).kill(KillMode::Silent).unwrap();
     }
 
     fill_store_disk(&world, other);
@@ -386,7 +386,7 @@ fn only_one_survivor_can_start_a_recovery() {
         world.status(index).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 3)
     };
     world.until("all know each other", || (1..3).all(knows_all));
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
 
     // Between two observers, the name decides which one starts the epoch.
     let recover = ["skein", "cluster", "recover", "--lost", "host1", "--yes"];

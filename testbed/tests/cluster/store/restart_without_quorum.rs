@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::disks::MAPS;
 use crate::support::shell::{expect, expect_success};
@@ -129,10 +129,10 @@ fn reboot_starts_only_what_cannot_run_elsewhere() {
     world.until("all pods run", || all_run(0));
     let daemon = world.pods(1, "daemon").remove(0);
 
-    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).kill(KillMode::Silent).unwrap();
     expect(&world, 1, "skein logs always", 0, "started");
 
-    node.kill(Kind::Silent).unwrap();
+    node.kill(KillMode::Silent).unwrap();
     node.boot().unwrap();
     node.start_agent().unwrap();
     world.until("the node's own pods start", || STARTING.map(starts) == [2; 2]);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::workloads::{first_beat_elsewhere, heartbeat_workload, last_beat};
 use crate::support::world::World;
@@ -11,7 +11,7 @@ use crate::support::world::World;
 fn cluster(name: &str) -> World {
     let world = World::without_agents(3, name);
 
-    for (index, host) in world.bed.hosts().iter().enumerate() {
+    for (index, host) in world.testbed.hosts().iter().enumerate() {
         let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
         let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
         host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
@@ -49,7 +49,7 @@ fn slow_disks_elect_a_leader_and_freeze_no_pod() {
     for index in survivors {
         delay_syncs(&world, index, 2_000);
     }
-    world.host(lost).kill(Kind::Silent).unwrap();
+    world.host(lost).kill(KillMode::Silent).unwrap();
 
     until_leader(&world, survivors[0], Some(lost));
     for index in survivors {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::World;
 
@@ -45,7 +45,7 @@ struct Load<'a> {
 
 impl Load<'_> {
     fn new(world: &World) -> Load<'_> {
-        let stopped = world.bed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
+        let stopped = world.testbed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
         Load {
             world,
             stopped,
@@ -171,7 +171,7 @@ fn seven_nodes_die_with_one_election_each() {
             survivors.retain(|index| *index != victim);
             load.stop(victim);
             world.until("its clients have ended", || load.has_ended(victim));
-            world.host(victim).kill(Kind::Silent).unwrap();
+            world.host(victim).kill(KillMode::Silent).unwrap();
 
             let killed = testbed::clock::now();
             world.until("another one leads", || {
@@ -206,7 +206,7 @@ fn seven_nodes_die_with_one_election_each() {
     assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
 
     // Without a majority, the last node explains the failure and names the remedy.
-    world.host(survivors[1]).kill(Kind::Silent).unwrap();
+    world.host(survivors[1]).kill(KillMode::Silent).unwrap();
     world.until("the last one says what to do", || {
         let text = world.host(survivors[0]).run(["skein", "cluster", "status"]).unwrap();
         text.stdout.contains("1 of 3 voters are reachable, which is not a quorum")
@@ -270,7 +270,7 @@ fn reboot_of_one_of_three_changes_no_voter() {
     let before = voters(&world, 0);
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     world.until("it is dead", || world.member_state(0, &name) == "dead");
     write(&world, 0, "meanwhile");
     assert_eq!(voters(&world, 0), before);

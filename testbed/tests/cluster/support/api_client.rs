@@ -34,7 +34,7 @@ impl<'a> ApiClient<'a> {
     /// The status, and the body unless it is streamed. `Null` sends no body.
     pub fn send(&mut self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let mut stream = self.stream.take().unwrap_or_else(|| {
-            let socket = self.world.bed.outside().connect(self.address, Duration::from_secs(30)).unwrap();
+            let socket = self.world.testbed.outside().connect(self.address, Duration::from_secs(30)).unwrap();
             socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
             let tls = ClientConnection::new(self.tls.clone(), "skein".try_into().unwrap()).unwrap();
             BufReader::new(StreamOwned::new(tls, socket))

@@ -1,6 +1,6 @@
 //! Isolates and destroys nodes, and waits for the cluster to notice.
 
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::world::World;
 
@@ -8,8 +8,8 @@ use crate::support::world::World;
 pub fn isolate(world: &World, index: usize) {
     let name = world.host(index).name();
     let others: Vec<&str> =
-        world.bed.hosts().iter().map(|host| host.name()).filter(|other| *other != name).collect();
-    world.bed.partition(&[&[name], &others]).unwrap();
+        world.testbed.hosts().iter().map(|host| host.name()).filter(|other| *other != name).collect();
+    world.testbed.partition(&[&[name], &others]).unwrap();
 }
 
 pub fn until_state(world: &World, index: usize, state: &str) {
@@ -24,7 +24,7 @@ pub fn until_state(world: &World, index: usize, state: &str) {
 /// Destroys these nodes and their disks, and starts them again with agents that are in no cluster.
 pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
     for index in hosts.clone().filter(|index| world.host(*index).is_up()) {
-        world.host(index).kill(Kind::Silent).unwrap();
+        world.host(index).kill(KillMode::Silent).unwrap();
     }
 
     for index in hosts {

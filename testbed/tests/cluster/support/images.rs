@@ -73,7 +73,7 @@ pub fn start_registry(world: &World, port: u16, is_private: bool) -> (impl Sized
     std::fs::write(world.host(1).srv_path().join(&file), config).unwrap();
 
     let served = world.host(1).spawn(["docker-registry", "serve", &format!("/srv/{file}")]).unwrap();
-    for host in 0..world.bed.hosts().len() {
+    for host in 0..world.testbed.hosts().len() {
         let text = format!("server = '{scheme}://{name}'\n{ca}");
         std::fs::write(world.host(host).srv_path().join(format!("{port}.toml")), text).unwrap();
         let directory = format!("/etc/skein/certs.d/{name}");
@@ -98,7 +98,7 @@ fn create_certificate(world: &World, port: u16) {
 
     let file = format!("{port}.crt");
     let certificate = std::fs::read(world.host(1).srv_path().join(&file)).unwrap();
-    for host in (0..world.bed.hosts().len()).filter(|host| *host != 1) {
+    for host in (0..world.testbed.hosts().len()).filter(|host| *host != 1) {
         std::fs::write(world.host(host).srv_path().join(&file), &certificate).unwrap();
     }
 }

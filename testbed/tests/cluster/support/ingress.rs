@@ -32,7 +32,7 @@ pub fn deploy_web(world: &World, replicas: u32) {
 /// Runs curl outside the cluster, with every name resolved to `address`. Returns both outputs.
 pub fn curl_outside(world: &World, address: &str, flags: &str) -> String {
     world
-        .bed
+        .testbed
         .outside()
         .run(["sh", "-c", &format!("curl -sS -m 20 --noproxy '*' --connect-to ::{address}: {flags} 2>&1")])
         .unwrap()

@@ -63,7 +63,7 @@ impl<'a> Client<'a> {
     /// Opens a connection. Its TLS handshake happens on first use.
     pub fn connect(&self) -> std::io::Result<StreamOwned<ClientConnection, std::net::TcpStream>> {
         let address = format!("10.77.0.1{}:5000", self.host + 1).parse().unwrap();
-        let socket = self.world.bed.outside().connect(address, Duration::from_secs(5))?;
+        let socket = self.world.testbed.outside().connect(address, Duration::from_secs(5))?;
         socket.set_read_timeout(Some(Duration::from_secs(60)))?;
         let name = ServerName::try_from("registry.skein").unwrap();
         let connection = ClientConnection::new(self.tls.clone(), name).map_err(std::io::Error::other)?;

@@ -13,7 +13,7 @@ use testbed::{Host, HostError, Testbed, TestbedConfig};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct World {
-    pub bed: Testbed,
+    pub testbed: Testbed,
 }
 
 impl World {
@@ -30,13 +30,13 @@ impl World {
     }
 
     pub fn with_config(config: TestbedConfig) -> World {
-        World { bed: Testbed::create(config).unwrap() }
+        World { testbed: Testbed::create(config).unwrap() }
     }
 
     /// Hosts whose agents belong to no cluster yet.
     pub fn unjoined(hosts: usize, name: &str) -> World {
         let world = World::without_agents(hosts, name);
-        world.start_agents(world.bed.hosts()).unwrap();
+        world.start_agents(world.testbed.hosts()).unwrap();
         world
     }
 
@@ -69,7 +69,7 @@ impl World {
 
     /// Forms one cluster of all unjoined agents, and loads the small image.
     pub fn form_cluster(&self) {
-        let hosts = self.bed.hosts();
+        let hosts = self.testbed.hosts();
         self.init_and_join(hosts, &init_command()).unwrap();
         self.wait_for_voters(raft_store::autopilot::wanted_voters(hosts.len(), None));
         self.wait_for_members(hosts).unwrap();
@@ -83,7 +83,7 @@ impl World {
     }
 
     pub fn host(&self, index: usize) -> &Host {
-        &self.bed.hosts()[index]
+        &self.testbed.hosts()[index]
     }
 
     pub fn api(&self, index: usize) -> Api {
@@ -104,7 +104,7 @@ impl World {
 
     /// Everything that a host's agent has logged, over all its starts.
     pub fn agent_log(&self, index: usize) -> String {
-        self.bed.logs(self.host(index).name()).unwrap()
+        self.testbed.logs(self.host(index).name()).unwrap()
     }
 
     /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
@@ -112,7 +112,7 @@ impl World {
         let found = testbed::clock::poll(TIMEOUT, Duration::from_millis(30), || condition().then_some(()));
         if found.is_none() {
             let logs: Vec<String> = self
-                .bed
+                .testbed
                 .hosts()
                 .iter()
                 .map(|host| format!("--- {}\n{}", host.name(), log_tail(host)))
@@ -203,7 +203,7 @@ impl World {
     /// The index of the leader, according to host `seen_by`.
     pub fn leader(&self, seen_by: usize) -> Option<usize> {
         let status = self.status(seen_by)?;
-        self.bed.hosts().iter().position(|host| status["leader"] == host.name())
+        self.testbed.hosts().iter().position(|host| status["leader"] == host.name())
     }
 
     /// A member's state according to host `seen_by`, such as `alive`. Empty if that host does not report one.
@@ -216,7 +216,7 @@ impl World {
     /// A host that is neither the leader nor the first.
     pub fn follower(&self) -> usize {
         let leader = self.status(0).unwrap()["leader"].clone();
-        (1..self.bed.hosts().len()).find(|index| leader != self.host(*index).name()).unwrap()
+        (1..self.testbed.hosts().len()).find(|index| leader != self.host(*index).name()).unwrap()
     }
 
     /// An HTTP response, requested from outside over a new connection.
@@ -227,7 +227,7 @@ impl World {
     /// Like [`World::http`], with the step that failed.
     pub fn try_http(&self, address: &str) -> Result<String, String> {
         let timeout = Duration::from_secs(2);
-        let stream = self.bed.outside().connect(address.parse().unwrap(), timeout);
+        let stream = self.testbed.outside().connect(address.parse().unwrap(), timeout);
         let mut stream = stream.map_err(|error| format!("connect: {error}"))?;
         stream.set_read_timeout(Some(timeout)).unwrap();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").map_err(|error| format!("write: {error}"))?;

@@ -13,7 +13,7 @@ pub fn kubeconfigs_work_until_revoked(release: Release) {
     upgrade(&world, 0, false);
     run("skein kubeconfig >/srv/mixed");
 
-    for node in world.bed.hosts() {
+    for node in world.testbed.hosts() {
         run(&format!("kubectl --kubeconfig /srv/mixed --server https://{}:6443 get nodes", node.address()));
     }
 

@@ -2,7 +2,7 @@
 
 use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::World;
@@ -139,7 +139,7 @@ fn pods_of_a_killed_node_count_once(world: &World, index: usize) {
         &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
     );
 
-    world.host(index).kill(Kind::Silent).unwrap();
+    world.host(index).kill(KillMode::Silent).unwrap();
     until_replaced(world, "again", node, 1);
     until_replaced(world, "free", node, 0);
     world.until("the Job without retries has failed", || has_condition(world, "once", "Failed"));

@@ -171,7 +171,7 @@ fn dns_works_while_the_local_agent_is_down(world: &World) {
         "another node responds at the local agent's address"
     );
 
-    let log = || world.bed.logs("host2").unwrap();
+    let log = || world.testbed.logs("host2").unwrap();
     let is_about_dns = |line: &&str| line.contains("hickory") || line.contains("web.default.svc");
     assert_eq!(log().lines().find(is_about_dns), None, "queries leave no line");
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use testbed::{Kind, images};
+use testbed::{KillMode, images};
 
 use crate::cli::getting_started::load_busybox;
 use crate::support::faults::{isolate, until_state};
@@ -108,11 +108,11 @@ fn no_acknowledged_commit_or_image_is_lost() {
     until_state(&world, victim, "dead");
     world.until("the example has left the node", || !world.running(0, "hello").contains(&node.to_string()));
     example_serves();
-    world.bed.heal().unwrap();
+    world.testbed.heal().unwrap();
     check("a partition");
     assert_eq!(query("select pg_postmaster_start_time()"), started, "the server was not restarted");
 
-    world.host(victim).kill(Kind::Silent).unwrap();
+    world.host(victim).kill(KillMode::Silent).unwrap();
     until_state(&world, victim, "dead");
     example_serves();
     world.host(victim).boot().unwrap();

@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{cases, run_in_order};
 use crate::support::world::{World, app, pod};
@@ -45,7 +45,7 @@ fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, doomed
         "{description}"
     );
 
-    world.host(doomed).kill(Kind::Silent).unwrap();
+    world.host(doomed).kill(KillMode::Silent).unwrap();
     let surviving =
         |app| world.running(host, app).iter().filter(|node| *node != world.host(doomed).name()).count();
     world.until("web displaces one pod", || (surviving("web"), surviving("batch")) == (3, 1));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use testbed::Kind;
+use testbed::KillMode;
 
 use crate::support::cases::{Stage, cases, run_stages};
 use crate::support::ingress::{curl_outside, ingress};
@@ -275,7 +275,7 @@ fn terminating_peer_keeps_its_name_until_node_loss(world: &World) {
     assert!(resolves(world, "one.peer"));
     assert_eq!(responders(world, 0, &address), ["one"]);
 
-    world.host(NODE).kill(Kind::Silent).unwrap();
+    world.host(NODE).kill(KillMode::Silent).unwrap();
     world.until("a dead node's pod has no name", || !resolves(world, "one.peer"));
 }
 

@@ -49,7 +49,7 @@ fn copies_on_cordoned_nodes_are_copied_to_nodes_that_stay() {
 }
 
 #[test]
-fn a_cordoned_node_takes_no_copy_unless_every_node_is_cordoned() {
+fn cordoned_node_takes_no_copy_unless_all_are() {
     assert_eq!(planned("A Bc", "A", "A"), ("A".into(), "".into(), State::UnderReplicated));
     assert_eq!(planned("Ac Bc", "A", "A").1, "B");
     assert_eq!(planned("Ac", "A", "A"), ("A".into(), "".into(), State::Replicated));
@@ -62,19 +62,19 @@ fn non_members_and_nodes_without_the_blobs_are_not_holders() {
 }
 
 #[test]
-fn a_holder_that_is_down_stays_listed_and_its_image_is_not_lost() {
+fn holder_that_is_down_stays_listed() {
     assert_eq!(planned("A Bd", "BX", "B"), ("B".into(), "".into(), State::Unavailable));
 }
 
 #[test]
-fn an_unlisted_node_with_the_blobs_is_listed_when_a_copy_is_needed() {
+fn unlisted_copy_is_listed_when_needed() {
     assert_eq!(planned("A B", "", "B"), ("B".into(), "A".into(), State::UnderReplicated));
     assert_eq!(planned("A B C", "AX", "AC"), ("AC".into(), "".into(), State::Replicated));
     assert_eq!(planned("A B C", "AB", "ABC").0, "AB");
 }
 
 #[test]
-fn an_image_is_assembled_from_blobs_on_different_nodes() {
+fn image_is_assembled_from_several_nodes() {
     let nodes = nodes("A B");
     let record = record("AB");
 
@@ -88,7 +88,7 @@ fn an_image_is_assembled_from_blobs_on_different_nodes() {
 }
 
 #[test]
-fn a_new_image_is_acknowledged_only_when_a_node_that_stays_has_it() {
+fn new_image_needs_a_copy_on_a_schedulable_node() {
     let acknowledged = |cluster: &str, holders: &str| nodes(cluster).may_acknowledge(&names(holders));
     assert!(acknowledged("Ac", "A") && acknowledged("A Bd", "A") && acknowledged("A Bc", "A"));
     assert!(acknowledged("A Bc C", "BA") && acknowledged("Ac Bc", "AB"));
@@ -98,7 +98,7 @@ fn a_new_image_is_acknowledged_only_when_a_node_that_stays_has_it() {
 }
 
 #[test]
-fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
+fn one_pass_converges_in_every_cluster_of_three() {
     for case in 0..1u32 << 12 {
         let pick = |bit: u32| -> String {
             "ABC"
@@ -120,7 +120,7 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
 
         let first = plan(&nodes, &inventory(&nodes, &having), &record(&listed));
         let mut holders = first.holders.clone();
-        for target in first.targets.iter().take(nodes.missing(&first.confirmed)) {
+        for target in first.targets.iter().take(nodes.missing_copies(&first.confirmed)) {
             assert!(!down.contains(target) && (!cordoned.contains(target) || cordoned.len() == 3), "{case}");
             having.push_str(target);
             holders.push(target.clone());
@@ -140,8 +140,8 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
         }
 
         let has_source = having.chars().any(|name| !down.contains(name));
-        let has_taker = names("ABC").iter().any(|name| nodes.takes_copies(name));
-        assert_eq!(nodes.missing(&holders) == 0, has_source && has_taker, "{case}");
+        let has_taker = names("ABC").iter().any(|name| nodes.accepts_copies(name));
+        assert_eq!(nodes.missing_copies(&holders) == 0, has_source && has_taker, "{case}");
 
         let second = plan(&nodes, &inventory(&nodes, &having), &record(&holders.concat()));
         assert_eq!((second.holders, second.targets), (holders, Vec::new()), "{case}");

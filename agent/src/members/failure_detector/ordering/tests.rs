@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::mesh::wire::Found;
+use crate::mesh::wire::ProbeResult;
 use crate::timing;
 
 const NODES: u64 = 9;
@@ -30,7 +30,7 @@ struct Simulation {
     now: u64,
     stored: Stored,
     /// What a probe of each failed node finds.
-    failed: BTreeMap<NodeId, Found>,
+    failed: BTreeMap<NodeId, ProbeResult>,
     /// When each node last responded to nothing.
     last_silent: BTreeMap<NodeId, u64>,
     /// The results of probes, on their way to the leader.
@@ -81,7 +81,7 @@ impl Simulation {
             for effect in self.core.handle(self.now, input) {
                 match effect {
                     Effect::Probe { inquiry, voter, node } => {
-                        let found = self.failed.get(&node).copied().unwrap_or(Found::Agent);
+                        let found = self.failed.get(&node).copied().unwrap_or(ProbeResult::Agent);
                         let found = (!self.fault_one_in(10)).then_some(found);
                         self.reports.push(liveness::Input::Report { inquiry, voter, found });
                     }
@@ -141,7 +141,8 @@ impl Simulation {
     fn inject_faults(&mut self) -> Result<(), String> {
         let node = NodeId(self.random.random_range(VOTERS + 1..=NODES));
         if self.fault_one_in(12) {
-            let found = if self.random.random_ratio(1, 4) { Found::Kernel } else { Found::Nothing };
+            let found =
+                if self.random.random_ratio(1, 4) { ProbeResult::Kernel } else { ProbeResult::Nothing };
             self.failed.insert(node, found);
         } else if self.fault_one_in(12) {
             // A node that returns marks itself as healthy.
@@ -167,7 +168,7 @@ impl Simulation {
     fn step(&mut self) -> Result<(), String> {
         self.now += STEP_MS;
         self.inject_faults()?;
-        for (node, _) in self.failed.iter().filter(|(_, found)| **found == Found::Nothing) {
+        for (node, _) in self.failed.iter().filter(|(_, found)| **found == ProbeResult::Nothing) {
             self.last_silent.insert(*node, self.now);
         }
 
@@ -203,7 +204,7 @@ fn deaths_are_stored_after_their_eviction_pause() {
         assert_eq!(simulation.run(24), Ok(()), "seed {seed}");
         for (node, found) in &simulation.failed {
             let is_dead = simulation.stored.dead.contains_key(node);
-            let is_away = *found == Found::Kernel && simulation.stored.away.contains(node);
+            let is_away = *found == ProbeResult::Kernel && simulation.stored.away.contains(node);
             assert!(is_dead || is_away, "seed {seed}: {node} is {found:?}");
         }
         pauses += simulation.pauses;

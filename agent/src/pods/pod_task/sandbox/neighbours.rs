@@ -18,7 +18,7 @@ use crate::pods::pod_task::PodTask;
 
 impl PodTask {
     /// Makes `spec` use the namespaces of other pods. The network's owner also determines the names in it.
-    pub(super) async fn join(
+    pub(super) async fn join_namespaces(
         &self,
         pod: &Object,
         sandbox: &Sandbox,
@@ -36,17 +36,17 @@ impl PodTask {
             if let Some(violation) = enforced.violation(PodTemplateSpec::of(other)) {
                 return Err(format!(
                     "cannot share namespaces with container {}, which violates {violation}",
-                    names::shown(&other.0)
+                    names::display_name(&other.0)
                 ));
             }
         }
 
-        if let Some(other) = self.running(&all, "--network", sandbox.network_of.as_deref()).await? {
+        if let Some(other) = self.running_neighbour(&all, "--network", sandbox.network_of.as_deref()).await? {
             let mut owner = other.uid.to_string();
             for _ in &all {
                 let Some(object) = all.iter().find(|object| object.uid() == owner) else { break };
                 let owner_sandbox = Sandbox::of(object)?;
-                let named = self.named_spec(object, &owner_sandbox)?;
+                let named = self.sandbox_spec(object, &owner_sandbox)?;
                 spec.hostname = named.hostname;
                 spec.hosts = named.hosts;
                 spec.dns = named.dns;
@@ -59,12 +59,12 @@ impl PodTask {
             spec.joined.network = Some(other.uid);
         }
 
-        if let Some(other) = self.running(&all, "--ipc", sandbox.ipc_of.as_deref()).await? {
+        if let Some(other) = self.running_neighbour(&all, "--ipc", sandbox.ipc_of.as_deref()).await? {
             spec.host_ipc |= other.host_ipc;
             spec.joined.ipc = Some(other.uid);
         }
 
-        if let Some(other) = self.running(&all, "--pid", sandbox.pid_of.as_deref()).await? {
+        if let Some(other) = self.running_neighbour(&all, "--pid", sandbox.pid_of.as_deref()).await? {
             spec.host_pid = spec.host_pid || other.host_pid;
             spec.shared_pid = false;
             spec.joined.pid = Some(other.uid);
@@ -84,7 +84,7 @@ impl PodTask {
     }
 
     /// The sandbox of one of the pod's neighbours, which must be running on this node.
-    async fn running(
+    async fn running_neighbour(
         &self,
         all: &[Arc<Object>],
         flag: &str,
@@ -98,7 +98,7 @@ impl PodTask {
             ));
         };
 
-        let name = names::shown(&other.0);
+        let name = names::display_name(&other.0);
         let node = Pod::of(other).spec().node_name();
         if node != self.cluster.name() {
             return Err(format!("{flag}: container {name} is not on node {}", self.cluster.name()));

@@ -19,19 +19,19 @@ use crate::pods::plan;
 use crate::pods::pod_task::PodTask;
 
 /// The longest that a container's start waits for the node's DNS server to know it.
-const DNS_WAIT: Duration = Duration::from_secs(1);
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl PodTask {
     /// Allocates the pod's addresses and frees those that it no longer needs. A network that fails is left out.
-    pub(super) async fn lease(&self, pod: &Object, sandbox: &Sandbox) -> Report {
+    pub(super) async fn allocate_addresses(&self, pod: &Object, sandbox: &Sandbox) -> Report {
         let view = self.cluster.store.view();
         let mut requests = Vec::new();
         let mut gateways = Vec::new();
         let mut failure = None;
         for endpoint in self.endpoints(pod, sandbox, &view) {
-            match self.request(pod, &endpoint).await {
+            match self.address_request(pod, &endpoint).await {
                 Ok((network, request)) => {
-                    let gateway = network.gateway.unwrap_or(network::overlay(request.block.range));
+                    let gateway = network.gateway.unwrap_or(network::node_address(request.block.range));
                     gateways.push((network, gateway));
                     requests.push(request);
                 }
@@ -68,7 +68,7 @@ impl PodTask {
         endpoints
     }
 
-    async fn request(&self, pod: &Object, endpoint: &Endpoint) -> Result<(Network, Request), String> {
+    async fn address_request(&self, pod: &Object, endpoint: &Endpoint) -> Result<(Network, Request), String> {
         let view = self.cluster.store.view();
         let network = networks::named(&view, &endpoint.network)?;
         let block = networks::block(&view, &network, self.cluster.identity.member.block)?;
@@ -85,7 +85,7 @@ impl PodTask {
     }
 
     /// Records the networks for the pod's status. Returns whether they have changed.
-    pub(super) fn record(&self, pod: &Object, report: Report) -> bool {
+    pub(super) fn record_networks(&self, pod: &Object, report: Report) -> bool {
         is_reported(pod, &report) && self.host.addresses.set_report(pod.uid(), report)
     }
 
@@ -109,7 +109,7 @@ impl PodTask {
         let before = addresses.leases(pod.uid());
         let previous = addresses.report(pod.uid());
 
-        let mut report = self.lease(pod, &sandbox).await;
+        let mut report = self.allocate_addresses(pod, &sandbox).await;
         let leases = addresses.leases(pod.uid());
         if leases != before || previous.as_ref().is_some_and(|previous| previous.failure.is_some()) {
             let netns = self.cluster.config.run.join("netns").join(pod.uid());
@@ -124,27 +124,27 @@ impl PodTask {
         if leases != before
             && let Err(why) = self.update_hosts(pod, &sandbox).await
         {
-            tracing::warn!(pod = %self.title(), why, "cannot update the pod's /etc/hosts");
+            tracing::warn!(pod = %self.display_name(), why, "cannot update the pod's /etc/hosts");
         }
 
         self.needs_retry |= report.failure.is_some();
-        if self.record(pod, report) {
+        if self.record_networks(pod, report) {
             self.wake.notify_one();
         }
 
         let is_running =
             state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)));
         if previous.is_some() && !is_running {
-            self.await_names(pod).await;
+            self.wait_for_dns(pod).await;
         }
     }
 
     /// The DNS server learns from the pod's status which names it sees and where its other queries go.
-    async fn await_names(&self, pod: &Object) {
+    async fn wait_for_dns(&self, pod: &Object) {
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let revision = self.cluster.store.view().get(key.as_bytes()).map(|entry| entry.mod_revision());
         if let Some(revision) = revision {
-            let _ = tokio::time::timeout(DNS_WAIT, self.host.fabric.wait_for_dns(revision)).await;
+            let _ = tokio::time::timeout(DNS_TIMEOUT, self.host.fabric.wait_for_dns(revision)).await;
         }
     }
 
@@ -191,8 +191,8 @@ impl PodTask {
 
 /// The status of an ordinary pod in the default network has only what Kubernetes defines.
 fn is_reported(pod: &Object, report: &Report) -> bool {
-    containers::is(pod, containers::CONTAINER)
-        || containers::said(pod, sandbox::SANDBOX).is_some()
+    containers::annotation_is_true(pod, containers::CONTAINER)
+        || containers::annotation(pod, sandbox::SANDBOX).is_some()
         || Report::of(pod).is_some()
         || report.interfaces.iter().any(|interface| interface.network != DEFAULT)
 }

@@ -137,7 +137,7 @@ impl Reader {
 }
 
 /// `GET /skein/v1/container-events[/NAMESPACE]`: one JSON document per line.
-pub fn answer(events: &ContainerEvents, namespace: Option<&str>, query: &Query) -> Reply {
+pub fn handle(events: &ContainerEvents, namespace: Option<&str>, query: &Query) -> Reply {
     let time = |name| {
         let invalid =
             |_| ApiError::BadRequest(format!("invalid {name}: use a time such as 2026-01-31T10:00:00Z"));
@@ -149,7 +149,7 @@ pub fn answer(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
     Ok(stream(events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? })))
 }
 
-pub fn stream(mut reader: Reader) -> http::Answer {
+pub fn stream(mut reader: Reader) -> http::HttpResponse {
     let (sender, body) = http::chunks(16);
     clock::spawn(async move {
         let sending = async {

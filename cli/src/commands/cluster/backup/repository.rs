@@ -40,8 +40,8 @@ impl Repository {
             || CommandError::Failed("give the repository's password with --password-file FILE".into());
         let s3_variable = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
-            Some(path) => keys(&read_secret(path)?, path)?,
-            None if s3_variable(TOKEN).is_some() => return Err(expiring()),
+            Some(path) => parse_access_key(&read_secret(path)?, path)?,
+            None if s3_variable(TOKEN).is_some() => return Err(expiring_credentials_error()),
             None => KEY_NAMES.map(|name| s3_variable(name).unwrap_or_default()),
         };
 
@@ -57,12 +57,12 @@ impl Repository {
     }
 }
 
-fn expiring() -> CommandError {
+fn expiring_credentials_error() -> CommandError {
     CommandError::Failed(format!("credentials with an {TOKEN} expire: use a permanent access key"))
 }
 
 /// Reads an environment file, or AWS's credentials file with one profile.
-fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
+fn parse_access_key(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
     let values = |wanted: &str| {
         let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
         let matching = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
@@ -70,7 +70,7 @@ fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
     };
 
     match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
-        _ if !values(TOKEN).is_empty() => Err(expiring()),
+        _ if !values(TOKEN).is_empty() => Err(expiring_credentials_error()),
         [Ok([id]), Ok([secret])] => Ok([id, secret]),
         _ => Err(CommandError::Failed(format!(
             "{} must set {} once each",
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_credentials_file_holds_one_permanent_key() {
-        let read = |text: &str| keys(text, Path::new("f")).ok();
+        let read = |text: &str| parse_access_key(text, Path::new("f")).ok();
         let profile = "[default]\naws_access_key_id = a\naws_secret_access_key = b=\n";
         assert_eq!(read(profile).unwrap(), ["a", "b="]);
         assert_eq!(read("export AWS_ACCESS_KEY_ID='a'\nAWS_SECRET_ACCESS_KEY=b").unwrap(), ["a", "b"]);

@@ -30,7 +30,7 @@ use scenario::session::{INTERRUPTED, INVALID, RunError, Session, interrupt};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::client::{Client, start};
+use crate::client::{Client, spawn};
 use crate::commands::CommandError;
 use crate::commands::cluster::{ClusterStatus, chaos};
 use crate::output;
@@ -40,11 +40,11 @@ use objects::Objects;
 use plan::{Facts, Plan, Refusal};
 
 /// How long probes of services that already run may fail before the timeline.
-const PROBE_LIMIT: Duration = Duration::from_secs(15);
-const EVIDENCE: [&[&str]; 3] =
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+const EVIDENCE_COMMANDS: [&[&str]; 3] =
     [&["cluster", "status"], &["get", "pods", "-A", "-o", "wide"], &["events", "-A"]];
 const EVIDENCE_FILE: &str = "evidence/cluster.txt";
-const EVIDENCE_LIMIT: Duration = Duration::from_secs(10);
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub struct Run {
@@ -84,7 +84,7 @@ impl Run {
         }
 
         let status: ClusterStatus = client.fetch(&Endpoint::ClusterStatus.path()).await?;
-        let facts = facts(client, &status)?;
+        let facts = gather_facts(client, &status)?;
         let site = Site {
             nodes: NodeNames::Listed(facts.nodes.iter().map(|node| node.name.clone()).collect()),
             ranges: vec![status.network.pod_cidr, status.network.service_cidr],
@@ -128,8 +128,9 @@ impl Run {
         let cluster = Installed::new(facts, &plan, objects, endpoints, interrupted.clone());
 
         // This thread keeps serving the connections of the blocking calls.
-        let played =
-            agent::clock::blocking(move || self.conduct(Session::new(cluster, interrupted), &scenario));
+        let played = agent::clock::blocking(move || {
+            self.play_and_clean_up(Session::new(cluster, interrupted), &scenario)
+        });
 
         Ok(played.await.map_err(std::io::Error::other)?)
     }
@@ -141,13 +142,13 @@ impl Run {
     }
 
     /// Plays the scenario, and cleans up however that ends.
-    fn conduct(&self, mut session: Session<Installed>, scenario: &Scenario) -> ExitCode {
+    fn play_and_clean_up(&self, mut session: Session<Installed>, scenario: &Scenario) -> ExitCode {
         let passed = self.play(&mut session, scenario);
         if let Err(error) = &passed {
             output::error(error);
         }
         if !matches!(passed, Ok(true)) && !session.is_interrupted() {
-            self.keep_evidence(&session.cluster);
+            self.save_evidence(&session.cluster);
         }
 
         session.cluster.clean_up();
@@ -170,7 +171,7 @@ impl Run {
             step.action.execute(session, &mut rng)?;
         }
 
-        let limit = if session.cluster.creates_objects() { READY_LIMIT } else { PROBE_LIMIT };
+        let limit = if session.cluster.creates_objects() { READY_LIMIT } else { PROBE_TIMEOUT };
         let advice = "Load the image with 'skein load', or choose the probes' image with --probe-image";
         readiness::wait(session, limit, advice, || {
             Ok(session
@@ -190,9 +191,9 @@ impl Run {
         Ok(play::report(session, &scenario.name, seed, outcome, &self.directory)?)
     }
 
-    fn keep_evidence(&self, cluster: &Installed) {
-        let sections = EVIDENCE.map(|args| {
-            let text = cluster.skein(args, EVIDENCE_LIMIT).unwrap_or_else(|error| error.to_string());
+    fn save_evidence(&self, cluster: &Installed) {
+        let sections = EVIDENCE_COMMANDS.map(|args| {
+            let text = cluster.skein(args, EVIDENCE_TIMEOUT).unwrap_or_else(|error| error.to_string());
             format!("--- skein {}\n{text}\n", args.join(" "))
         });
         let path = self.directory.join(EVIDENCE_FILE);
@@ -205,7 +206,7 @@ impl Run {
     }
 }
 
-fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError> {
+fn gather_facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError> {
     let mut nodes = Vec::new();
     for member in &status.members {
         let Ok(IpAddr::V4(address)) = member.address.parse().map(|address: SocketAddr| address.ip()) else {
@@ -235,7 +236,7 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
         nodes,
         voters: status.voters.clone(),
         leader: status.leader.clone(),
-        own: local_node,
+        local_node,
         has_socket: !client.is_remote(),
     })
 }
@@ -292,7 +293,7 @@ fn on_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
         let mut signals = signal(kind)?;
         let flag = interrupted.clone();
-        start(async move {
+        spawn(async move {
             while signals.recv().await.is_some() {
                 // A closing terminal can signal twice, which must not skip the cleanup.
                 if kind == SignalKind::hangup() {

@@ -29,9 +29,9 @@ use crate::output;
 const TIMEOUT: Duration = Duration::from_secs(15);
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(45);
 /// The number of nodes that are queried at once.
-const CONCURRENT: usize = 32;
+const MAX_CONCURRENT_NODES: usize = 32;
 /// The end of a log file that is read.
-const LOG_BYTES: u64 = 4 << 20;
+const MAX_LOG_BYTES: u64 = 4 << 20;
 /// The log of an agent without systemd, as `skein agent` suggests it.
 const LOG_FILE: &str = "/var/log/skein.log";
 const DIRECTORY: &str = "skein-bundle";
@@ -92,7 +92,7 @@ pub async fn write(
 
     // Created with mode 0600.
     let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    pack(&mut file, &texts).map_err(failed)?;
+    write_archive(&mut file, &texts).map_err(failed)?;
     file.persist_noclobber(path).map_err(|error| failed(error.error))?;
     println!("Wrote {} with {} files.", path.display(), texts.len());
 
@@ -148,14 +148,17 @@ fn source<'a>(
     timeout: Duration,
     text: impl Future<Output = Content> + 'a,
 ) -> LocalBoxFuture<'a, File> {
-    async move { (name, until(deadline(timeout), text).await) }.boxed_local()
+    async move { (name, with_deadline(deadline(timeout), text).await) }.boxed_local()
 }
 
 fn deadline(timeout: Duration) -> Instant {
     Instant::from_std(agent::clock::monotonic() + timeout)
 }
 
-async fn until<T>(deadline: Instant, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+async fn with_deadline<T>(
+    deadline: Instant,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     timeout_at(deadline, work).await.unwrap_or_else(|_| Err("timed out".into()))
 }
 
@@ -177,7 +180,7 @@ async fn metrics(client: &Client) -> Vec<File> {
             .and_then(crate::client::decode::<ClusterStatus>);
         status.map_err(|error| error.to_string())
     };
-    let status = match until(deadline(TIMEOUT), status).await {
+    let status = match with_deadline(deadline(TIMEOUT), status).await {
         Ok(status) => status,
         Err(reason) => return vec![("metrics/".into(), Err(reason))],
     };
@@ -193,10 +196,10 @@ async fn metrics(client: &Client) -> Vec<File> {
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
 
-        (format!("metrics/{name}.txt"), until(end, page).await)
+        (format!("metrics/{name}.txt"), with_deadline(end, page).await)
     });
 
-    pages.buffer_unordered(CONCURRENT).collect().await
+    pages.buffer_unordered(MAX_CONCURRENT_NODES).collect().await
 }
 
 async fn run(line: &str) -> Content {
@@ -246,14 +249,14 @@ async fn tail(path: &Path) -> io::Result<String> {
     options.read(true).custom_flags(nix::libc::O_NONBLOCK);
 
     let mut file = tokio::fs::OpenOptions::from(options).open(path).await?;
-    file.seek(io::SeekFrom::Start(metadata.len().saturating_sub(LOG_BYTES))).await?;
+    file.seek(io::SeekFrom::Start(metadata.len().saturating_sub(MAX_LOG_BYTES))).await?;
 
     let mut bytes = Vec::new();
-    file.take(LOG_BYTES).read_to_end(&mut bytes).await?;
+    file.take(MAX_LOG_BYTES).read_to_end(&mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn pack(file: impl Write, texts: &[(String, String)]) -> io::Result<()> {
+fn write_archive(file: impl Write, texts: &[(String, String)]) -> io::Result<()> {
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     for (name, text) in texts {
         let text = redact::credentials(text);

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_loses_foreign_lines_and_errors_that_can_quote_a_pod() {
+    fn log_omits_other_crates_and_quoting_errors() {
         let at = "2026-01-01T00:00:00.000001Z";
         let kept = format!("{at}  WARN agent::store: slow error=disk\nerror: the store failed\n");
         let text = format!(

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::commands::CommandError;
 
 /// The file itself, or the binary in a package or tarball.
-pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
+pub fn read_binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     let unreadable = |cause| CommandError::File { path: file.into(), cause };
     let mut magic = Vec::new();
     std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut magic)).map_err(unreadable)?;
@@ -25,7 +25,10 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     };
 
     match found {
-        Some(binary) if !is_cut(&binary) && (!fits(&binary, api::ARCHITECTURE) || runs(&binary)?) => {
+        Some(binary)
+            if !is_truncated(&binary)
+                && (!matches_architecture(&binary, api::ARCHITECTURE) || runs(&binary)?) =>
+        {
             Ok(binary)
         }
         _ => Err(CommandError::Failed(format!(
@@ -36,7 +39,7 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
 }
 
 /// Whether the binary is for this architecture, by its ELF header. Running it proves nothing on a node with an emulator.
-pub fn fits(binary: &[u8], architecture: &str) -> bool {
+pub fn matches_architecture(binary: &[u8], architecture: &str) -> bool {
     !binary.starts_with(b"\x7fELF")
         || matches!((binary.get(18..20), architecture), (Some([62, 0]), "amd64") | (Some([183, 0]), "arm64"))
 }
@@ -63,7 +66,7 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
 }
 
 /// Whether the binary is truncated. An ELF file ends with its section table, but may still start without it.
-fn is_cut(binary: &[u8]) -> bool {
+fn is_truncated(binary: &[u8]) -> bool {
     let number =
         |at, bytes| binary.iter().skip(at).take(bytes).rfold(0, |sum, byte| sum << 8 | u128::from(*byte));
     let offset = number(0x28, 8);
@@ -85,7 +88,7 @@ fn runs(binary: &[u8]) -> io::Result<bool> {
 }
 
 /// The digest of an image with these programs, and its OCI archive.
-pub fn of(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(String, Vec<u8>)> {
+pub fn build(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(String, Vec<u8>)> {
     let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
     let mut id = String::new();
     let mut blob = |kind: &str, bytes: Vec<u8>| {
@@ -128,11 +131,11 @@ mod tests {
     #[test]
     fn a_truncated_binary_is_reported() {
         let whole = std::fs::read("/bin/sh").unwrap();
-        assert!(!super::is_cut(&whole) && super::is_cut(&whole[..whole.len() - 1]));
+        assert!(!super::is_truncated(&whole) && super::is_truncated(&whole[..whole.len() - 1]));
     }
 
     #[test]
-    fn the_binary_is_extracted_only_from_complete_packages_and_tarballs() {
+    fn binary_is_extracted_only_from_complete_archives() {
         let directory = tempfile::tempdir().unwrap();
         let script = r"set -e; umask 022; mkdir -p p/DEBIAN p/etc/skein p/usr/bin; echo flags >p/etc/skein/skein
             printf '#!/bin/sh\necho skein 9' >bare; install bare p/usr/bin/skein; printf '#!/bin/sh\necho other' >other
@@ -144,7 +147,8 @@ mod tests {
             std::process::Command::new("sh").args(["-c", script]).current_dir(&directory).output().unwrap();
         assert!(output.status.success(), "{output:?}");
 
-        let found = |name| super::binary(&directory.path().join(name)).map_err(|error| error.to_string());
+        let found =
+            |name| super::read_binary(&directory.path().join(name)).map_err(|error| error.to_string());
         for name in ["bare", "deb", "tarball"] {
             assert_eq!(found(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
         }

@@ -69,7 +69,7 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
 
 impl Context {
     /// A Git context has its `.git` directory only with `keeps_git`.
-    pub async fn of(text: &str, keeps_git: bool) -> Result<Context, CommandError> {
+    pub async fn open(text: &str, keeps_git: bool) -> Result<Context, CommandError> {
         let git = git_parts(text);
         let is_url = text.starts_with("http://") || text.starts_with("https://");
         if git.is_none() && !is_url && text != "-" && !Path::new(text).is_file() {
@@ -95,7 +95,7 @@ impl Context {
                 std::fs::remove_dir_all(context.directory.join(".git"))?;
             }
 
-            context.directory = context.inner(Path::new(subdirectory))?;
+            context.directory = context.resolve_inside(Path::new(subdirectory))?;
             return Ok(context);
         }
 
@@ -136,7 +136,7 @@ impl Context {
     }
 
     /// A path in a fetched context. Its symbolic links must not lead to the user's files.
-    pub fn inner(&self, path: &Path) -> Result<PathBuf, CommandError> {
+    pub fn resolve_inside(&self, path: &Path) -> Result<PathBuf, CommandError> {
         let found =
             self.directory.join(path).canonicalize().ok().filter(|found| found.starts_with(&self.directory));
         found.ok_or_else(|| CommandError::NotFound(format!("{} is not in the build context", path.display())))

@@ -10,8 +10,8 @@ use api::skein_v1::BuildEvent;
 use clap::ValueEnum;
 
 /// The number of output lines shown for a running step, and for a failed one.
-const LIVE: usize = 6;
-const LAST: usize = 30;
+const RUNNING_STEP_LINES: usize = 6;
+const FAILED_STEP_LINES: usize = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Style {
@@ -26,7 +26,7 @@ pub struct Progress {
     style: Style,
     number: usize,
     title: String,
-    began_ms: u64,
+    started_ms: u64,
     is_cached: bool,
     output: VecDeque<String>,
     /// Lines on the terminal that are redrawn.
@@ -45,7 +45,7 @@ impl Progress {
             style,
             number: 0,
             title: String::new(),
-            began_ms: 0,
+            started_ms: 0,
             is_cached: false,
             output: VecDeque::new(),
             drawn: 0,
@@ -55,8 +55,8 @@ impl Progress {
     pub fn show(&mut self, event: BuildEvent) {
         match event {
             BuildEvent::Output(text) => {
-                self.plain(&format!("{:.3} {text}", self.seconds()));
-                self.output.drain(..self.output.len().saturating_sub(LAST - 1));
+                self.print_plain(&format!("{:.3} {text}", self.seconds()));
+                self.output.drain(..self.output.len().saturating_sub(FAILED_STEP_LINES - 1));
                 self.output.push_back(text);
             }
             BuildEvent::Step(title) => {
@@ -64,10 +64,10 @@ impl Progress {
                 *self = Progress {
                     number: self.number + 1,
                     title,
-                    began_ms: millis(),
+                    started_ms: millis(),
                     ..Progress::new(self.style)
                 };
-                self.plain(&self.title);
+                self.print_plain(&self.title);
             }
             BuildEvent::Cached(is_cached) => self.is_cached = is_cached,
         }
@@ -75,11 +75,11 @@ impl Progress {
 
     /// Updates the running step's time and output on a terminal.
     pub fn redraw(&mut self) {
-        self.draw("", "0", LIVE);
+        self.draw("", "0", RUNNING_STEP_LINES);
     }
 
     fn seconds(&self) -> f64 {
-        (millis() - self.began_ms) as f64 / 1000.0
+        (millis() - self.started_ms) as f64 / 1000.0
     }
 
     /// Ends the current step.
@@ -92,7 +92,11 @@ impl Progress {
             ""
         };
 
-        self.plain(&format!("{}{:.1}s\n", if label.is_empty() { "DONE " } else { label }, self.seconds()));
+        self.print_plain(&format!(
+            "{}{:.1}s\n",
+            if label.is_empty() { "DONE " } else { label },
+            self.seconds()
+        ));
         self.draw(label, if has_failed { "31" } else { "34" }, 0);
 
         if has_failed && self.style != Style::Plain {
@@ -102,7 +106,7 @@ impl Progress {
         }
     }
 
-    fn plain(&self, text: &str) {
+    fn print_plain(&self, text: &str) {
         if self.style == Style::Plain && self.number > 0 {
             crate::output::styled_error_line(&format!("#{} {text}", self.number));
         }

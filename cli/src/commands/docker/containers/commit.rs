@@ -37,7 +37,8 @@ pub struct Commit {
 
 impl Commit {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (pod, container) = found(client, &self.namespace, &self.name, self.container.as_deref()).await?;
+        let (pod, container) =
+            resolve_container(client, &self.namespace, &self.name, self.container.as_deref()).await?;
         let path = Endpoint::CommitContainer(&self.namespace, &pod).path();
         let Commit { tag, change: changes, message, author, pause, .. } = self;
         let request =
@@ -50,7 +51,7 @@ impl Commit {
 }
 
 pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
-    let (pod, container) = found(client, namespace, name, None).await?;
+    let (pod, container) = resolve_container(client, namespace, name, None).await?;
     let path =
         Endpoint::ContainerChanges(namespace, &pod).with_query(&format!("container={}", escape(&container)));
     let FileChanges { changes } = client.fetch(&path).await?;
@@ -62,13 +63,13 @@ pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), Co
 }
 
 /// Resolves the pod's name and the selected container.
-async fn found(
+async fn resolve_container(
     client: &Client,
     namespace: &str,
     name: &str,
     container: Option<&str>,
 ) -> Result<(String, String), CommandError> {
-    let pod = pods::found(client, namespace, name).await?;
+    let pod = pods::find_pod(client, namespace, name).await?;
     let pod_name = pod["metadata"]["name"].as_str().unwrap_or("").to_string();
     Ok((pod_name, pods::containers(&pod, container, false).concat()))
 }

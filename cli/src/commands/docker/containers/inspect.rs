@@ -4,7 +4,7 @@ use api::skein_v1::Endpoint;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{TIMEOUT, needs_new_agent, outcome, place};
+use super::{TIMEOUT, namespace_and_name, needs_new_agent, report_failures};
 use crate::client::Client;
 use crate::commands::docker::template::Template;
 use crate::commands::docker::{images, volume};
@@ -30,14 +30,16 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         show(&self.names, self.format.as_deref(), async |name| match self.kind.as_deref() {
-            Some("image") => images::described_by(client, name).await,
-            Some("volume") => volume::described_by(client, &self.namespace, name).await,
-            kind => match pods::found(client, &self.namespace, name).await {
+            Some("image") => images::inspect_image(client, name).await,
+            Some("volume") => volume::inspect_volume(client, &self.namespace, name).await,
+            kind => match pods::find_pod(client, &self.namespace, name).await {
                 Ok(pod) => container(client, &pod).await,
                 Err(missing) if kind.is_some() => Err(missing),
-                Err(missing) => match images::described_by(client, name).await {
+                Err(missing) => match images::inspect_image(client, name).await {
                     // If nothing matches, the user most likely meant a container.
-                    Err(_) => volume::described_by(client, &self.namespace, name).await.map_err(|_| missing),
+                    Err(_) => {
+                        volume::inspect_volume(client, &self.namespace, name).await.map_err(|_| missing)
+                    }
                     image => image,
                 },
             },
@@ -57,7 +59,7 @@ pub async fn show(
     let mut failures = Vec::new();
     for name in names {
         match (find(name).await, &template) {
-            (Ok(object), Some(template)) => output::raw(&(template.fill(&object)? + "\n")),
+            (Ok(object), Some(template)) => output::raw(&(template.render(&object)? + "\n")),
             (Ok(object), None) => objects.push(object),
             (Err(error), _) => failures.push(error),
         }
@@ -67,23 +69,23 @@ pub async fn show(
         output::raw(&output::json(&json!(objects)));
     }
 
-    outcome(failures)
+    report_failures(failures)
 }
 
 /// The `Config` of an image; empty if it is unavailable.
-pub async fn image_of(client: &Client, key: &str) -> Value {
+pub async fn image_config(client: &Client, key: &str) -> Value {
     // Describing an image needs a quorum.
     if client.reads_locally() {
         return Value::Null;
     }
 
-    match tokio::time::timeout(TIMEOUT, images::described_by(client, key)).await {
+    match tokio::time::timeout(TIMEOUT, images::inspect_image(client, key)).await {
         Ok(Ok(mut image)) => image["Config"].take(),
         _ => Value::Null,
     }
 }
 
 async fn container(client: &Client, pod: &Value) -> Result<Value, CommandError> {
-    let [namespace, name] = place(pod);
+    let [namespace, name] = namespace_and_name(pod);
     client.get(&Endpoint::InspectContainer(namespace, name).path()).await.map_err(needs_new_agent)
 }

@@ -13,8 +13,8 @@ use docker_compat::state::{age, state};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::inspect::image_of;
-use super::{SHORT, names, ports};
+use super::inspect::image_config;
+use super::{SHORT_ID_LENGTH, names, ports};
 use crate::client::Client;
 use crate::commands::docker::images;
 use crate::commands::docker::run::select_node;
@@ -107,7 +107,7 @@ impl Ps {
             for pod in pods.iter().map(|pod| Object((*pod).clone())) {
                 for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
                     if let Entry::Vacant(entry) = image_configs.entry(key.to_string()) {
-                        let image = image_of(client, entry.key()).await;
+                        let image = image_config(client, entry.key()).await;
                         entry.insert(image);
                     }
                 }
@@ -119,7 +119,7 @@ impl Ps {
         let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
         let rows = pods.iter().flat_map(|pod| {
             let rows = rows(pod, &image_configs, nodes.for_pod(pod), now, self.no_trunc).into_iter();
-            rows.filter(|row| filters.hold(|field, wanted| matches(pod, row, field, wanted)))
+            rows.filter(|row| filters.matches(|field, wanted| matches(pod, row, field, wanted)))
         });
 
         let mut rows: Vec<Value> = rows.collect();
@@ -144,7 +144,12 @@ impl Ps {
         }
 
         let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
-        output::print(&images::titled(self.format.as_deref().unwrap_or(TABLE), TABLE, &rows, &titles)?);
+        output::print(&images::format_rows_with_titles(
+            self.format.as_deref().unwrap_or(TABLE),
+            TABLE,
+            &rows,
+            &titles,
+        )?);
         Ok(())
     }
 }
@@ -218,13 +223,13 @@ fn rows(
         let labels: Vec<String> =
             labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
         json!({
-            "ID": if no_trunc { id.as_str() } else { &id[..SHORT.min(id.len())] },
+            "ID": if no_trunc { id.as_str() } else { &id[..SHORT_ID_LENGTH.min(id.len())] },
             "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
             "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
             "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": status_text,
             "Ports": if matches!(state, "running" | "paused") { ports::summary(spec, addresses).join(", ") } else { String::new() },
             "Mounts": mounts.join(","), "Networks": networks.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
-            "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },
+            "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::display_name(pod).into() },
             "Namespace": text("/metadata/namespace"),
         })
     };

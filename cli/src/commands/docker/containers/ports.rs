@@ -82,7 +82,7 @@ impl Range<'_> {
     }
 }
 
-fn single(container: &Value) -> impl Iterator<Item = Range<'_>> {
+fn single_ports(container: &Value) -> impl Iterator<Item = Range<'_>> {
     container["ports"].as_array().into_iter().flatten().map(|port| Range {
         protocol: port["protocol"].as_str().unwrap_or("TCP"),
         address: port["hostIP"].as_str().unwrap_or(ANY),
@@ -92,7 +92,7 @@ fn single(container: &Value) -> impl Iterator<Item = Range<'_>> {
     })
 }
 
-fn merged<'a>(ports: impl Iterator<Item = Range<'a>>) -> Vec<Range<'a>> {
+fn merge_ranges<'a>(ports: impl Iterator<Item = Range<'a>>) -> Vec<Range<'a>> {
     let mut ranges: Vec<Range<'a>> = Vec::new();
     for port in ports {
         match ranges.last_mut() {
@@ -105,18 +105,18 @@ fn merged<'a>(ports: impl Iterator<Item = Range<'a>>) -> Vec<Range<'a>> {
 }
 
 /// One mapping for each port and address, as `skein port` lists them.
-pub fn each(container: &Value, addresses: &[String]) -> Vec<String> {
-    single(container).flat_map(|port| port.mappings(addresses)).collect()
+pub fn mappings(container: &Value, addresses: &[String]) -> Vec<String> {
+    single_ports(container).flat_map(|port| port.mappings(addresses)).collect()
 }
 
 /// One mapping for each range and address, as `skein ps` shows them.
 pub fn summary(container: &Value, addresses: &[String]) -> Vec<String> {
-    merged(single(container)).iter().flat_map(|range| range.mappings(addresses)).collect()
+    merge_ranges(single_ports(container)).iter().flat_map(|range| range.mappings(addresses)).collect()
 }
 
 /// The container's side alone, as `skein describe` shows it: `80-81/TCP`.
 pub fn of_container(container: &Value) -> Vec<String> {
-    let ranges = merged(single(container).map(|port| Range { host: None, ..port }));
+    let ranges = merge_ranges(single_ports(container).map(|port| Range { host: None, ..port }));
     ranges.iter().map(|range| format!("{}/{}", range.numbers(range.container), range.protocol)).collect()
 }
 
@@ -139,6 +139,6 @@ mod tests {
             "0.0.0.0:10000-13000->10000-13000/udp, 0.0.0.0:13001->13001/tcp, 0.0.0.0:90-91->80-81/tcp, 0.0.0.0:95->82/tcp, 83/tcp"
         );
         assert_eq!(of_container(&container), ["10000-13000/UDP", "13001/TCP", "80-83/TCP"]);
-        assert_eq!(each(&container, &[])[1], "0.0.0.0:10001->10001/udp");
+        assert_eq!(mappings(&container, &[])[1], "0.0.0.0:10001->10001/udp");
     }
 }

@@ -4,7 +4,7 @@
 
 use api::skein_v1::Endpoint;
 use clap::{Args, Subcommand};
-use docker_compat::filters::{Filters, OF_PRUNE};
+use docker_compat::filters::{Filters, PRUNE_FIELDS};
 
 use crate::client::Client;
 use crate::commands::CommandError;
@@ -47,7 +47,7 @@ pub enum System {
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         // A mistake is reported before the prompt.
-        Filters::parse(&self.filter, &OF_PRUNE).map_err(CommandError::Failed)?;
+        Filters::parse(&self.filter, &PRUNE_FIELDS).map_err(CommandError::Failed)?;
         if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
             return Ok(());
         }

@@ -8,7 +8,10 @@ use clap::Args;
 use docker_compat::lookup;
 use serde_json::Value;
 
-use super::{AT_ONCE, Action, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
+use super::{
+    Action, MAX_CONCURRENT_STOPS, Named, TIMEOUT, delete, for_each_container, is_up, names, report_failures,
+    stop_and_wait,
+};
 use crate::client::Client;
 use crate::commands::docker::run::{is_lost, select_node};
 use crate::commands::kubernetes::resources;
@@ -17,7 +20,7 @@ use crate::commands::{CommandError, if_allowed};
 use crate::output;
 
 /// The number of containers that the prompt lists.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct Rm {
@@ -40,22 +43,25 @@ impl Rm {
             self.confirm(client).await?;
         }
 
-        let mut failures =
-            each(client, &self.named, AT_ONCE, async |pod| self.remove(client, &pod).await).await;
+        let mut failures = for_each_container(client, &self.named, MAX_CONCURRENT_STOPS, async |pod| {
+            self.remove(client, &pod).await
+        })
+        .await;
         failures.retain(|error| {
             !(self.force && matches!(error, CommandError::Client(error) if error.code() == Some(404)))
         });
 
-        outcome(failures)
+        report_failures(failures)
     }
 
     async fn confirm(&self, client: &Client) -> Result<(), CommandError> {
         let list = if_allowed(client.get(&resources::kind("pods")?.path(Some(&self.named.namespace))).await)?;
         let pods = list.as_ref().and_then(|list| list["items"].as_array()).map_or(&[][..], Vec::as_slice);
         let foreign = foreign(pods, &self.named.containers, select_node(client, None).await?.as_deref());
-        let mut lines: Vec<String> = foreign.iter().take(NAMED).map(|line| format!("\n  {line}")).collect();
-        if foreign.len() > NAMED {
-            lines.push(format!("\n  and {} more", foreign.len() - NAMED));
+        let mut lines: Vec<String> =
+            foreign.iter().take(MAX_LISTED).map(|line| format!("\n  {line}")).collect();
+        if foreign.len() > MAX_LISTED {
+            lines.push(format!("\n  and {} more", foreign.len() - MAX_LISTED));
         }
 
         let question =
@@ -70,7 +76,7 @@ impl Rm {
     }
 
     async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
-        let name = names::shown(pod);
+        let name = names::display_name(pod);
         let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
 
         if is_lost(pod) && !self.force {
@@ -88,7 +94,7 @@ impl Rm {
 
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
-            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, Action::Kill)).await;
+            let killed = tokio::time::timeout(TIMEOUT, stop_and_wait(client, pod, Action::Kill)).await;
             if killed.is_err() || is_lost(pod) {
                 output::warn(&format!(
                     "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"
@@ -106,7 +112,7 @@ fn foreign(pods: &[Value], words: &[String], local_node: Option<&str>) -> Vec<St
     let found = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
     let listed = found.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
     let described = listed.filter_map(|(_, pod)| {
-        let name = names::shown(pod);
+        let name = names::display_name(pod);
         let owner = &pod["metadata"]["ownerReferences"][0];
         match (owner["kind"].as_str().zip(owner["name"].as_str()), pod["spec"]["nodeName"].as_str()) {
             (Some((kind, owner)), _) => Some(format!("{name} of {kind} {owner}")),

@@ -19,7 +19,7 @@ pub struct Rename {
 
 impl Rename {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let pod = pods::found(client, &self.namespace, &self.container).await?;
+        let pod = pods::find_pod(client, &self.namespace, &self.container).await?;
         request(client, &pod, Action::Rename(&self.name)).await.map(drop)
     }
 }

@@ -12,13 +12,13 @@ use clap::Args;
 use runtime::{Process, Usage};
 use serde_json::Value;
 
-use super::SHORT;
+use super::SHORT_ID_LENGTH;
 use crate::client::{Client, escape};
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, pods};
 use crate::output;
 
-const SECOND: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Top {
@@ -54,7 +54,7 @@ fn cells<const N: usize>(cells: [&str; N]) -> Vec<String> {
 
 impl Top {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let name = pods::named(client, &self.namespace, &self.container).await?;
+        let name = pods::resolve_name(client, &self.namespace, &self.container).await?;
         let pod = client.get(&resources::path(resources::kind("pods")?, &self.namespace, &name)).await?;
         let container = pods::container(client, &self.namespace, &name, None).await?;
         let processes = usage(client, &pod, &container).await?.processes;
@@ -79,8 +79,8 @@ impl Stats {
         let mut previous = BTreeMap::new();
         self.sample(client, &mut previous).await?;
 
-        while !output::has_ended() {
-            tokio::time::sleep(SECOND).await;
+        while !output::is_closed() {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             let text = self.sample(client, &mut previous).await?;
 
             if !self.no_stream && is_terminal {
@@ -105,7 +105,7 @@ impl Stats {
     ) -> Result<String, CommandError> {
         let mut found = Vec::new();
         for word in &self.containers {
-            found.push(pods::found(client, &self.namespace, word).await?);
+            found.push(pods::find_pod(client, &self.namespace, word).await?);
         }
 
         if self.containers.is_empty() {
@@ -150,8 +150,8 @@ fn row(
     };
 
     vec![
-        id.chars().take(SHORT).collect(),
-        super::names::shown(pod).into(),
+        id.chars().take(SHORT_ID_LENGTH).collect(),
+        super::names::display_name(pod).into(),
         format!("{cpu_percent:.2}%"),
         format!("{} / {limit}", size(memory)),
         memory_percent,

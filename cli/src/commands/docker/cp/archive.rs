@@ -17,12 +17,12 @@ use nix::unistd::{getegid, geteuid};
 use runtime::Confinement;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use super::{Cp, Remote, STANDARD_STREAM, beside, ended, tokio_end};
+use super::{Cp, Remote, STANDARD_STREAM, into_async, join, spawn_blocking};
 use crate::client::{ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
 
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The name under which a source is copied into a directory. `.` stands for a directory's contents.
 fn name_of(path: &str) -> &str {
@@ -63,7 +63,7 @@ async fn receive(
     mut forward: impl AsyncFnMut(Vec<u8>) -> bool,
 ) -> Result<(), CommandError> {
     loop {
-        let continues = match next(&mut session).await? {
+        let continues = match next_frame(&mut session).await? {
             ExecFrame::Stdout(bytes) => forward(bytes).await,
             frame => !matches!(frame, ExecFrame::Exit(_)),
         };
@@ -73,7 +73,7 @@ async fn receive(
     }
 }
 
-async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, CommandError> {
+async fn next_frame(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, CommandError> {
     match read_frame(session).await {
         Some(ExecFrame::Failed(reason)) => Err(CommandError::Failed(reason)),
         Some(frame) => Ok(frame),
@@ -84,7 +84,7 @@ async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, Comma
 }
 
 impl Remote<'_> {
-    async fn session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
+    async fn open_session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
         let path = escape(if path.is_empty() { "/" } else { path });
         let container = escape(self.container.as_deref().unwrap_or_default());
         let query = format!("container={container}&path={path}&action={action}");
@@ -95,14 +95,14 @@ impl Remote<'_> {
 
     /// `None` if the path does not exist.
     pub(super) async fn stat(&self, path: &str) -> Result<Option<FileStat>, CommandError> {
-        match next(&mut self.session(path, "stat").await?).await? {
+        match next_frame(&mut self.open_session(path, "stat").await?).await? {
             ExecFrame::Stat(stat) => Ok(stat),
             _ => Err(ClientError::InvalidResponse("expected the metadata of a file".into()).into()),
         }
     }
 
     /// The path and metadata of what this path leads to, given its own metadata.
-    async fn followed(&self, stat: Option<FileStat>) -> Result<(String, Option<FileStat>), CommandError> {
+    async fn follow_link(&self, stat: Option<FileStat>) -> Result<(String, Option<FileStat>), CommandError> {
         match stat.as_ref().and_then(|stat| stat.link_target.as_ref()) {
             Some(target) => Ok((target.clone(), self.stat(target).await?)),
             None => Ok((self.path.into(), stat)),
@@ -114,14 +114,15 @@ impl Remote<'_> {
     }
 
     pub(super) async fn download(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
-        let (path, stat) = if cp.follow_link { self.followed(stat).await? } else { (self.path.into(), stat) };
+        let (path, stat) =
+            if cp.follow_link { self.follow_link(stat).await? } else { (self.path.into(), stat) };
         let stat = stat.ok_or_else(|| self.missing(&path))?;
-        let read = async |name: &str| self.session(&path, &format!("read&name={}", escape(name))).await;
+        let read = async |name: &str| self.open_session(&path, &format!("read&name={}", escape(name))).await;
 
         if cp.to == STANDARD_STREAM {
             let print = async |bytes: Vec<u8>| {
                 output::write(&bytes);
-                !output::has_ended()
+                !output::is_closed()
             };
             return receive(read(name_of(self.path)).await?, print).await;
         }
@@ -147,22 +148,22 @@ impl Remote<'_> {
         let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
         let (ours, theirs) = Pipe::pair()?;
         let name = name.to_owned();
-        let extracting = beside(move || {
+        let extracting = spawn_blocking(move || {
             let into = Confinement::Local { directory: &directory, name: Path::new(&name) };
-            runtime::extract(BufReader::with_capacity(CHUNK, &theirs), &into, owner)?;
+            runtime::extract(BufReader::with_capacity(CHUNK_BYTES, &theirs), &into, owner)?;
             io::copy(&mut &theirs, &mut io::sink()).map(drop)
         });
 
-        let mut ours = tokio_end(ours)?;
+        let mut ours = into_async(ours)?;
         // The extractor reports why it stopped reading.
         let received = receive(session, async |bytes: Vec<u8>| ours.write_all(&bytes).await.is_ok()).await;
         drop(ours);
 
-        received.and(ended(extracting).await)
+        received.and(join(extracting).await)
     }
 
     pub(super) async fn upload(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
-        let (path, stat) = self.followed(stat).await?;
+        let (path, stat) = self.follow_link(stat).await?;
         let existing = stat.map(|stat| stat.is_directory());
 
         if cp.from == STANDARD_STREAM {
@@ -187,11 +188,11 @@ impl Remote<'_> {
 
         let (ours, theirs) = Pipe::pair()?;
         let name = name.to_owned();
-        let packing = beside(move || {
-            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK, theirs))
+        let packing = spawn_blocking(move || {
+            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK_BYTES, theirs))
         });
 
-        self.send(directory, cp, tokio_end(ours)?, ended(packing)).await
+        self.send(directory, cp, into_async(ours)?, join(packing)).await
     }
 
     /// Streams an archive into a directory. `complete` tells at its end whether it is whole.
@@ -202,10 +203,10 @@ impl Remote<'_> {
         mut archive: impl AsyncRead + Unpin,
         complete: impl Future<Output = Result<(), CommandError>>,
     ) -> Result<(), CommandError> {
-        let session = self.session(directory, &format!("write&keepOwners={}", cp.archive)).await?;
+        let session = self.open_session(directory, &format!("write&keepOwners={}", cp.archive)).await?;
         let (reader, mut writer) = tokio::io::split(session);
         let sending = async {
-            let mut buffer = vec![0; CHUNK];
+            let mut buffer = vec![0; CHUNK_BYTES];
             while let count @ 1.. = archive.read(&mut buffer).await? {
                 if write_frame(&mut writer, &ExecFrame::Stdin(buffer[..count].to_vec())).await.is_err() {
                     // The reader reports why.
@@ -230,7 +231,7 @@ impl Remote<'_> {
 fn standard_input() -> io::Result<tokio::net::UnixStream> {
     let (ours, mut theirs) = Pipe::pair()?;
     std::thread::spawn(move || io::copy(io::stdin().by_ref(), &mut theirs));
-    tokio_end(ours)
+    into_async(ours)
 }
 
 #[cfg(test)]

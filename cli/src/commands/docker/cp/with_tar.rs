@@ -10,8 +10,8 @@ use agent::server::pod_streams::{read_frame, write_frame};
 use api::skein_v1::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Remote, beside, ended, tokio_end};
-use crate::client::{ClientError, escape, start};
+use super::{Remote, into_async, join, spawn_blocking};
+use crate::client::{ClientError, escape, spawn};
 use crate::commands::CommandError;
 
 /// Splits a path into directory and name. The root has no name.
@@ -43,7 +43,7 @@ impl Remote<'_> {
         let (ours, theirs) = Pipe::pair()?;
 
         let source = from.to_owned();
-        let packing = beside(move || {
+        let packing = spawn_blocking(move || {
             let mut archive = tar::Builder::new(std::io::BufWriter::new(theirs));
             archive.follow_symlinks(false);
 
@@ -61,7 +61,7 @@ impl Remote<'_> {
             return Err(self.failed(code, &stderr));
         }
 
-        ended(packing).await
+        join(packing).await
     }
 
     pub(super) async fn download_with_tar(&self, to: &Path) -> Result<(), CommandError> {
@@ -69,9 +69,9 @@ impl Remote<'_> {
         let target = if to.is_dir() && name != "." { to.join(name) } else { to.to_owned() };
         let (ours, theirs) = Pipe::pair()?;
         let base = name.to_owned();
-        let unpacking = beside(move || unpack(theirs, &base, &target));
+        let unpacking = spawn_blocking(move || unpack(theirs, &base, &target));
         let (code, stderr) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
-        let unpacked = ended(unpacking).await;
+        let unpacked = join(unpacking).await;
 
         if code != 0 {
             return Err(self.failed(code, &stderr));
@@ -109,8 +109,8 @@ impl Remote<'_> {
 
         let (mut reader, mut writer) = tokio::io::split(self.client.upgrade(&path, "skein-exec").await?);
         if let Some(input) = input {
-            let mut input = tokio_end(input)?;
-            start(async move {
+            let mut input = into_async(input)?;
+            spawn(async move {
                 let mut buffer = vec![0u8; 64 << 10];
                 while let Ok(count) = input.read(&mut buffer).await
                     && count > 0
@@ -123,7 +123,7 @@ impl Remote<'_> {
             });
         }
 
-        let mut output = output.map(tokio_end).transpose()?;
+        let mut output = output.map(into_async).transpose()?;
         let mut stderr = Vec::new();
         while let Some(frame) = read_frame(&mut reader).await {
             match (frame, &mut output) {

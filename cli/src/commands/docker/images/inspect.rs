@@ -7,8 +7,8 @@ use clap::Args;
 use docker_compat::image::inspect as to_docker_format;
 use serde_json::{Value, json};
 
-use super::list::{formatted, id};
-use super::{missing, text};
+use super::list::{format_rows, id};
+use super::{explain_missing, text};
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
@@ -48,11 +48,11 @@ async fn fetch(client: &Client, image: &str) -> Result<ImageDetails, CommandErro
     client
         .fetch(&Endpoint::InspectImage.with_query(&format!("name={}", escape(image))))
         .await
-        .map_err(missing)
+        .map_err(explain_missing)
 }
 
 /// Fetches an image, in Docker's format.
-pub async fn described_by(client: &Client, name: &str) -> Result<Value, CommandError> {
+pub async fn inspect_image(client: &Client, name: &str) -> Result<Value, CommandError> {
     Ok(to_docker_format(&fetch(client, name).await?))
 }
 
@@ -70,7 +70,7 @@ impl Inspect {
             None => output::raw(&output::json(&json!(images))),
             Some(template) => {
                 for image in &images {
-                    output::raw(&(template.fill(image)? + "\n"));
+                    output::raw(&(template.render(image)? + "\n"));
                 }
             }
         }
@@ -91,7 +91,7 @@ impl History {
             return Ok(());
         }
 
-        output::print(&formatted(self.format.as_deref().unwrap_or(HISTORY), HISTORY, &rows)?);
+        output::print(&format_rows(self.format.as_deref().unwrap_or(HISTORY), HISTORY, &rows)?);
         Ok(())
     }
 }

@@ -4,10 +4,10 @@ use api::duration::age;
 use api::reference::Reference;
 use api::tables::bytes;
 use clap::Args;
-use docker_compat::image::{is_dangling, is_like};
+use docker_compat::image::{is_dangling, matches_glob};
 use serde_json::{Value, json};
 
-use super::{aligned, familiar, text, transfer};
+use super::{align_columns, familiar, text, transfer};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::docker::template::Template;
@@ -58,7 +58,7 @@ impl Images {
         let filters = self.filter.iter().map(|filter| Filter::parse(filter, &images));
         let mut filters = filters.collect::<Result<Vec<_>, _>>()?;
         filters.extend(self.name.clone().map(Filter::Reference));
-        images.retain(|image| filters.iter().all(|filter| filter.takes(image)));
+        images.retain(|image| filters.iter().all(|filter| filter.matches(image)));
 
         let now = ::agent::clock::wall();
         let rows = images.into_iter().map(|image| self.row(image, now));
@@ -77,7 +77,7 @@ impl Images {
         }
 
         let default_table = if self.digests { WITH_DIGESTS } else { TABLE };
-        output::print(&formatted(self.format.as_deref().unwrap_or(default_table), default_table, &rows)?);
+        output::print(&format_rows(self.format.as_deref().unwrap_or(default_table), default_table, &rows)?);
         Ok(())
     }
 
@@ -98,12 +98,12 @@ pub fn id(digest: &str, no_trunc: bool) -> String {
 }
 
 /// Formats rows according to `--format`. `default_table` is the default table format.
-pub fn formatted(format: &str, default_table: &str, rows: &[Value]) -> Result<String, CommandError> {
-    titled(format, default_table, rows, &[("CREATED SINCE", "CREATED")])
+pub fn format_rows(format: &str, default_table: &str, rows: &[Value]) -> Result<String, CommandError> {
+    format_rows_with_titles(format, default_table, rows, &[("CREATED SINCE", "CREATED")])
 }
 
 /// Like `format_rows`, but overrides some of the column titles derived from the fields.
-pub fn titled(
+pub fn format_rows_with_titles(
     format: &str,
     default_table: &str,
     rows: &[Value],
@@ -120,7 +120,7 @@ pub fn titled(
     };
     let template = Template::parse(text)?;
 
-    let mut lines = rows.iter().map(|row| template.fill(row)).collect::<Result<Vec<_>, _>>()?;
+    let mut lines = rows.iter().map(|row| template.render(row)).collect::<Result<Vec<_>, _>>()?;
     if !is_table {
         return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
     }
@@ -129,7 +129,7 @@ pub fn titled(
         0,
         titles.iter().fold(template.titles(), |line, (derived, title)| line.replace(derived, title)),
     );
-    Ok(aligned(&lines))
+    Ok(align_columns(&lines))
 }
 
 /// A filter on the listed images.
@@ -138,7 +138,7 @@ enum Filter {
     Reference(String),
     Dangling(bool),
     /// Created before or after a given time.
-    Made {
+    Created {
         before: bool,
         time: String,
     },
@@ -158,33 +158,34 @@ impl Filter {
             ("dangling", "true" | "1") => Ok(Filter::Dangling(true)),
             ("dangling", "false" | "0") => Ok(Filter::Dangling(false)),
             ("before" | "since", image) => {
-                let found = images.iter().find(|other| is_called(other, image));
+                let found = images.iter().find(|other| has_name_or_id(other, image));
                 let found =
                     found.ok_or_else(|| CommandError::NotFound(format!("{filter}: no such image")))?;
                 let time = text(found, "/metadata/creationTimestamp").into();
-                Ok(Filter::Made { before: name == "before", time })
+                Ok(Filter::Created { before: name == "before", time })
             }
             _ => Err(invalid()),
         }
     }
 
-    fn takes(&self, image: &Value) -> bool {
+    fn matches(&self, image: &Value) -> bool {
         let created = text(image, "/metadata/creationTimestamp");
         match self {
             Filter::Reference(pattern) => {
                 let (repository, tag) = familiar(text(image, "/spec/reference"));
                 let full = Reference::parse(pattern)
                     .is_ok_and(|full| full.to_string() == text(image, "/spec/reference"));
-                full || is_like(pattern, &repository) || is_like(pattern, &format!("{repository}:{tag}"))
+                full || matches_glob(pattern, &repository)
+                    || matches_glob(pattern, &format!("{repository}:{tag}"))
             }
             Filter::Dangling(wanted) => is_dangling(image) == *wanted,
-            Filter::Made { before: true, time } => created < time.as_str(),
-            Filter::Made { before: false, time } => created > time.as_str(),
+            Filter::Created { before: true, time } => created < time.as_str(),
+            Filter::Created { before: false, time } => created > time.as_str(),
         }
     }
 }
 
-fn is_called(image: &Value, name: &str) -> bool {
+fn has_name_or_id(image: &Value, name: &str) -> bool {
     let id = text(image, "/spec/digest").trim_start_matches("sha256:");
     let full = Reference::parse(name).is_ok_and(|name| name.to_string() == text(image, "/spec/reference"));
     full || (name.len() >= 4 && id.starts_with(name.trim_start_matches("sha256:")))
@@ -216,7 +217,7 @@ mod tests {
             ("before=nginx:1", [false, false]),
         ] {
             let parsed = Filter::parse(filter, &all).unwrap();
-            assert_eq!(all.map(|image| parsed.takes(image)), expected, "{filter}");
+            assert_eq!(all.map(|image| parsed.matches(image)), expected, "{filter}");
         }
 
         for invalid in ["nginx", "label=a", "dangling=x", "before=none"] {
@@ -227,9 +228,9 @@ mod tests {
     #[test]
     fn a_format_may_be_a_table() {
         let rows = [json!({"ID": "a", "Tag": "long"}), json!({"ID": "bcd", "Tag": "x"})];
-        let table = formatted(r"table {{.Tag}}\t{{.ID}}", TABLE, &rows).unwrap();
+        let table = format_rows(r"table {{.Tag}}\t{{.ID}}", TABLE, &rows).unwrap();
         assert_eq!(table, "TAG    IMAGE ID\nlong   a\nx      bcd\n");
-        assert_eq!(formatted("{{.Tag}}", TABLE, &rows).unwrap(), "long\nx\n");
-        assert_eq!(formatted("json", TABLE, &rows).unwrap().lines().count(), 2);
+        assert_eq!(format_rows("{{.Tag}}", TABLE, &rows).unwrap(), "long\nx\n");
+        assert_eq!(format_rows("json", TABLE, &rows).unwrap().lines().count(), 2);
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{familiar_name, text, transfer};
-use crate::client::{Client, ClientError, build, decode, escape, read_json, start};
+use crate::client::{Client, ClientError, decode, escape, read_json, request_builder, spawn};
 use crate::commands::CommandError;
 use crate::output;
 
@@ -50,7 +50,7 @@ impl Load {
         }
 
         for image in self.load(client).await?.iter() {
-            println!("{}", held(image));
+            println!("{}", describe_with_holders(image));
         }
 
         Ok(())
@@ -80,7 +80,7 @@ impl Load {
         let width = transfer::terminal().filter(|_| !self.quiet && size.is_some()).map(|(width, _)| width);
 
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
-        start(async move {
+        spawn(async move {
             let mut sent = 0;
             let mut shown_percent = 0;
             let size = size.unwrap_or(0);
@@ -100,7 +100,8 @@ impl Load {
         });
 
         let query = self.name.map(|name| format!("name={}", escape(&name))).unwrap_or_default();
-        let request = build(Method::POST, &Endpoint::LoadImages.with_query(&query)).body(body.boxed());
+        let request =
+            request_builder(Method::POST, &Endpoint::LoadImages.with_query(&query)).body(body.boxed());
         let response = client.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await;
 
         if width.is_some() {
@@ -117,7 +118,7 @@ impl Load {
 }
 
 /// Describes the loaded image and the nodes that hold it.
-fn held(image: &Value) -> String {
+fn describe_with_holders(image: &Value) -> String {
     let holders = image["status"]["holders"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let holders: Vec<&str> = holders.collect();
     let reference = text(image, "/spec/reference");

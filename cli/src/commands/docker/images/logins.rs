@@ -54,21 +54,21 @@ impl Login {
         let is_interactive = self.username.is_none() && self.password.is_none();
         if let Some(login) = stored.as_ref().filter(|_| is_interactive) {
             println!("Authenticating with existing credentials...");
-            if check(client, &registry, login).await.is_ok() {
+            if verify(client, &registry, login).await.is_ok() {
                 println!("Login Succeeded");
                 return Ok(());
             }
         }
 
-        let login = self.ask(stored)?;
-        check(client, &registry, &login).await?;
-        config.keep(&registry, &login)?;
+        let login = self.prompt(stored)?;
+        verify(client, &registry, &login).await?;
+        config.store(&registry, &login)?;
         println!("Login Succeeded");
 
         Ok(())
     }
 
-    fn ask(self, stored: Option<Credentials>) -> Result<Credentials, CommandError> {
+    fn prompt(self, stored: Option<Credentials>) -> Result<Credentials, CommandError> {
         let has_terminal = io::stdin().is_terminal();
         if !has_terminal && (self.username.is_none() || (self.password.is_none() && !self.password_stdin)) {
             let message = "standard input is not a terminal: use --username and --password-stdin";
@@ -113,7 +113,7 @@ impl Logout {
     pub fn run(self) -> Result<(), CommandError> {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
-        if config.forget(&registry)? {
+        if config.remove(&registry)? {
             println!("Removing login credentials for {registry}");
         } else {
             println!("Not logged in to {registry}");
@@ -132,16 +132,16 @@ impl Logout {
     }
 }
 
-async fn check(client: &Client, registry: &str, login: &Credentials) -> Result<(), CommandError> {
+async fn verify(client: &Client, registry: &str, login: &Credentials) -> Result<(), CommandError> {
     let body = json!({"auths": {registry: {"username": login.user, "password": login.password}}});
     let path = Endpoint::Login.with_query(&format!("name={}", escape(registry)));
-    client.ask(Method::POST, &path, "application/json", body.to_string().into_bytes()).await?;
+    client.request_json(Method::POST, &path, "application/json", body.to_string().into_bytes()).await?;
     Ok(())
 }
 
 /// The credentials for an image's registry and its mirrors, in Docker's configuration format; empty if there
 /// are none.
-pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>, CommandError> {
+pub fn credentials_for<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>, CommandError> {
     let mut configs = Vec::new();
     for path in docker_file().into_iter().chain(podman_files()) {
         match Config::read(path) {
@@ -153,7 +153,8 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
     let mut auths = Map::new();
     for registry in registries {
         // The first file with credentials for a registry takes precedence.
-        let found = configs.iter().map(|config| config.fitting(registry)).find(|found| !found.is_empty());
+        let found =
+            configs.iter().map(|config| config.credentials_for(registry)).find(|found| !found.is_empty());
         auths.extend(found.unwrap_or_default());
     }
 
@@ -244,9 +245,9 @@ impl Config {
     }
 
     /// The credentials for a registry, from the credential helper and from the file.
-    fn fitting(&self, registry: &str) -> Map<String, Value> {
+    fn credentials_for(&self, registry: &str) -> Map<String, Value> {
         let mut auths = Map::new();
-        if let Some(Credentials { user, password }) = self.helped(registry) {
+        if let Some(Credentials { user, password }) = self.helper_credentials(registry) {
             // Helpers use this user name to mark a token instead of a password.
             let entry = if user == "<token>" {
                 json!({"identitytoken": password})
@@ -285,8 +286,8 @@ impl Config {
         specific.or_else(|| self.document.get("credsStore"))?.as_str().filter(|name| !name.is_empty())
     }
 
-    fn helped(&self, registry: &str) -> Option<Credentials> {
-        let response = ask_helper(self.helper(registry)?, "get", key(registry).as_bytes());
+    fn helper_credentials(&self, registry: &str) -> Option<Credentials> {
+        let response = run_helper(self.helper(registry)?, "get", key(registry).as_bytes());
         let response: Value = match response {
             Ok(response) => serde_json::from_slice(&response).ok()?,
             // A helper without credentials reports that and fails.
@@ -302,7 +303,7 @@ impl Config {
     }
 
     fn login(&self, registry: &str) -> Result<Option<Credentials>, CommandError> {
-        if let Some(login) = self.helped(registry) {
+        if let Some(login) = self.helper_credentials(registry) {
             return Ok(Some(login));
         }
 
@@ -314,12 +315,12 @@ impl Config {
             .map(|(user, password)| Credentials { user: user.into(), password: password.into() }))
     }
 
-    fn keep(&mut self, registry: &str, login: &Credentials) -> Result<(), CommandError> {
+    fn store(&mut self, registry: &str, login: &Credentials) -> Result<(), CommandError> {
         let Credentials { user, password } = login;
         let entry = match self.helper(registry) {
             Some(helper) => {
                 let stored = json!({"ServerURL": key(registry), "Username": user, "Secret": password});
-                let stored = ask_helper(helper, "store", stored.to_string().as_bytes());
+                let stored = run_helper(helper, "store", stored.to_string().as_bytes());
                 stored.map_err(|cause| CommandError::File { path: self.path.clone(), cause })?;
                 json!({})
             }
@@ -337,10 +338,10 @@ impl Config {
     }
 
     /// Removes a registry's credentials. Returns whether there were any.
-    fn forget(&mut self, registry: &str) -> Result<bool, CommandError> {
-        let is_in_helper = self.helped(registry).is_some();
+    fn remove(&mut self, registry: &str) -> Result<bool, CommandError> {
+        let is_in_helper = self.helper_credentials(registry).is_some();
         if let Some(helper) = self.helper(registry).filter(|_| is_in_helper) {
-            ask_helper(helper, "erase", key(registry).as_bytes())?;
+            run_helper(helper, "erase", key(registry).as_bytes())?;
         }
 
         let auths = self.document.get_mut("auths").and_then(Value::as_object_mut);
@@ -393,7 +394,7 @@ impl Config {
 }
 
 /// Runs a credential helper as Docker does; one that fails gives an error of the kind `Other`.
-fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
+fn run_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
     let program = format!("docker-credential-{name}");
     let named =
         |error: io::Error| io::Error::new(error.kind(), format!("credential helper {program}: {error}"));
@@ -432,16 +433,16 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_stored_in_dockers_format_and_other_content_is_preserved() {
+    fn login_uses_dockers_format_and_keeps_other_content() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new/config.json");
         let open = || Config::read(path.clone()).unwrap();
-        open().keep("docker.io", &login("hub")).unwrap();
+        open().store("docker.io", &login("hub")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
 
         let mut other = open();
         other.document.insert("psFormat".into(), json!("table"));
-        other.keep("r.io:5000", &login("me")).unwrap();
+        other.store("r.io:5000", &login("me")).unwrap();
 
         let document = open().document;
         assert_eq!(document["psFormat"], "table");
@@ -450,8 +451,8 @@ mod tests {
         assert_eq!(open().entries("docker.io").len(), 1);
 
         assert!(open().entries("r.io").is_empty());
-        assert!(open().forget("docker.io").unwrap());
-        assert!(!open().forget("docker.io").unwrap());
+        assert!(open().remove("docker.io").unwrap());
+        assert!(!open().remove("docker.io").unwrap());
         assert_eq!(open().login("r.io:5000").unwrap(), Some(login("me")));
 
         fs::write(&path, "{").unwrap();

@@ -8,7 +8,7 @@ use api::skein_v1::Endpoint;
 use clap::Args;
 use http_body_util::BodyExt;
 
-use super::missing;
+use super::explain_missing;
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 
@@ -75,7 +75,7 @@ async fn write(
     path: &str,
     mut write_chunk: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), CommandError> {
-    let mut body = client.stream(path, "application/x-tar").await.map_err(missing)?;
+    let mut body = client.stream(path, "application/x-tar").await.map_err(explain_missing)?;
     while let Some(frame) = body.frame().await {
         let truncated = |error| format!("the archive is truncated ({error}): check the agent's log");
         let frame = frame.map_err(|error| ClientError::Broken(truncated(error)))?;

@@ -17,8 +17,8 @@ use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{familiar_name, full, logins, missing, text};
-use crate::client::{self, Client, ClientError, Lines, build, decode, escape};
+use super::{explain_missing, familiar_name, logins, parse_reference, text};
+use crate::client::{self, Client, ClientError, Lines, decode, escape, request_builder};
 use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::output;
@@ -49,15 +49,20 @@ impl Pull {
     /// Pulls silently, for commands that use standard output for something else.
     pub async fn silently(client: &Client, name: &str) -> Result<(), CommandError> {
         let path = Endpoint::PullImage.with_query(&format!("progress=true&name={}", escape(name)));
-        let result =
-            follow(client, &path, logins(client, &full(name)?).await?, &mut Layers::new(PULL, true)).await?;
+        let result = follow(
+            client,
+            &path,
+            logins(client, &parse_reference(name)?).await?,
+            &mut Layers::new(PULL, true),
+        )
+        .await?;
         warn_about_platform(client, &result["image"]);
         Ok(())
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         for name in &self.names {
-            let reference = full(name)?;
+            let reference = parse_reference(name)?;
             if !self.quiet {
                 if reference.digest().is_none() && !name.ends_with(&format!(":{}", reference.tag())) {
                     println!("Using default tag: {}", reference.tag());
@@ -80,7 +85,7 @@ impl Pull {
                 if is_new {
                     // The first two blobs are the manifest and the configuration.
                     let blobs = image["spec"]["blobs"].as_array().into_iter().flatten().skip(2);
-                    layers.end(blobs.filter_map(|blob| blob["digest"].as_str()));
+                    layers.finish(blobs.filter_map(|blob| blob["digest"].as_str()));
                 }
 
                 println!("Digest: {}", digest(&image));
@@ -127,7 +132,7 @@ impl Push {
             // For an ID, the name is needed to select the credentials.
             false if self.name.bytes().all(|b| b.is_ascii_hexdigit()) => {
                 let path = Endpoint::InspectImage.with_query(&format!("name={}", escape(&self.name)));
-                let found: ImageDetails = client.fetch(&path).await.map_err(missing)?;
+                let found: ImageDetails = client.fetch(&path).await.map_err(explain_missing)?;
                 match found.names.len() {
                     1 => vec![text(&found.image, "/spec/reference").into()],
                     _ => vec![self.name.clone()],
@@ -144,7 +149,7 @@ impl Push {
     }
 
     async fn push(&self, client: &Client, name: &str) -> Result<(), CommandError> {
-        let reference = full(name)?;
+        let reference = parse_reference(name)?;
         if !self.quiet {
             println!("The push refers to repository [{}/{}]", reference.registry(), reference.path());
         }
@@ -168,7 +173,7 @@ impl Push {
 
 /// The names of all images in a repository.
 async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> {
-    let wanted = full(name)?;
+    let wanted = parse_reference(name)?;
     if familiar_name(&wanted.to_string()) == name {
         return Err(CommandError::Failed("a tag cannot be used with --all-tags".into()));
     }
@@ -199,7 +204,7 @@ async fn logins(client: &Client, image: &Reference) -> Result<Vec<u8>, CommandEr
         response => response?,
     };
 
-    logins::fitting(std::iter::once(image.registry()).chain(mirrors.iter().map(String::as_str)))
+    logins::credentials_for(std::iter::once(image.registry()).chain(mirrors.iter().map(String::as_str)))
 }
 
 /// Sends the request, shows the layers' progress, and returns the result.
@@ -210,10 +215,11 @@ async fn follow(
     layers: &mut Layers,
 ) -> Result<Value, CommandError> {
     let make_request = || {
-        let request = build(Method::POST, path).header(CONTENT_TYPE, "application/json");
+        let request = request_builder(Method::POST, path).header(CONTENT_TYPE, "application/json");
         request.body(client::full(logins.clone()))
     };
-    let mut lines = Lines::new(client.send_patiently(make_request).await.map_err(missing)?.into_body());
+    let mut lines =
+        Lines::new(client.send_with_retries(make_request).await.map_err(explain_missing)?.into_body());
 
     while let Some(line) = lines.next().await {
         let event = TransferEvent::deserialize(&line).unwrap_or_default();
@@ -243,9 +249,9 @@ async fn follow(
 /// Formats the transferred size, with a bar if the line is wide enough.
 pub fn bar(transferred: u64, size: u64, width: usize) -> String {
     let shown = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
-    let filled = usize::try_from(transferred * BAR as u64 / size.max(1)).unwrap_or(0).min(BAR);
-    let bar = format!("[{}>{}] ", "=".repeat(filled), " ".repeat(BAR - filled));
-    format!("{}{}/{}", if width > BAR + 50 { &bar } else { "" }, shown(transferred), shown(size))
+    let filled = usize::try_from(transferred * BAR_WIDTH as u64 / size.max(1)).unwrap_or(0).min(BAR_WIDTH);
+    let bar = format!("[{}>{}] ", "=".repeat(filled), " ".repeat(BAR_WIDTH - filled));
+    format!("{}{}/{}", if width > BAR_WIDTH + 50 { &bar } else { "" }, shown(transferred), shown(size))
 }
 
 /// The columns and lines of standard output, if it is a terminal whose lines can be redrawn.
@@ -277,7 +283,7 @@ const PUSH: LayerLabels = LayerLabels {
     done: "Pushed",
     exists: "Layer already exists",
 };
-const BAR: usize = 50;
+const BAR_WIDTH: usize = 50;
 
 /// The display state of the layers.
 struct Layers {
@@ -299,16 +305,16 @@ impl Layers {
         let all = Vec::<LayerProgress>::deserialize(layers).unwrap_or_default();
         // Lines that have scrolled off the screen cannot be redrawn.
         self.terminal = self.terminal.filter(|(_, height)| all.len() < *height);
-        let current = all.iter().map(|layer| (short(&layer.digest), self.line(layer)));
+        let current = all.iter().map(|layer| (short_id(&layer.digest), self.line(layer)));
         self.print(current.collect());
     }
 
     /// Marks as done the layers that finished after the last progress line.
-    fn end<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
+    fn finish<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
         let LayerLabels { done, exists, .. } = self.labels;
         let settled =
             |id: &String| self.shown.get(id).is_some_and(|line| [done, exists].contains(&line.as_str()));
-        let rest = digests.map(short).filter(|id| !settled(id)).map(|id| (id, done.to_string()));
+        let rest = digests.map(short_id).filter(|id| !settled(id)).map(|id| (id, done.to_string()));
         self.print(rest.collect());
     }
 
@@ -362,7 +368,7 @@ impl Layers {
 }
 
 /// The digest prefix that is displayed as a layer's ID.
-fn short(digest: &str) -> String {
+fn short_id(digest: &str) -> String {
     digest.trim_start_matches("sha256:").chars().take(12).collect()
 }
 

@@ -4,14 +4,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
-use api::containers::{ATTACHED, REMOVE, is, lifecycle};
+use api::containers::{ATTACHED, REMOVE, annotation_is_true, lifecycle};
 use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::is_lost;
-use crate::client::{Client, ClientError, Lines, across_restart, escape, start};
+use crate::client::{Client, ClientError, Lines, across_restart, escape, spawn};
 use crate::commands::docker::containers;
 use crate::commands::kubernetes::resources;
 use crate::commands::{CommandError, exec};
@@ -131,7 +131,8 @@ impl<'a> StatusWatch<'a> {
         loop {
             match self.next().await? {
                 Status::Running | Status::Restarting(_) => {}
-                Status::Ended(_) if is(&self.pod, REMOVE) && !is(&self.pod, ATTACHED) => {}
+                Status::Ended(_)
+                    if annotation_is_true(&self.pod, REMOVE) && !annotation_is_true(&self.pod, ATTACHED) => {}
                 Status::Blocked(why) if is_lost(&self.pod.0) => return Err(CommandError::Failed(why)),
                 _ => return Ok(()),
             }
@@ -147,7 +148,9 @@ impl<'a> StatusWatch<'a> {
         let Some(code) = self.output(streams).await? else {
             // Once detached, a container with `--rm` is removed by its node.
             let patch = json!({"metadata": {"annotations": {ATTACHED: null}}}).to_string().into_bytes();
-            self.client.ask(Method::PATCH, &self.path()?, "application/merge-patch+json", patch).await?;
+            self.client
+                .request_json(Method::PATCH, &self.path()?, "application/merge-patch+json", patch)
+                .await?;
             return Ok(ExitCode::SUCCESS);
         };
 
@@ -156,7 +159,7 @@ impl<'a> StatusWatch<'a> {
         self.is_first = true;
 
         let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
-        if is(&self.pod, REMOVE)
+        if annotation_is_true(&self.pod, REMOVE)
             && let Err(error) = containers::delete(self.client, &self.pod.0, true).await
         {
             output::warn(&format!("could not remove the container: {error}"));
@@ -211,7 +214,7 @@ fn forward_signals(client: &Client, pod: &Value) {
         let Ok(mut signals) = signal(kind) else { continue };
         let client = client.clone();
         let pod = pod.clone();
-        start(async move {
+        spawn(async move {
             while signals.recv().await.is_some() {
                 // The container may have exited already.
                 let _ = containers::request(&client, &pod, containers::Action::Signal(word)).await;

@@ -131,8 +131,8 @@ impl Deploy {
         }
 
         // These go first, because their ports may be needed.
-        for object in deployed.own(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
-            if has_left(&stack, &object) || loses_a_port(&stack, &object) {
+        for object in deployed.list_owned(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
+            if is_orphaned(&stack, &object) || loses_a_port(&stack, &object) {
                 deployed.delete(&object).await?;
             }
         }
@@ -140,16 +140,16 @@ impl Deploy {
         self.start(deployed, &stack).await?;
 
         for object in deployed
-            .own(&FILES)
+            .list_owned(&FILES)
             .await?
             .iter()
-            .filter(|object| has_left(&stack, object) && !is_used(&stack, object))
+            .filter(|object| is_orphaned(&stack, object) && !is_used(&stack, object))
         {
             deployed.delete(object).await?;
         }
 
         let mut networks = deployed.networks().await?;
-        networks.retain(|network| has_left(&stack, network) && !is_used(&stack, network));
+        networks.retain(|network| is_orphaned(&stack, network) && !is_used(&stack, network));
         deployed.delete_networks(&networks).await
     }
 
@@ -161,7 +161,7 @@ impl Deploy {
                     continue;
                 };
 
-                match deployed.until(other, dependency.condition, timeout).await {
+                match deployed.wait_for(other, dependency.condition, timeout).await {
                     Err(error) if !dependency.is_required => output::warn(&error.to_string()),
                     outcome => outcome?,
                 }
@@ -173,14 +173,14 @@ impl Deploy {
         }
 
         if self.wait || self.detach == Some(false) {
-            deployed.until_stable(&stack.services, timeout).await?;
+            deployed.wait_until_stable(&stack.services, timeout).await?;
         }
 
         Ok(())
     }
 }
 
-fn has_left(stack: &Stack, object: &Object) -> bool {
+fn is_orphaned(stack: &Stack, object: &Object) -> bool {
     !stack.objects().any(|declared| declared.kind() == object.kind() && declared.name() == object.name())
 }
 
@@ -223,7 +223,7 @@ impl Deployed<'_> {
             ("configs", ConfigMap::KIND),
         ];
 
-        let mut all = self.own(&WORKLOADS).await?;
+        let mut all = self.list_owned(&WORKLOADS).await?;
         for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
             all.extend(
                 if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),
@@ -244,7 +244,7 @@ impl Deployed<'_> {
         let path = resources::path(kind_of(object)?, self.namespace, object.name());
         let path = format!("{path}?fieldManager=skein-stack&force=true&fieldValidation=Strict{query}");
         let response =
-            self.client.ask(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
+            self.client.request_json(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
         for warning in response.warnings.iter().filter(|_| query.is_empty()) {
             output::warn(warning);
         }
@@ -254,7 +254,7 @@ impl Deployed<'_> {
 
     /// Refuses objects that are invalid or that are not the stack's, before anything is changed.
     async fn check(self, stack: &Stack) -> Result<(), CommandError> {
-        let published = self.own(&[Service::KIND]).await?;
+        let published = self.list_owned(&[Service::KIND]).await?;
         let ports_move = published.iter().any(|stored| loses_a_port(stack, stored));
         for object in stack.objects().skip(stack.shared.len()) {
             let stored = self.stored(object).await?;
@@ -292,7 +292,7 @@ impl Deployed<'_> {
         }
 
         let applied = Applied { before: before.map(|before| before.0), after: self.send(object, "").await? };
-        println!("{} {}", resources::title(kind_of(object)?, object.name()), applied.word());
+        println!("{} {}", resources::title(kind_of(object)?, object.name()), applied.outcome());
         Ok(Object(applied.after))
     }
 }

@@ -83,7 +83,7 @@ pub async fn provide_images(
     }
 
     for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
-        images::ready(client, &service.image, service.pull, false).await?;
+        images::ensure_present(client, &service.image, service.pull, false).await?;
     }
 
     Ok(())
@@ -91,7 +91,7 @@ pub async fn provide_images(
 
 async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         build: build::Build,
     }
@@ -103,7 +103,7 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
         words.push(format!("--file={}", inline.path().display()));
     }
 
-    let line = Line::try_parse_from(words.iter().chain(&build.arguments));
+    let line = CommandLine::try_parse_from(words.iter().chain(&build.arguments));
     line.map_err(|error| CommandError::Failed(format!("invalid build: {error}")))?.build.run(client).await
 }
 

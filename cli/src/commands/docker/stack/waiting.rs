@@ -43,7 +43,7 @@ fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bo
 }
 
 impl Deployed<'_> {
-    pub async fn until(
+    pub async fn wait_for(
         self,
         service: &Service,
         condition: Condition,
@@ -60,14 +60,15 @@ impl Deployed<'_> {
         let waiting = async {
             loop {
                 let workload = Object(self.client.get(&path).await?);
-                let mut all = self.own(&[Pod::KIND]).await?;
+                let mut all = self.list_owned(&[Pod::KIND]).await?;
                 all.retain(|pod| pod.label(SERVICE) == Some(&service.name));
 
                 if is_met(condition, &workload, &all)? {
                     return Ok(());
                 }
 
-                let trouble = all.iter().find_map(|pod| pods::trouble(&pod.0)).map(|why| format!(": {why}"));
+                let trouble =
+                    all.iter().find_map(|pod| pods::startup_problem(&pod.0)).map(|why| format!(": {why}"));
                 if !shown.contains(&trouble) {
                     eprintln!("Waiting for {} to {goal}{}", service.name, trouble.as_deref().unwrap_or(""));
                     shown.push(trouble);
@@ -85,9 +86,13 @@ impl Deployed<'_> {
     }
 
     /// Waits until all services are ready and none has restarted for a while.
-    pub async fn until_stable(self, services: &[Service], timeout: Duration) -> Result<(), CommandError> {
+    pub async fn wait_until_stable(
+        self,
+        services: &[Service],
+        timeout: Duration,
+    ) -> Result<(), CommandError> {
         let runs = async || {
-            let mut pods = self.own(&[Pod::KIND]).await?;
+            let mut pods = self.list_owned(&[Pod::KIND]).await?;
             pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
             Ok::<_, CommandError>(pods)
         };
@@ -98,7 +103,7 @@ impl Deployed<'_> {
         let mut unstable = String::new();
         for _ in 0..=timeout.as_secs() / STABLE.as_secs() {
             for service in services {
-                self.until(service, Condition::Healthy, timeout).await?;
+                self.wait_for(service, Condition::Healthy, timeout).await?;
             }
 
             let before: Vec<_> = runs().await?.iter().map(run).collect();
@@ -120,10 +125,10 @@ impl Deployed<'_> {
     }
 
     /// Gives up on pods that outlast their grace period, such as those of a dead node.
-    pub async fn until_left(self, network: &str) -> Result<(), CommandError> {
+    pub async fn wait_until_detached(self, network: &str) -> Result<(), CommandError> {
         let mut waited = Duration::ZERO;
         loop {
-            let mut all = self.own(&[Pod::KIND]).await?;
+            let mut all = self.list_owned(&[Pod::KIND]).await?;
             all.retain(|pod| {
                 sandbox::attached(pod).iter().any(|attachment| attachment.endpoint.network == network)
             });

@@ -5,12 +5,12 @@ use std::iter::Peekable;
 use serde_json::Value;
 
 /// The maximum nesting depth of blocks and parentheses.
-const DEPTH_MAX: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     Text(String),
-    Shown(Term),
+    Output(Term),
     /// `range`, `if` or `with`, the variables that it sets, and the parts before and after its `else`.
     Block {
         word: String,
@@ -33,14 +33,14 @@ pub enum Term {
 type Tokens<'a> = Peekable<std::vec::IntoIter<&'a str>>;
 
 pub fn parse(mut text: &str) -> Result<Vec<Part>, String> {
-    match parts(&mut text, DEPTH_MAX)? {
+    match parse_parts(&mut text, MAX_DEPTH)? {
         (parts, None) => Ok(parts),
         (_, Some(word)) => Err(format!("'{word}' without a matching 'range' or 'if'")),
     }
 }
 
 /// Parses up to the next `end` or `else`, which is returned with the parts.
-fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a str>), String> {
+fn parse_parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a str>), String> {
     let depth = depth.checked_sub(1).ok_or("blocks are nested too deeply")?;
     let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
 
@@ -58,17 +58,17 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
             (word @ ("range" | "if" | "with"), head) => {
                 let (names, head) = head.split_once(":=").unwrap_or(("", head));
                 let names = names.split_terminator(',').map(|name| name.trim().into()).collect();
-                let (body, last) = parts(rest, depth)?;
+                let (body, last) = parse_parts(rest, depth)?;
 
                 let (other, last) =
-                    if last == Some("else") { parts(rest, depth)? } else { (Vec::new(), last) };
+                    if last == Some("else") { parse_parts(rest, depth)? } else { (Vec::new(), last) };
                 if last != Some("end") {
                     return Err(format!("'{word}' without a matching {{{{end}}}}"));
                 }
 
                 parsed.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
             }
-            _ => parsed.push(Part::Shown(term(inner)?)),
+            _ => parsed.push(Part::Output(term(inner)?)),
         }
     }
 
@@ -77,15 +77,15 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
 }
 
 fn term(text: &str) -> Result<Term, String> {
-    let mut words = words(text).into_iter().peekable();
-    let term = pipeline(&mut words, DEPTH_MAX).filter(|_| words.next().is_none());
+    let mut words = tokenize(text).into_iter().peekable();
+    let term = pipeline(&mut words, MAX_DEPTH).filter(|_| words.next().is_none());
     term.ok_or_else(|| {
         format!("cannot parse {text:?}: use {{{{.Field}}}}, {{{{json .Field}}}} or {{{{index .Field 0}}}}")
     })
 }
 
 /// Splits text into tokens. A closing parenthesis and the field accesses after it form one token.
-fn words(text: &str) -> Vec<&str> {
+fn tokenize(text: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {

@@ -17,11 +17,11 @@ use crate::commands::CommandError;
 use crate::commands::kubernetes::resources;
 use crate::output;
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress lines that are not written to a terminal.
 const LOG_INTERVAL_MS: u64 = 5_000;
 /// How long the cluster may be unavailable before the command stops following a move.
-const PATIENCE_MS: u64 = 60_000;
+const UNAVAILABLE_TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Debug, Args)]
 pub struct Move {
@@ -45,7 +45,7 @@ impl Move {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let claim = names::of_object(&self.name).map_err(CommandError::Failed)?;
         let name = &self.name;
-        let running = running(client, &self.namespace, &claim).await?;
+        let running = find_running_move(client, &self.namespace, &claim).await?;
 
         if self.cancel {
             let running =
@@ -83,7 +83,11 @@ impl Move {
 }
 
 /// The move that a claim is part of.
-async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option<VolumeMove>, CommandError> {
+async fn find_running_move(
+    client: &Client,
+    namespace: &str,
+    claim: &str,
+) -> Result<Option<VolumeMove>, CommandError> {
     let moves: Vec<VolumeMove> =
         client.fetch(&Endpoint::ListVolumeMoves.path()).await.map_err(|error| match error.code() {
             Some(404) => {
@@ -166,14 +170,15 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
 
                 last_response_ms = now;
             }
-            Err(error) if is_transient(&error) && clock::millis() - last_response_ms < PATIENCE_MS => {}
+            Err(error)
+                if is_transient(&error) && clock::millis() - last_response_ms < UNAVAILABLE_TIMEOUT_MS => {}
             Err(error) => {
                 let hint = "The move does not depend on this command: see 'skein volume ls'";
                 return Err(CommandError::Failed(format!("{error}. {hint}")));
             }
         }
 
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
 
     if ended.phase == MovePhase::Failed {
@@ -227,7 +232,7 @@ pub async fn plan_all(
         let claims = vec![claim.name().to_string()];
         let request = MoveRequest { namespace, claims, node: None, respects_budgets: true, dry_run: true };
 
-        if running(client, claim.namespace(), claim.name()).await?.is_none() {
+        if find_running_move(client, claim.namespace(), claim.name()).await?.is_none() {
             match client.post::<VolumeMove>(&Endpoint::StartVolumeMove.path(), &request).await {
                 Err(error) if skips_refused && error.code() == Some(400) => continue,
                 Err(error) if error.code() == Some(400) => {
@@ -251,7 +256,7 @@ pub async fn plan_all(
 /// Moves volumes, one group at a time.
 pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<(), CommandError> {
     while let Some(request) = pending.pop() {
-        let record = match running(client, &request.namespace, &request.claims[0]).await? {
+        let record = match find_running_move(client, &request.namespace, &request.claims[0]).await? {
             Some(running) => running,
             None => client.post(&Endpoint::StartVolumeMove.path(), &request).await?,
         };

@@ -54,7 +54,10 @@ impl Ownership {
     ) -> Result<ApiResponse, ClientError> {
         let target = format!("{path}?{query}");
         let send = async || {
-            client.ask(Method::PATCH, &target, managed::MEDIA_TYPE, body.into()).await.map_err(with_remedy)
+            client
+                .request_json(Method::PATCH, &target, managed::MEDIA_TYPE, body.into())
+                .await
+                .map_err(with_remedy)
         };
         let mut response = send().await?;
 
@@ -69,7 +72,7 @@ impl Ownership {
             let patch =
                 json!({"metadata": {"resourceVersion": object.resource_version(), "managedFields": entries}});
             match client
-                .ask(Method::PATCH, path, "application/merge-patch+json", patch.to_string().into())
+                .request_json(Method::PATCH, path, "application/merge-patch+json", patch.to_string().into())
                 .await
             {
                 Err(ClientError::Api { code: 409, .. }) if attempt < MIGRATION_ATTEMPTS => {}

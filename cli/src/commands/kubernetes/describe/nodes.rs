@@ -6,17 +6,17 @@ use api::quantity::Quantity;
 use api::typed::{Node, Pod};
 use serde_json::Value;
 
-use super::page::{Page, at, conditions, items, labels, opening, or, pairs, plain};
+use super::page::{Page, conditions, items, labels, name_and_namespace, pairs, plain, text_at, text_or};
 
 /// `pods` are the node's pods that have not terminated.
 pub fn node(object: &Value, pods: &[Value]) -> Page {
     let mut page = Page::default();
-    opening(&mut page, object);
+    name_and_namespace(&mut page, object);
     labels(&mut page, object);
-    page.some(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
+    page.optional_field(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
 
     let taint = |taint: &Value| {
-        let value = at(taint, "/value");
+        let value = text_at(taint, "/value");
         let key = plain(&taint["key"]);
         let key = if value.is_empty() { key } else { format!("{key}={value}") };
         format!("{key}:{}", plain(&taint["effect"]))
@@ -37,19 +37,19 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
         ],
     );
 
-    page.head(0, "Addresses");
+    page.heading(0, "Addresses");
     for address in items(object, "/status/addresses") {
         page.field(1, &plain(&address["type"]), plain(&address["address"]));
     }
 
     for (label, field) in [("Capacity", "capacity"), ("Allocatable", "allocatable")] {
-        page.head(0, label);
-        map(&mut page, &object["status"][field]);
+        page.heading(0, label);
+        map_fields(&mut page, &object["status"][field]);
     }
 
-    page.head(0, "System Info");
-    map(&mut page, &object["status"]["nodeInfo"]);
-    page.some(0, "PodCIDR", &object["spec"]["podCIDR"]);
+    page.heading(0, "System Info");
+    map_fields(&mut page, &object["status"]["nodeInfo"]);
+    page.optional_field(0, "PodCIDR", &object["spec"]["podCIDR"]);
 
     let requested = |pod: &Value, name: &str| {
         let containers = items(pod, "/spec/containers").iter();
@@ -60,9 +60,9 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
     };
 
     let row = |pod: &Value| {
-        let namespace = at(pod, "/metadata/namespace");
-        let name = at(pod, "/metadata/name");
-        vec![namespace, name, at(pod, "/status/phase"), requested(pod, "cpu"), requested(pod, "memory")]
+        let namespace = text_at(pod, "/metadata/namespace");
+        let name = text_at(pod, "/metadata/name");
+        vec![namespace, name, text_at(pod, "/status/phase"), requested(pod, "cpu"), requested(pod, "memory")]
     };
 
     let rows: Vec<Vec<String>> = pods.iter().map(row).collect();
@@ -94,31 +94,31 @@ fn allocated(node: &Value, pods: &[Value]) -> Vec<Vec<String>> {
     rows.collect()
 }
 
-fn map(page: &mut Page, map: &Value) {
+fn map_fields(page: &mut Page, map: &Value) {
     for (key, value) in map.as_object().into_iter().flatten() {
-        page.some(1, key, value);
+        page.optional_field(1, key, value);
     }
 }
 
 /// `slices` are the service's EndpointSlices.
 pub fn service(object: &Value, slices: &[Value]) -> Page {
     let mut page = Page::default();
-    opening(&mut page, object);
+    name_and_namespace(&mut page, object);
     labels(&mut page, object);
 
     let selector = pairs(&object["spec"]["selector"]);
     page.field(0, "Selector", if selector.is_empty() { "<none>".into() } else { selector.join(",") });
-    page.field(0, "Type", or(object, "/spec/type", "ClusterIP"));
-    page.field(0, "IP", or(object, "/spec/clusterIP", "<none>"));
+    page.field(0, "Type", text_or(object, "/spec/type", "ClusterIP"));
+    page.field(0, "IP", text_or(object, "/spec/clusterIP", "<none>"));
 
     for port in items(object, "/spec/ports") {
-        let name = or(port, "/name", "<unset>");
-        let protocol = or(port, "/protocol", "TCP");
+        let name = text_or(port, "/name", "<unset>");
+        let protocol = text_or(port, "/protocol", "TCP");
         page.field(0, "Port", format!("{name}  {}/{protocol}", port["port"]));
         page.field(
             0,
             "TargetPort",
-            format!("{}/{protocol}", or(port, "/targetPort", &port["port"].to_string())),
+            format!("{}/{protocol}", text_or(port, "/targetPort", &port["port"].to_string())),
         );
 
         if port["nodePort"].as_i64().is_some_and(|number| number > 0) {
@@ -128,8 +128,8 @@ pub fn service(object: &Value, slices: &[Value]) -> Page {
         page.field(0, "Endpoints", endpoints(slices, &port["name"]));
     }
 
-    page.some(0, "Session Affinity", &object["spec"]["sessionAffinity"]);
-    page.some(0, "External Traffic Policy", &object["spec"]["externalTrafficPolicy"]);
+    page.optional_field(0, "Session Affinity", &object["spec"]["sessionAffinity"]);
+    page.optional_field(0, "External Traffic Policy", &object["spec"]["externalTrafficPolicy"]);
     page
 }
 
@@ -137,7 +137,7 @@ pub fn service(object: &Value, slices: &[Value]) -> Page {
 fn endpoints(slices: &[Value], name: &Value) -> String {
     let mut targets = Vec::new();
     for slice in slices {
-        let has_name = |port: &&Value| at(port, "/name") == plain(name);
+        let has_name = |port: &&Value| text_at(port, "/name") == plain(name);
         let Some(port) = items(slice, "/ports").iter().find(has_name) else { continue };
         let ready =
             items(slice, "/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);

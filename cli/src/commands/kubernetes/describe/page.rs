@@ -15,7 +15,7 @@ enum Line {
     /// Depth, label, and the value's lines.
     Field(usize, String, Vec<String>),
     /// The label of an indented section.
-    Head(usize, String),
+    Heading(usize, String),
     Text(usize, String),
 }
 
@@ -25,7 +25,7 @@ impl Page {
     }
 
     /// Adds a field, unless its value is empty.
-    pub fn some(&mut self, depth: usize, label: &str, value: &Value) {
+    pub fn optional_field(&mut self, depth: usize, label: &str, value: &Value) {
         let text = plain(value);
         if !text.is_empty() {
             self.field(depth, label, text);
@@ -44,8 +44,8 @@ impl Page {
         self.0.push(Line::Field(depth, label.into(), values));
     }
 
-    pub fn head(&mut self, depth: usize, label: &str) {
-        self.0.push(Line::Head(depth, label.into()));
+    pub fn heading(&mut self, depth: usize, label: &str) {
+        self.0.push(Line::Heading(depth, label.into()));
     }
 
     /// `key=value` of a map.
@@ -59,7 +59,7 @@ impl Page {
             return self.field(depth, label, "<none>");
         }
 
-        self.head(depth, label);
+        self.heading(depth, label);
         let line: Vec<String> = headers.iter().map(|header| "-".repeat(header.len())).collect();
         let body: Vec<Vec<String>> = std::iter::once(line).chain(rows.iter().cloned()).collect();
         let headers: Vec<String> = headers.iter().map(ToString::to_string).collect();
@@ -71,13 +71,13 @@ impl Page {
         let mut text = String::new();
         for (position, line) in self.0.iter().enumerate() {
             match line {
-                Line::Head(depth, label) => text.push_str(&format!("{}{label}:\n", pad(*depth))),
-                Line::Text(depth, line) => text.push_str(&format!("{}{line}\n", pad(*depth))),
+                Line::Heading(depth, label) => text.push_str(&format!("{}{label}:\n", indent(*depth))),
+                Line::Text(depth, line) => text.push_str(&format!("{}{line}\n", indent(*depth))),
                 Line::Field(depth, label, values) => {
                     let width = self.width(position, *depth);
                     for (index, value) in values.iter().enumerate() {
                         let label = if index == 0 { format!("{label}:") } else { String::new() };
-                        let line = format!("{}{}{value}", pad(*depth), output::padded(&label, width));
+                        let line = format!("{}{}{value}", indent(*depth), output::padded(&label, width));
                         text.push_str(&format!("{}\n", line.trim_end()));
                     }
                 }
@@ -100,7 +100,7 @@ impl Page {
     }
 }
 
-fn pad(depth: usize) -> String {
+fn indent(depth: usize) -> String {
     "  ".repeat(depth)
 }
 
@@ -121,7 +121,7 @@ pub fn plain(value: &Value) -> String {
 }
 
 /// `True` or `False`.
-pub fn truth(value: bool) -> &'static str {
+pub fn bool_text(value: bool) -> &'static str {
     if value { "True" } else { "False" }
 }
 
@@ -131,20 +131,20 @@ pub fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
 }
 
 /// The text at a pointer.
-pub fn at(object: &Value, pointer: &str) -> String {
+pub fn text_at(object: &Value, pointer: &str) -> String {
     object.pointer(pointer).map(plain).unwrap_or_default()
 }
 
 /// The text at a pointer, or `default` if that is empty.
-pub fn or(object: &Value, pointer: &str, default: &str) -> String {
-    let text = at(object, pointer);
+pub fn text_or(object: &Value, pointer: &str, default: &str) -> String {
+    let text = text_at(object, pointer);
     if text.is_empty() { default.into() } else { text }
 }
 
 /// Adds the first fields of every description.
-pub fn opening(page: &mut Page, object: &Value) {
-    page.field(0, "Name", at(object, "/metadata/name"));
-    page.some(0, "Namespace", &object["metadata"]["namespace"]);
+pub fn name_and_namespace(page: &mut Page, object: &Value) {
+    page.field(0, "Name", text_at(object, "/metadata/name"));
+    page.optional_field(0, "Namespace", &object["metadata"]["namespace"]);
 }
 
 pub fn labels(page: &mut Page, object: &Value) {

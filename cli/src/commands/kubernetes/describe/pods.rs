@@ -5,34 +5,36 @@
 use api::typed::Pod;
 use serde_json::Value;
 
-use super::page::{Page, at, conditions, items, labels, opening, or, owner, pairs, plain, truth};
+use super::page::{
+    Page, bool_text, conditions, items, labels, name_and_namespace, owner, pairs, plain, text_at, text_or,
+};
 use crate::commands::docker::containers::ports;
 
 pub fn pod(object: &Value) -> Page {
     let mut page = Page::default();
-    opening(&mut page, object);
+    name_and_namespace(&mut page, object);
 
     let spec = Pod::new(object).spec();
     let status = Pod::new(object).status();
-    page.some(0, "Priority", &spec.priority().into());
-    page.some(0, "Priority Class Name", &spec.priority_class_name().into());
-    page.some(0, "NominatedNodeName", &status.nominated_node_name().into());
+    page.optional_field(0, "Priority", &spec.priority().into());
+    page.optional_field(0, "Priority Class Name", &spec.priority_class_name().into());
+    page.optional_field(0, "NominatedNodeName", &status.nominated_node_name().into());
 
-    let node = at(object, "/spec/nodeName");
-    let host = at(object, "/status/hostIP");
+    let node = text_at(object, "/spec/nodeName");
+    let host = text_at(object, "/status/hostIP");
     page.field(0, "Node", if node.is_empty() { "<none>".into() } else { format!("{node}/{host}") });
-    page.some(0, "Start Time", &object["status"]["startTime"]);
+    page.optional_field(0, "Start Time", &object["status"]["startTime"]);
     labels(&mut page, object);
 
     let status = match object["metadata"]["deletionTimestamp"].as_str() {
         Some(time) => format!("Terminating (until {time})"),
-        None => at(object, "/status/phase"),
+        None => text_at(object, "/status/phase"),
     };
     page.field(0, "Status", status);
-    page.some(0, "Reason", &object["status"]["reason"]);
-    page.some(0, "Message", &object["status"]["message"]);
+    page.optional_field(0, "Reason", &object["status"]["reason"]);
+    page.optional_field(0, "Message", &object["status"]["message"]);
 
-    page.field(0, "IP", or(object, "/status/podIP", "<none>"));
+    page.field(0, "IP", text_or(object, "/status/podIP", "<none>"));
     owner(&mut page, object);
     containers(&mut page, 0, &object["spec"], &object["status"]);
 
@@ -46,7 +48,7 @@ pub fn pod(object: &Value) -> Page {
 
     conditions(&mut page, object, &[("Type", "type"), ("Status", "status"), ("Reason", "reason")]);
     volumes(&mut page, 0, &object["spec"]);
-    page.some(0, "QoS Class", &object["status"]["qosClass"]);
+    page.optional_field(0, "QoS Class", &object["status"]["qosClass"]);
     page.pairs(0, "Node-Selectors", &object["spec"]["nodeSelector"]);
     page.list(0, "Tolerations", items(object, "/spec/tolerations").iter().map(toleration).collect());
 
@@ -54,13 +56,13 @@ pub fn pod(object: &Value) -> Page {
 }
 
 fn toleration(toleration: &Value) -> String {
-    let value = at(toleration, "/value");
+    let value = text_at(toleration, "/value");
     let mut text = plain(&toleration["key"]);
     if !value.is_empty() {
         text = format!("{text}={value}");
     }
 
-    let effect = at(toleration, "/effect");
+    let effect = text_at(toleration, "/effect");
     if !effect.is_empty() {
         text = format!("{text}:{effect}");
     }
@@ -82,7 +84,7 @@ fn containers(page: &mut Page, depth: usize, spec: &Value, status: &Value) {
     ] {
         let list = spec[field].as_array().map_or(&[][..], Vec::as_slice);
         if !list.is_empty() {
-            page.head(depth, label);
+            page.heading(depth, label);
         }
 
         for container_spec in list {
@@ -94,16 +96,16 @@ fn containers(page: &mut Page, depth: usize, spec: &Value, status: &Value) {
 }
 
 fn container(page: &mut Page, depth: usize, spec: &Value, status: Option<&Value>) {
-    page.head(depth, &plain(&spec["name"]));
+    page.heading(depth, &plain(&spec["name"]));
     let depth = depth + 1;
 
     if let Some(status) = status {
-        page.some(depth, "Container ID", &status["containerID"]);
+        page.optional_field(depth, "Container ID", &status["containerID"]);
     }
 
-    page.some(depth, "Image", &spec["image"]);
+    page.optional_field(depth, "Image", &spec["image"]);
     if let Some(status) = status {
-        page.some(depth, "Image ID", &status["imageID"]);
+        page.optional_field(depth, "Image ID", &status["imageID"]);
     }
 
     page.field(depth, "Ports", join(ports::of_container(spec)));
@@ -120,7 +122,7 @@ fn container(page: &mut Page, depth: usize, spec: &Value, status: Option<&Value>
             state(page, depth, "Last State", &status["lastState"]);
         }
 
-        page.field(depth, "Ready", truth(status["ready"] == true));
+        page.field(depth, "Ready", bool_text(status["ready"] == true));
         page.field(depth, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
     }
 
@@ -183,7 +185,7 @@ fn volumes(page: &mut Page, depth: usize, spec: &Value) {
         return page.field(depth, "Volumes", "<none>");
     }
 
-    page.head(depth, "Volumes");
+    page.heading(depth, "Volumes");
     for volume in list {
         let source = volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name");
         let text = source.map(|(kind, source)| {
@@ -196,7 +198,7 @@ fn volumes(page: &mut Page, depth: usize, spec: &Value) {
 
 fn template(page: &mut Page, object: &Value) {
     let template = &object["spec"]["template"];
-    page.head(0, "Pod Template");
+    page.heading(0, "Pod Template");
     page.pairs(1, "Labels", &template["metadata"]["labels"]);
     containers(page, 1, &template["spec"], &Value::Null);
     volumes(page, 1, &template["spec"]);
@@ -205,8 +207,8 @@ fn template(page: &mut Page, object: &Value) {
 /// `sets` are the deployment's ReplicaSets.
 pub fn deployment(object: &Value, sets: &[Value]) -> Page {
     let mut page = Page::default();
-    opening(&mut page, object);
-    page.some(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
+    name_and_namespace(&mut page, object);
+    page.optional_field(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
     labels(&mut page, object);
     page.pairs(0, "Selector", &object["spec"]["selector"]["matchLabels"]);
 
@@ -224,7 +226,7 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
         ),
     );
 
-    page.some(0, "StrategyType", &object["spec"]["strategy"]["type"]);
+    page.optional_field(0, "StrategyType", &object["spec"]["strategy"]["type"]);
     page.field(0, "MinReadySeconds", object["spec"]["minReadySeconds"].as_i64().unwrap_or(0).to_string());
 
     let rolling = &object["spec"]["strategy"]["rollingUpdate"];
@@ -255,20 +257,20 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
 fn replica_set(set: &Value) -> String {
     let created = set["status"]["replicas"].as_i64().unwrap_or(0);
     let desired = set["spec"]["replicas"].as_i64().unwrap_or(0);
-    format!("{} ({created}/{desired} replicas created)", at(set, "/metadata/name"))
+    format!("{} ({created}/{desired} replicas created)", text_at(set, "/metadata/name"))
 }
 
 pub fn job(object: &Value) -> Page {
     let mut page = Page::default();
-    opening(&mut page, object);
+    name_and_namespace(&mut page, object);
     page.pairs(0, "Selector", &object["spec"]["selector"]["matchLabels"]);
     labels(&mut page, object);
 
-    page.some(0, "Parallelism", &object["spec"]["parallelism"]);
-    page.field(0, "Completions", or(object, "/spec/completions", "<unset>"));
-    page.some(0, "Backoff Limit", &object["spec"]["backoffLimit"]);
-    page.some(0, "Start Time", &object["status"]["startTime"]);
-    page.some(0, "Completed At", &object["status"]["completionTime"]);
+    page.optional_field(0, "Parallelism", &object["spec"]["parallelism"]);
+    page.field(0, "Completions", text_or(object, "/spec/completions", "<unset>"));
+    page.optional_field(0, "Backoff Limit", &object["spec"]["backoffLimit"]);
+    page.optional_field(0, "Start Time", &object["status"]["startTime"]);
+    page.optional_field(0, "Completed At", &object["status"]["completionTime"]);
 
     let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
     let statuses = format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::page::{self, Page, at, items, plain};
+use super::page::{self, Page, items, plain, text_at};
 
 fn keys(map: &Value) -> impl Iterator<Item = &String> {
     map.as_object().into_iter().flat_map(|map| map.keys())
@@ -39,30 +39,30 @@ fn limits(page: &mut Page, label: &str, range: &Value) {
     page.table(0, label, &headers, &rows.collect::<Vec<_>>());
 }
 
-fn opened(object: &Value) -> Page {
+fn page_with_metadata(object: &Value) -> Page {
     let mut page = Page::default();
-    page::opening(&mut page, object);
+    page::name_and_namespace(&mut page, object);
     page::labels(&mut page, object);
     page
 }
 
 pub fn quota(object: &Value) -> Page {
-    let mut page = opened(object);
-    page.some(0, "Scopes", &object["spec"]["scopes"]);
-    page.some(0, "Scope Selector", &object["spec"]["scopeSelector"]["matchExpressions"]);
+    let mut page = page_with_metadata(object);
+    page.optional_field(0, "Scopes", &object["spec"]["scopes"]);
+    page.optional_field(0, "Scope Selector", &object["spec"]["scopeSelector"]["matchExpressions"]);
     usage(&mut page, "Resources", object);
     page
 }
 
 pub fn limit_range(object: &Value) -> Page {
-    let mut page = opened(object);
+    let mut page = page_with_metadata(object);
     limits(&mut page, "Limits", object);
     page
 }
 
 pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
-    let mut page = opened(object);
-    page.field(0, "Status", at(object, "/status/phase"));
+    let mut page = page_with_metadata(object);
+    page.field(0, "Status", text_at(object, "/status/phase"));
 
     if !items(object, "/status/conditions").is_empty() {
         page::conditions(
@@ -73,11 +73,11 @@ pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
     }
 
     for quota in quotas.iter() {
-        usage(&mut page, &format!("ResourceQuota {}", at(quota, "/metadata/name")), quota);
+        usage(&mut page, &format!("ResourceQuota {}", text_at(quota, "/metadata/name")), quota);
     }
 
     for range in ranges.iter() {
-        limits(&mut page, &format!("LimitRange {}", at(range, "/metadata/name")), range);
+        limits(&mut page, &format!("LimitRange {}", text_at(range, "/metadata/name")), range);
     }
 
     page

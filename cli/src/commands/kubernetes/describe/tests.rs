@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{happened, nodes, pods};
+use super::{events_table, nodes, pods};
 
 fn template() -> Value {
     json!({
@@ -234,6 +234,6 @@ Events:
   Normal   Early    5s        host1   a b
   Normal   Late     5s (x3)   host1   a b
 ";
-    assert_eq!(happened(&table, &json!("1")), text);
-    assert_eq!(happened(&json!({}), &json!("1")), "Events:  <none>\n");
+    assert_eq!(events_table(&table, &json!("1")), text);
+    assert_eq!(events_table(&json!({}), &json!("1")), "Events:  <none>\n");
 }

@@ -3,7 +3,7 @@
 use api::kinds::Kind;
 use serde_json::Value;
 
-use super::{heading, no_field, table};
+use super::{heading, table, unknown_field};
 use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::kubernetes::discovery::{Discovered, may_be_custom};
@@ -62,16 +62,16 @@ impl Document {
     }
 
     /// The schema whose properties are the fields below this one.
-    fn held<'a>(&'a self, schema: &'a Value) -> &'a Value {
+    fn element_schema<'a>(&'a self, schema: &'a Value) -> &'a Value {
         match (reference(schema), element(schema)) {
             (Some(name), _) => &self.schemas[name],
-            (_, Some(element)) => self.held(element),
+            (_, Some(element)) => self.element_schema(element),
             _ => schema,
         }
     }
 
     fn fields<'a>(&'a self, schema: &'a Value) -> impl Iterator<Item = (&'a String, &'a Value)> {
-        self.held(schema)["properties"].as_object().into_iter().flatten()
+        self.element_schema(schema)["properties"].as_object().into_iter().flatten()
     }
 
     /// The schema at a path such as `.spec.size`, and the cells of its last field.
@@ -80,9 +80,10 @@ impl Document {
         let mut schema = self.root();
         let mut last = None;
         for name in fields.split('.').filter(|name| !name.is_empty()) {
-            let parent = self.held(schema);
+            let parent = self.element_schema(schema);
             let known = self.fields(schema).map(|(name, _)| name.as_str());
-            schema = parent["properties"].get(name).ok_or_else(|| no_field(&parent_path, name, known))?;
+            schema =
+                parent["properties"].get(name).ok_or_else(|| unknown_field(&parent_path, name, known))?;
             parent_path = format!("{parent_path}.{name}");
             last = Some(cells(parent, name, schema, 0));
         }
@@ -90,7 +91,7 @@ impl Document {
         Ok((schema, last))
     }
 
-    pub fn below(&self, word: &str, fields: &str) -> Vec<String> {
+    pub fn child_paths(&self, word: &str, fields: &str) -> Vec<String> {
         let schema = self.find(word, fields).map_or(&Value::Null, |(schema, _)| schema);
         self.fields(schema).map(|(name, _)| format!("{word}{fields}.{name}")).collect()
     }
@@ -110,7 +111,7 @@ impl Document {
 
     fn list(&self, schema: &Value, depth: usize, max_depth: usize, rows: &mut Vec<Vec<String>>) {
         for (name, field) in self.fields(schema) {
-            rows.push(cells(self.held(schema), name, field, depth));
+            rows.push(cells(self.element_schema(schema), name, field, depth));
             if depth < max_depth {
                 self.list(field, depth + 1, max_depth, rows);
             }
@@ -140,7 +141,7 @@ fn cells(parent: &Value, name: &str, field: &Value, depth: usize) -> Vec<String>
     ];
 
     let notes: Vec<String> = notes.into_iter().flatten().collect();
-    vec!["  ".repeat(depth) + name, format!("<{}>", spelled(field)), notes.join("; ")]
+    vec!["  ".repeat(depth) + name, format!("<{}>", type_name(field)), notes.join("; ")]
 }
 
 fn summary(description: &str) -> String {
@@ -152,11 +153,11 @@ fn summary(description: &str) -> String {
     }
 }
 
-fn spelled(schema: &Value) -> String {
+fn type_name(schema: &Value) -> String {
     match (reference(schema), element(schema), schema["type"].as_str(), schema["format"].as_str()) {
         (Some(name), ..) => name.rsplit('.').next().unwrap_or(name).into(),
-        (_, Some(item), Some("array"), _) => format!("[]{}", spelled(item)),
-        (_, Some(value), ..) => format!("map[string]{}", spelled(value)),
+        (_, Some(item), Some("array"), _) => format!("[]{}", type_name(item)),
+        (_, Some(value), ..) => format!("map[string]{}", type_name(value)),
         _ if schema["x-kubernetes-int-or-string"] == true => "integer or string".into(),
         (.., Some("byte")) => "base64".into(),
         (.., Some("date-time")) => "time".into(),

@@ -7,20 +7,20 @@ use api::kinds::Kind;
 use api::typed::CustomResourceDefinition;
 use serde_json::Value;
 
-use super::{Found, ManifestError, Object};
+use super::{ManifestError, Object, ParsedObject};
 use crate::client::{Client, ClientError};
 use crate::commands::Scope;
 use crate::commands::kubernetes::discovery::Discovered;
 use crate::commands::kubernetes::resources;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const POLLS: usize = 100;
+const MAX_POLLS: usize = 100;
 
 /// Use one for all objects of a command, in their order.
 pub struct Resolver<'a> {
     client: &'a Client,
     scope: &'a Scope,
-    is_dry: bool,
+    is_dry_run: bool,
     /// Fetched for the first object that needs it.
     discovered: Option<Discovered>,
     /// The kinds of the definitions that were seen so far.
@@ -35,14 +35,14 @@ impl<'a> Resolver<'a> {
         Resolver {
             client,
             scope,
-            is_dry: is_dry_run,
+            is_dry_run,
             discovered: None,
             declared: Vec::new(),
             unavailable: Vec::new(),
         }
     }
 
-    pub async fn resolve(&mut self, found: Found) -> Result<Found, ClientError> {
+    pub async fn resolve(&mut self, found: ParsedObject) -> Result<ParsedObject, ClientError> {
         let mut error = match found {
             Ok(object) => {
                 if object.kind == CustomResourceDefinition::KIND {
@@ -63,7 +63,8 @@ impl<'a> Resolver<'a> {
             self.discovered = Some(Discovered::fetch(self.client).await?);
         }
 
-        let served = self.discovered.as_ref().and_then(|discovered| discovered.of(version, name));
+        let served =
+            self.discovered.as_ref().and_then(|discovered| discovered.by_version_and_kind(version, name));
         let declared = self.declared.iter().find(|kind| kind.kind == name && kind.api_version() == version);
         let Some(kind) = served.or(declared.copied()) else {
             let mut kinds = self.discovered.iter().flat_map(Discovered::custom);
@@ -73,14 +74,14 @@ impl<'a> Resolver<'a> {
         };
 
         if served.is_none()
-            && !self.is_dry
+            && !self.is_dry_run
             && let Some(reason) = self.wait_for(kind).await?
         {
             let message = format!("the kind {} is not available: {reason}", kind.kind);
             return Ok(Err(ManifestError { message, ..error }));
         }
 
-        let is_served = served.is_some() || !self.is_dry;
+        let is_served = served.is_some() || !self.is_dry_run;
         Ok(super::object(&file, manifest, self.scope, Some(kind))
             .map(|object| Object { is_served, ..object }))
     }
@@ -93,7 +94,7 @@ impl<'a> Resolver<'a> {
 
         let name = kind.resource();
         let mut reason = format!("its definition is not established; see 'skein describe crd {name}'");
-        for _ in 0..POLLS {
+        for _ in 0..MAX_POLLS {
             let definition =
                 match self.client.get(&resources::path(CustomResourceDefinition::KIND, "", &name)).await {
                     Err(error) if error.code().is_some() => Value::Null,
@@ -115,7 +116,7 @@ impl<'a> Resolver<'a> {
             }
 
             let discovered = self.discovered.insert(Discovered::fetch(self.client).await?);
-            if discovered.of(&kind.api_version(), kind.kind).is_some() {
+            if discovered.by_version_and_kind(&kind.api_version(), kind.kind).is_some() {
                 return Ok(None);
             }
 

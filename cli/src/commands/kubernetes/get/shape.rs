@@ -62,13 +62,13 @@ pub fn sort(items: &mut [Value], path: &Path, object: &str) {
         let object = item.pointer(object).unwrap_or(&Value::Null);
         path.find(object).first().map(|found| (*found).clone())
     };
-    items.sort_by_cached_key(|item| Key(key(item)));
+    items.sort_by_cached_key(|item| SortKey(key(item)));
 }
 
-struct Key(Option<Value>);
+struct SortKey(Option<Value>);
 
-impl Ord for Key {
-    fn cmp(&self, other: &Key) -> Ordering {
+impl Ord for SortKey {
+    fn cmp(&self, other: &SortKey) -> Ordering {
         match (&self.0, &other.0) {
             (Some(Value::Number(this)), Some(Value::Number(other))) => {
                 this.as_f64().unwrap_or(0.0).total_cmp(&other.as_f64().unwrap_or(0.0))
@@ -79,19 +79,19 @@ impl Ord for Key {
     }
 }
 
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+impl PartialOrd for SortKey {
+    fn partial_cmp(&self, other: &SortKey) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Key {
-    fn eq(&self, other: &Key) -> bool {
+impl PartialEq for SortKey {
+    fn eq(&self, other: &SortKey) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Key {}
+impl Eq for SortKey {}
 
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_of_ones_own_hold_what_is_there() {
+    fn custom_columns_show_values_or_none() {
         let Ok(Shape::Columns(custom)) = Shape::parse("custom-columns=NAME:.metadata.name,N:{.count}") else {
             panic!("no columns")
         };
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_sorted_by_size() {
+    fn numbers_are_sorted_numerically() {
         let mut items = pods();
         sort(&mut items, &Path::parse(".count").unwrap(), "");
         let names: Vec<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_stand_behind_the_other_columns() {
+    fn label_columns_come_last() {
         let rows: Vec<Value> = pods()
             .into_iter()
             .map(|pod| json!({"cells": [pod["metadata"]["name"]], "object": pod}))

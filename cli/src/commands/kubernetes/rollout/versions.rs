@@ -45,7 +45,7 @@ fn version(object: &Object) -> Option<Version> {
 }
 
 /// The revision with this number; 0 selects the previous one.
-pub fn wanted(versions: &[Version], revision: i64) -> Result<&Version, CommandError> {
+pub fn select(versions: &[Version], revision: i64) -> Result<&Version, CommandError> {
     let found = match revision {
         0 => versions.len().checked_sub(2).map(|index| &versions[index]),
         _ => versions.iter().find(|version| version.revision == revision),
@@ -61,7 +61,7 @@ pub fn wanted(versions: &[Version], revision: i64) -> Result<&Version, CommandEr
 }
 
 /// The JSON patch that rolls a workload back to a revision, including its change cause.
-pub fn back_to(workload: &Object, version: &Version) -> Value {
+pub fn rollback_patch(workload: &Object, version: &Version) -> Value {
     let mut patch = vec![json!({"op": "replace", "path": "/spec/template", "value": version.template})];
     let path = format!("/metadata/annotations/{}", CAUSE.replace('/', "~1"));
     match (&version.cause, workload.annotation(CAUSE)) {
@@ -90,21 +90,21 @@ mod tests {
     }
 
     #[test]
-    fn history_has_only_the_workloads_revisions_and_defaults_to_the_previous_one() {
+    fn history_lists_owned_revisions_oldest_first() {
         let workload = Object(json!({"metadata": {"uid": "1"}}));
         let candidates =
             vec![set("1", "10", "c"), set("2", "11", "x"), set("1", "9", "b"), set("1", "2", "a")];
         let versions = of(&workload, candidates);
         assert_eq!(versions.iter().map(|version| version.revision).collect::<Vec<_>>(), [2, 9, 10]);
 
-        let before = wanted(&versions, 0).unwrap();
+        let before = select(&versions, 0).unwrap();
         assert_eq!(before.template, json!({"metadata": {"labels": {"app": "a"}}, "spec": {"image": "b"}}));
-        assert_eq!(wanted(&versions, 2).unwrap().cause.as_deref(), Some("a"));
+        assert_eq!(select(&versions, 2).unwrap().cause.as_deref(), Some("a"));
         assert_eq!(
-            wanted(&versions, 3).unwrap_err().to_string(),
+            select(&versions, 3).unwrap_err().to_string(),
             "revision 3 not found; available revisions: 2, 9, 10"
         );
-        assert!(wanted(&versions[..1], 0).is_err());
+        assert!(select(&versions[..1], 0).is_err());
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
         let annotated = Object(json!({"metadata": {"annotations": {CAUSE: "new"}}}));
 
         let ops = |workload: &Object, cause| {
-            let patch = back_to(workload, &version(cause));
+            let patch = rollback_patch(workload, &version(cause));
             patch
                 .as_array()
                 .unwrap()

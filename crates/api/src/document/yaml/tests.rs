@@ -3,7 +3,7 @@
 use super::*;
 use serde_json::json;
 
-fn one(text: &str) -> Result<Value, YamlError> {
+fn read_single(text: &str) -> Result<Value, YamlError> {
     let mut found = read(text);
     assert_eq!(found.len(), 1, "{text}");
     found.remove(0).map(|(_, document)| document.value)
@@ -31,20 +31,23 @@ fn unquoted_scalars_are_read_as_in_kubectl() {
 
     for (texts, value) in words {
         for text in texts.split(' ') {
-            assert_eq!(one(&format!("a: {text}")).unwrap(), json!({"a": value}), "{text}");
+            assert_eq!(read_single(&format!("a: {text}")).unwrap(), json!({"a": value}), "{text}");
         }
     }
 
     let texts = "oN nUll 0x 0b2 0o9 _1 ._5 1e400 12:30:45 2024-01-02 2001-12-14t21:59:43.10-05:00 = << 1.2.3 100m 0x1p3";
     for text in texts.split(' ').chain(["'yes'", "\"0755\"", "!!str 5", "!own 5", "! 5"]) {
         let wanted = text.rsplit(' ').next().unwrap().trim_matches(['\'', '"']);
-        assert_eq!(one(&format!("a: {text}")).unwrap(), json!({"a": wanted}), "{text}");
+        assert_eq!(read_single(&format!("a: {text}")).unwrap(), json!({"a": wanted}), "{text}");
     }
 
-    assert_eq!(one("[!!binary aGk=, !!int '5', !!float 5, !!bool yes]").unwrap(), json!(["hi", 5, 5, true]));
+    assert_eq!(
+        read_single("[!!binary aGk=, !!int '5', !!float 5, !!bool yes]").unwrap(),
+        json!(["hi", 5, 5, true])
+    );
     assert!(error("a:\n  b: !!int yes").contains("line 2: \"yes\" is not a valid !!int"));
     assert_eq!(
-        one("{5: a, yes: b, 0x10: c, 1.5: d, 2024-01-01: e}").unwrap(),
+        read_single("{5: a, yes: b, 0x10: c, 1.5: d, 2024-01-01: e}").unwrap(),
         json!({"5": "a", "true": "b", "16": "c", "1.5": "d", "2024-01-01": "e"})
     );
 }
@@ -60,7 +63,7 @@ fn merge_keys_use_kubectls_precedence() {
         ("{'<<': *x}", json!({"<<": {"a": "1", "b": "2"}})),
     ] {
         let text = format!("{maps}z: {text}");
-        assert_eq!(one(&text).unwrap()["z"], wanted, "{text}");
+        assert_eq!(read_single(&text).unwrap()["z"], wanted, "{text}");
         assert!(read(&text)[0].as_ref().unwrap().1.repeated.is_empty(), "{text}");
     }
 
@@ -106,7 +109,7 @@ fn concatenated_json_documents_are_accepted() {
         found,
         [(1, json!({"a": "😀/"}), vec![]), (3, json!({"a": 2}), vec!["a".into()]), (3, json!({}), vec![])]
     );
-    assert_eq!(one("{a: b, c: [d,],}").unwrap(), json!({"a": "b", "c": ["d"]}));
+    assert_eq!(read_single("{a: b, c: [d,],}").unwrap(), json!({"a": "b", "c": ["d"]}));
     assert_eq!(read("{\"a\": 1}\n---\n{\"a\": 2}\n").len(), 2);
 }
 
@@ -156,11 +159,11 @@ fn every_string_round_trips() {
     for text in ambiguous.split_whitespace().chain(plain.split_whitespace()).chain(lines).chain(others) {
         let value =
             json!({"k": {text: text, "l": [text, [text, [], {}], {"m": text, "n": [text]}]}, "z": null});
-        assert_eq!(one(&to_string(&value)).as_ref(), Ok(&value), "{}", to_string(&value));
+        assert_eq!(read_single(&to_string(&value)).as_ref(), Ok(&value), "{}", to_string(&value));
     }
 
     let long = json!({"a": {"k".repeat(2000): {"b": "c"}, "l".repeat(2000): 1}});
-    assert_eq!(one(&to_string(&long)).as_ref(), Ok(&long));
+    assert_eq!(read_single(&to_string(&long)).as_ref(), Ok(&long));
     assert_eq!(
         to_string(&json!({"a": "x\ny\n", "l": [{"b": 1, "c": [true]}]})),
         "a: |\n  x\n  y\nl:\n- b: 1\n  c:\n  - true\n"

@@ -5,16 +5,16 @@ use serde_json::Value;
 use super::scalar;
 
 /// In bytes. Parsers look for a key's colon only within 1024 characters.
-const LONGEST_KEY: usize = 1000;
+const MAX_KEY_BYTES: usize = 1000;
 
 /// Serializes a document as YAML. Keys stay in order, and lists have the same indentation as their key.
 pub fn to_string(value: &Value) -> String {
     let mut out = String::new();
     match value {
-        Value::Object(map) if !map.is_empty() => node(&mut out, value, 0),
-        Value::Array(items) if !items.is_empty() => node(&mut out, value, 0),
+        Value::Object(map) if !map.is_empty() => write_collection(&mut out, value, 0),
+        Value::Array(items) if !items.is_empty() => write_collection(&mut out, value, 0),
         _ => {
-            leaf(&mut out, value, 0);
+            write_scalar(&mut out, value, 0);
             out.push('\n');
         }
     }
@@ -23,7 +23,7 @@ pub fn to_string(value: &Value) -> String {
 }
 
 /// Writes a non-empty map or list. The caller has already indented the first line.
-fn node(out: &mut String, value: &Value, indent: usize) {
+fn write_collection(out: &mut String, value: &Value, indent: usize) {
     let margin = |out: &mut String, first: bool| {
         if !first {
             out.extend(std::iter::repeat_n(' ', indent));
@@ -34,13 +34,13 @@ fn node(out: &mut String, value: &Value, indent: usize) {
         Value::Object(map) => {
             for (index, (key, value)) in map.iter().enumerate() {
                 margin(out, index == 0);
-                let key = line(key);
-                if key.len() > LONGEST_KEY {
+                let key = single_line(key);
+                if key.len() > MAX_KEY_BYTES {
                     out.push_str("? ");
                 }
 
                 out.push_str(&key);
-                if key.len() > LONGEST_KEY {
+                if key.len() > MAX_KEY_BYTES {
                     out.push('\n');
                     margin(out, false);
                 }
@@ -48,11 +48,11 @@ fn node(out: &mut String, value: &Value, indent: usize) {
                 out.push(':');
 
                 match value {
-                    Value::Object(map) if !map.is_empty() => below(out, value, indent + 2),
-                    Value::Array(items) if !items.is_empty() => below(out, value, indent),
+                    Value::Object(map) if !map.is_empty() => write_nested(out, value, indent + 2),
+                    Value::Array(items) if !items.is_empty() => write_nested(out, value, indent),
                     _ => {
                         out.push(' ');
-                        leaf(out, value, indent + 2);
+                        write_scalar(out, value, indent + 2);
                         out.push('\n');
                     }
                 }
@@ -64,10 +64,10 @@ fn node(out: &mut String, value: &Value, indent: usize) {
                 out.push_str("- ");
 
                 match item {
-                    Value::Object(map) if !map.is_empty() => node(out, item, indent + 2),
-                    Value::Array(items) if !items.is_empty() => node(out, item, indent + 2),
+                    Value::Object(map) if !map.is_empty() => write_collection(out, item, indent + 2),
+                    Value::Array(items) if !items.is_empty() => write_collection(out, item, indent + 2),
                     _ => {
-                        leaf(out, item, indent + 2);
+                        write_scalar(out, item, indent + 2);
                         out.push('\n');
                     }
                 }
@@ -77,18 +77,18 @@ fn node(out: &mut String, value: &Value, indent: usize) {
     }
 }
 
-fn below(out: &mut String, value: &Value, indent: usize) {
+fn write_nested(out: &mut String, value: &Value, indent: usize) {
     out.push('\n');
     out.extend(std::iter::repeat_n(' ', indent));
-    node(out, value, indent);
+    write_collection(out, value, indent);
 }
 
 /// Writes a scalar or an empty collection.
-fn leaf(out: &mut String, value: &Value, indent: usize) {
+fn write_scalar(out: &mut String, value: &Value, indent: usize) {
     match value {
-        Value::String(text) => match block(text, indent) {
+        Value::String(text) => match literal_block(text, indent) {
             Some(block) => out.push_str(&block),
-            None => out.push_str(&line(text)),
+            None => out.push_str(&single_line(text)),
         },
         Value::Object(_) => out.push_str("{}"),
         Value::Array(_) => out.push_str("[]"),
@@ -102,7 +102,7 @@ fn is_printable(c: char) -> bool {
 }
 
 /// Formats a multi-line string as a literal block, without the final newline. `None` if that would be lossy.
-fn block(text: &str, indent: usize) -> Option<String> {
+fn literal_block(text: &str, indent: usize) -> Option<String> {
     let is_lossless = text.contains('\n') && text.chars().all(|c| is_printable(c) || c == '\n' || c == '\t');
     let is_lossless = is_lossless && text.split('\n').all(|line| line.is_empty() || !line.trim().is_empty());
     if !is_lossless || text.starts_with(['\n', ' ', '\t']) {
@@ -127,7 +127,7 @@ fn block(text: &str, indent: usize) -> Option<String> {
 }
 
 /// Formats a string on one line, quoted if necessary.
-fn line(text: &str) -> String {
+fn single_line(text: &str) -> String {
     if !text.chars().all(is_printable) {
         return escaped(text);
     }

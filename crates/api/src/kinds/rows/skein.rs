@@ -4,7 +4,7 @@ use super::{BASE, Kind};
 use crate::names::NameForm;
 use crate::{tables, validate};
 
-const OURS: Kind = Kind { group: "skein.dev", namespaced: false, ..BASE };
+const SKEIN_BASE: Kind = Kind { group: "skein.dev", namespaced: false, ..BASE };
 
 pub const IMAGE: Kind = Kind {
     kind: "Image",
@@ -16,7 +16,7 @@ pub const IMAGE: Kind = Kind {
     columns: tables::IMAGE,
     cells: tables::image,
     validate: validate::image,
-    ..OURS
+    ..SKEIN_BASE
 };
 
 pub const USER: Kind = Kind {
@@ -27,7 +27,7 @@ pub const USER: Kind = Kind {
     type_name: "skein.v1.User",
     columns: tables::USER,
     cells: tables::user,
-    ..OURS
+    ..SKEIN_BASE
 };
 
 pub const REPOSITORY: Kind = Kind {
@@ -39,7 +39,7 @@ pub const REPOSITORY: Kind = Kind {
     type_name: "skein.v1.Repository",
     columns: tables::REPOSITORY,
     cells: tables::repository,
-    ..OURS
+    ..SKEIN_BASE
 };
 
 pub const NETWORK: Kind = Kind {
@@ -52,7 +52,7 @@ pub const NETWORK: Kind = Kind {
     cells: tables::network,
     validate: validate::network::check,
     validate_update: validate::network::check_update,
-    ..OURS
+    ..SKEIN_BASE
 };
 
 pub const ADDRESS_POOL: Kind = Kind {
@@ -63,7 +63,7 @@ pub const ADDRESS_POOL: Kind = Kind {
     columns: tables::ADDRESS_POOL,
     cells: tables::address_pool,
     validate: validate::network::check_pool,
-    ..OURS
+    ..SKEIN_BASE
 };
 
 pub const CLUSTER_ISSUER: Kind = Kind {

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::manifest::OCI_MANIFEST;
-use crate::registry::tests::{answer, keys};
+use crate::registry::tests::{credentials, http_response};
 
 /// Larger than the socket buffers.
 const SIZE: usize = 8 << 20;
@@ -66,9 +66,9 @@ async fn respond(
         );
 
         return Some(if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
-            answer("200 OK", br#"{"token": "T"}"#)
+            http_response("200 OK", br#"{"token": "T"}"#)
         } else {
-            answer("401 Unauthorized", b"")
+            http_response("401 Unauthorized", b"")
         });
     }
 
@@ -76,15 +76,15 @@ async fn respond(
         let challenge = format!(
             "Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"s\",scope=\"repository:team/app:pull\""
         );
-        return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b""));
+        return Some(http_response(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b""));
     }
 
     fake.lock().requests.push(format!("{method} {path}"));
     let has = |what: &str| fake.lock().contents.contains_key(what);
     match method.as_str() {
-        "HEAD" if has(path) => Some(answer("200 OK", b"")),
-        "POST" if query.contains("&from=team/base") => Some(answer("201 Created", b"")),
-        "POST" => Some(answer("202 Accepted\r\nLocation: /v2/up/1?_state=x%3D", b"")),
+        "HEAD" if has(path) => Some(http_response("200 OK", b"")),
+        "POST" if query.contains("&from=team/base") => Some(http_response("201 Created", b"")),
+        "POST" => Some(http_response("202 Accepted\r\nLocation: /v2/up/1?_state=x%3D", b"")),
         "PUT" => {
             let mut body = vec![0; header("content-length")?.parse().ok()?];
             if path.starts_with("/v2/up/") && !std::mem::replace(&mut fake.lock().has_interrupted, true) {
@@ -95,9 +95,9 @@ async fn respond(
 
             stream.read_exact(&mut body).await.ok()?;
             fake.lock().contents.insert(path.clone(), body);
-            Some(answer("201 Created", b""))
+            Some(http_response("201 Created", b""))
         }
-        _ => Some(answer("404 Not Found", b"")),
+        _ => Some(http_response("404 Not Found", b"")),
     }
 }
 
@@ -124,9 +124,9 @@ fn with_registry<T>(fake: &Mutex<FakeRegistry>, act: impl AsyncFnOnce(u16) -> T)
     })
 }
 
-fn registry(port: u16, keys: &[Key]) -> Registry {
+fn registry(port: u16, keys: &[Credential]) -> Registry {
     let reference = Reference::parse(&format!("127.0.0.1:{port}/team/app:1")).unwrap();
-    Registry::to_push(&reference, "/nowhere".as_ref(), keys, BTreeSet::from(["team/base".into()])).unwrap()
+    Registry::for_push(&reference, "/nowhere".as_ref(), keys, BTreeSet::from(["team/base".into()])).unwrap()
 }
 
 #[test]
@@ -142,22 +142,17 @@ fn push_retries_an_interrupted_upload() {
     fake.lock().contents.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
 
     with_registry(&fake, async |port| {
-        let registry = registry(port, &keys(port));
-        let blob = |digest, mount_from| Blob {
-            digest,
-            size: SIZE as u64,
-            perhaps_of: mount_from,
-            open: &open,
-            sent: &sent,
-        };
-        assert_eq!(registry.push_blob(&blob(old, None)).await.unwrap(), Sent::WasThere);
+        let registry = registry(port, &credentials(port));
+        let blob =
+            |digest, mount_from| Blob { digest, size: SIZE as u64, mount_from, open: &open, sent: &sent };
+        assert_eq!(registry.push_blob(&blob(old, None)).await.unwrap(), PushOutcome::AlreadyExists);
         assert_eq!(
             registry.push_blob(&blob(other, Some("team/base"))).await.unwrap(),
-            Sent::Mounted("team/base".into())
+            PushOutcome::Mounted("team/base".into())
         );
 
         assert_eq!(sent.load(Ordering::Relaxed), 0);
-        assert_eq!(registry.push_blob(&blob(new, Some("team/none"))).await.unwrap(), Sent::Uploaded);
+        assert_eq!(registry.push_blob(&blob(new, Some("team/none"))).await.unwrap(), PushOutcome::Uploaded);
         assert_eq!(sent.load(Ordering::Relaxed), SIZE as u64);
 
         registry.push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap();
@@ -178,13 +173,13 @@ fn push_retries_an_interrupted_upload() {
 fn unauthorized_push_suggests_login() {
     let fake = Mutex::new(FakeRegistry::default());
     with_registry(&fake, async |port| {
-        let push = async |keys: &[Key]| {
+        let push = async |keys: &[Credential]| {
             registry(port, keys).push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap_err().to_string()
         };
         let message = push(&[]).await;
         assert!(message.contains(&format!("'skein login 127.0.0.1:{port}' first")), "{message}");
 
-        let message = push(&keys(port)[..1]).await;
+        let message = push(&credentials(port)[..1]).await;
         assert!(message.contains("does not allow the logged-in user"), "{message}");
     });
 }
@@ -211,14 +206,14 @@ fn login_checks_the_password() {
                 } else {
                     "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"x\""
                 };
-                let _ = stream.write_all(&answer(status, b"{}")).await;
+                let _ = stream.write_all(&http_response(status, b"{}")).await;
             }
         };
 
         let check = async |password: &str| {
             let auths = json!({"auths": {&name: {"username": "user", "password": password}}}).to_string();
-            let keys = Key::of_config(auths.as_bytes()).unwrap();
-            Registry::check_user(&name, "/nowhere".as_ref(), &keys[0]).await
+            let keys = Credential::from_docker_config(auths.as_bytes()).unwrap();
+            Registry::check_login(&name, "/nowhere".as_ref(), &keys[0]).await
         };
 
         let checks = async {

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::{LAYER, answer, client_for, index, keys, manifest};
+use super::{LAYER, client_for, credentials, http_response, index, manifest};
 use crate::registry::http::MIN_WINDOW_BYTES;
 use crate::registry::*;
 use crate::{ImageStore, PutError};
@@ -56,7 +56,7 @@ async fn pull(registry: &Registry) -> String {
     let (sender, mut chunks) = mpsc::channel(1);
     let progress = AtomicU64::new(0);
     let download = async {
-        let download = registry.blob(&digest, size, &sender, &progress).await;
+        let download = registry.download_blob(&digest, size, &sender, &progress).await;
         drop(sender);
         download
     };
@@ -86,12 +86,12 @@ fn pull_error(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let correct_response = |path: &str| match path {
-            "/v2/a/manifests/1" => answer("200 OK", &manifest()),
-            _ if path.contains("/blobs/") => answer("200 OK", LAYER),
-            _ => answer("404 Not Found", b""),
+            "/v2/a/manifests/1" => http_response("200 OK", &manifest()),
+            _ if path.contains("/blobs/") => http_response("200 OK", LAYER),
+            _ => http_response("404 Not Found", b""),
         };
 
-        let registry = client_for(port, name, &keys(port));
+        let registry = client_for(port, name, &credentials(port));
         let message = tokio::select! {
             message = pull(&registry) => message,
             () = serve(listener, |path| respond(path, port).unwrap_or_else(|| (correct_response(path), Then::Close))) => unreachable!(),
@@ -116,9 +116,9 @@ fn invalid_blobs_fail_the_pull_and_leave_no_files() {
     let long = head("Content-Length: 100000000\r\n");
     let chunked = head("Transfer-Encoding: chunked\r\n");
     for (message, words) in [
-        (blob(answer("200 OK", &other), close), "the received data has the digest"),
-        (blob(answer("200 OK", &LAYER[1..]), close), "a blob is truncated"),
-        (blob(answer("200 OK", &[LAYER, b"more"].concat()), close), "is larger than the 33 bytes"),
+        (blob(http_response("200 OK", &other), close), "the received data has the digest"),
+        (blob(http_response("200 OK", &LAYER[1..]), close), "a blob is truncated"),
+        (blob(http_response("200 OK", &[LAYER, b"more"].concat()), close), "is larger than the 33 bytes"),
         (blob(head(""), endless), "is larger than the 33 bytes"),
         (blob(long, endless), "is larger than the 33 bytes"),
         (blob(chunked, trickle), "received less than 65536 bytes"),
@@ -133,7 +133,7 @@ fn invalid_blobs_fail_the_pull_and_leave_no_files() {
 fn invalid_manifests_fail_the_pull() {
     let manifest_is = |name: &str, bytes: Vec<u8>| {
         pull_error(name, move |path, _| {
-            path.contains("/manifests/").then(|| (answer("200 OK", &bytes), Then::Close))
+            path.contains("/manifests/").then(|| (http_response("200 OK", &bytes), Then::Close))
         })
     };
 
@@ -167,8 +167,11 @@ fn invalid_token_responses_fail_the_pull() {
             let challenge = format!(
                 "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://127.0.0.1:{port}/token\""
             );
-            let response =
-                if path.starts_with("/token") { answer("200 OK", bytes) } else { answer(&challenge, b"") };
+            let response = if path.starts_with("/token") {
+                http_response("200 OK", bytes)
+            } else {
+                http_response(&challenge, b"")
+            };
             Some((response, Then::Close))
         })
     };
@@ -192,7 +195,7 @@ fn tag_that_moves_during_a_pull_gives_one_image() {
                 0 => index(),
                 _ => b"{}".to_vec(),
             };
-            (answer("200 OK", &if path.ends_with("/1") { of_tag } else { manifest() }), Then::Close)
+            (http_response("200 OK", &if path.ends_with("/1") { of_tag } else { manifest() }), Then::Close)
         };
 
         let registry = client_for(port, "a:1", &[]);

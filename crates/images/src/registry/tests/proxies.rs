@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::answer;
+use super::http_response;
 use crate::registry::RegistryError;
-use crate::registry::http::{Http, Payload, whole};
+use crate::registry::http::{HttpClient, Payload, read_to_end};
 use crate::registry::proxy::Proxies;
 
 /// Serves one request and returns its head.
@@ -42,16 +42,17 @@ fn requests_use_the_proxy_of_their_scheme() {
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://user:word@{}", listener.local_addr().unwrap());
-        let http = Http::by(proxies(&address, &address, "").unwrap(), &Default::default()).unwrap();
-        let get = async |url: &str| http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await;
+        let http =
+            HttpClient::with_proxies(proxies(&address, &address, "").unwrap(), &Default::default()).unwrap();
+        let get = async |url: &str| http.send(&Method::GET, url, Vec::new(), &Payload::Empty).await;
 
-        let yes = answer("200 OK", b"yes");
+        let yes = http_response("200 OK", b"yes");
         let (response, request) = tokio::join!(get("http://r.test:5000/v2/a"), proxy(&listener, &yes));
-        assert_eq!(whole(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
+        assert_eq!(read_to_end(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
         assert!(request.starts_with("get http://r.test:5000/v2/a http/1.1\r\n"), "{request}");
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
 
-        let refusal = answer("403 Forbidden", b"");
+        let refusal = http_response("403 Forbidden", b"");
         let (response, request) = tokio::join!(get("https://r.test/v2/a"), proxy(&listener, &refusal));
         assert!(request.starts_with("connect r.test:443 http/1.1\r\n"), "{request}");
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
@@ -83,9 +84,9 @@ fn tls_is_tunneled_through_the_proxy() {
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let http = Http::by(
+        let http = HttpClient::with_proxies(
             proxies(&address, "", "").unwrap(),
-            &crate::registry::hosts::Tls { authorities: vec![authority], ..Default::default() },
+            &crate::registry::hosts::TlsOptions { authorities: vec![authority], ..Default::default() },
         )
         .unwrap();
 
@@ -96,16 +97,16 @@ fn tls_is_tunneled_through_the_proxy() {
 
             let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
             let request = read_head(&mut stream).await;
-            stream.write_all(&answer("200 OK", b"yes")).await.unwrap();
+            stream.write_all(&http_response("200 OK", b"yes")).await.unwrap();
             stream.shutdown().await.unwrap();
 
             request
         };
 
         let headers = vec![(AUTHORIZATION, "secret".into())];
-        let sending = http.send(&Method::GET, "https://r.test/v2/a", headers, &Payload::Nothing);
+        let sending = http.send(&Method::GET, "https://r.test/v2/a", headers, &Payload::Empty);
         let (response, request) = tokio::join!(sending, registry);
-        assert_eq!(whole(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
+        assert_eq!(read_to_end(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
         assert!(request.starts_with("get /v2/a http/1.1\r\n") && request.contains("secret"), "{request}");
     });
 }
@@ -124,11 +125,11 @@ fn no_proxy_and_loopback_bypass_the_proxy() {
         ("http://127.0.0.9/", None),
         ("http://[::1]:5000/", None),
     ] {
-        let found = all.to(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
+        let found = all.for_server(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
         assert_eq!(found.as_deref(), through, "{server}");
     }
 
-    assert!(proxies("", "", "").unwrap().to(&"https://r.io/".parse().unwrap()).is_none());
+    assert!(proxies("", "", "").unwrap().for_server(&"https://r.io/".parse().unwrap()).is_none());
     for invalid in ["socks5://proxy.test", "http://", "a b"] {
         let message = proxies(invalid, "", "").err().unwrap().to_string();
         assert!(message.starts_with("HTTPS_PROXY in the agent's environment"), "{message}");

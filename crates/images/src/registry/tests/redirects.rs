@@ -10,23 +10,23 @@ fn respond(request: &str) -> Vec<u8> {
     let (host, port) = header("host: ").unwrap().split_once(':').unwrap();
     let authorization = header("authorization: ");
 
-    let redirect = || answer(&format!("307 There\r\nLocation: http://localhost:{port}{path}"), b"");
+    let redirect = || http_response(&format!("307 There\r\nLocation: http://localhost:{port}{path}"), b"");
     if host == "127.0.0.1" {
         assert_ne!(authorization, Some("bearer second"));
         return match authorization {
-            None if path.contains("guarded") => answer("401 No\r\nWWW-Authenticate: Basic", b""),
+            None if path.contains("guarded") => http_response("401 No\r\nWWW-Authenticate: Basic", b""),
             _ => redirect(),
         };
     }
 
     assert!(matches!(authorization, None | Some("bearer second")), "the second registry received {request}");
     if path.starts_with("/token") {
-        return answer("200 OK", br#"{"token": "second"}"#);
+        return http_response("200 OK", br#"{"token": "second"}"#);
     }
     if authorization.is_some() && !path.contains("private") {
-        return answer("200 OK", &manifest());
+        return http_response("200 OK", &manifest());
     }
-    answer(&format!("401 No\r\nWWW-Authenticate: Bearer realm=\"http://localhost:{port}/token\""), b"")
+    http_response(&format!("401 No\r\nWWW-Authenticate: Bearer realm=\"http://localhost:{port}/token\""), b"")
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn the_target_of_a_redirect_gets_one_anonymous_token_and_no_credentials() {
         };
 
         with_server(None, counting, async |port| {
-            let keys = if has_login { keys(port) } else { Vec::new() };
+            let keys = if has_login { credentials(port) } else { Vec::new() };
             let registry = client_for(port, name, &keys);
             for _ in 0..2 {
                 registry.find(&[api::ARCHITECTURE.into()]).await.unwrap();
@@ -52,7 +52,7 @@ fn the_target_of_a_redirect_gets_one_anonymous_token_and_no_credentials() {
 #[test]
 fn a_denial_after_a_redirect_names_the_other_server() {
     with_server(None, respond, async |port| {
-        let error = find(client_for(port, "private:1", &keys(port))).await.unwrap_err();
+        let error = find(client_for(port, "private:1", &credentials(port))).await.unwrap_err();
         assert!(error.contains(&format!("redirects to http://localhost:{port}")), "{error}");
     });
 }
@@ -61,7 +61,7 @@ fn a_denial_after_a_redirect_names_the_other_server() {
 fn a_login_is_not_sent_to_the_token_service_of_another_server() {
     with_server(None, respond, async |port| {
         let registry = format!("127.0.0.1:{port}");
-        let result = Registry::check_user(&registry, "/nowhere".as_ref(), &keys(port)[0]).await;
+        let result = Registry::check_login(&registry, "/nowhere".as_ref(), &credentials(port)[0]).await;
         assert!(matches!(result, Err(RegistryError::RedirectDenied { .. })), "{result:?}");
     });
 }

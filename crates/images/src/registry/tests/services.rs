@@ -53,7 +53,7 @@ pub fn with_server<T>(
     })
 }
 
-pub async fn find(registry: Registry) -> Result<Vec<Found>, String> {
+pub async fn find(registry: Registry) -> Result<Vec<ResolvedImage>, String> {
     registry.find(&[api::ARCHITECTURE.into()]).await.map_err(|error| error.to_string())
 }
 
@@ -61,16 +61,16 @@ pub async fn find(registry: Registry) -> Result<Vec<Found>, String> {
 fn an_empty_post_has_a_length() {
     let respond = |request: &str| {
         if request.contains("content-length: 0\r\n") {
-            answer("202 Accepted", b"")
+            http_response("202 Accepted", b"")
         } else {
-            answer("411 Length Required", b"")
+            http_response("411 Length Required", b"")
         }
     };
 
     let status = with_server(None, respond, async |port| {
-        let http = Http::new(&Default::default()).unwrap();
+        let http = HttpClient::new(&Default::default()).unwrap();
         let url = format!("http://127.0.0.1:{port}/");
-        http.send(&Method::POST, &url, Vec::new(), &Payload::Nothing).await.unwrap().status()
+        http.send(&Method::POST, &url, Vec::new(), &Payload::Empty).await.unwrap().status()
     });
     assert_eq!(status, 202);
 }
@@ -80,7 +80,8 @@ fn a_manifest_request_is_retried_after_transient_errors_only() {
     for (status, is_retried) in
         [(408, true), (429, true), (500, true), (503, true), (504, true), (400, false)]
     {
-        let mut responses = [answer(&format!("{status} No"), b""), answer("200 OK", &manifest())].into_iter();
+        let mut responses =
+            [http_response(&format!("{status} No"), b""), http_response("200 OK", &manifest())].into_iter();
         let found = with_server(
             None,
             |_| responses.next().unwrap(),
@@ -96,19 +97,22 @@ fn a_403_is_reported_with_its_cause() {
         let port = request.split("host: ").nth(1).unwrap().split([':', '\r']).nth(1).unwrap();
         match request.split(['/', ' ']).nth(3).unwrap() {
             "expired" if !request.contains("authorization:") => {
-                answer("401 No\r\nWWW-Authenticate: Basic", b"")
+                http_response("401 No\r\nWWW-Authenticate: Basic", b"")
             }
-            "expired" => {
-                answer("403 No", br#"{"errors": [{"code": "DENIED", "message": "the token has expired"}]}"#)
+            "expired" => http_response(
+                "403 No",
+                br#"{"errors": [{"code": "DENIED", "message": "the token has expired"}]}"#,
+            ),
+            "moved" => {
+                http_response(&format!("307 There\r\nLocation: http://localhost:{port}/v2/cdn/1"), b"")
             }
-            "moved" => answer(&format!("307 There\r\nLocation: http://localhost:{port}/v2/cdn/1"), b""),
-            "cdn" => answer("403 No", b""),
-            _ => answer("403 No", b"<html>blocked by policy</html>"),
+            "cdn" => http_response("403 No", b""),
+            _ => http_response("403 No", b"<html>blocked by policy</html>"),
         }
     };
 
     with_server(None, respond, async |port| {
-        let error = find(client_for(port, "expired:1", &keys(port))).await.unwrap_err();
+        let error = find(client_for(port, "expired:1", &credentials(port))).await.unwrap_err();
         assert!(error.ends_with("the registry's reason: the token has expired"), "{error}");
 
         for (name, cause) in
@@ -138,7 +142,7 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
 
     let respond = |request: &str| {
         headers += request.matches("x-tenant: a\r\n").count();
-        answer("200 OK", &manifest())
+        http_response("200 OK", &manifest())
     };
     with_server(config.ok(), respond, async |port| {
         let directory = tempfile::tempdir().unwrap();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
 use super::*;
-use crate::Saved;
+use crate::ImageToSave;
 
 #[derive(Clone)]
 struct Tar(Vec<(String, EntryType, Vec<u8>)>);
@@ -230,8 +230,8 @@ fn save_and_load_preserve_names() {
 
     let names = ["docker.io/library/app:1", "r.io/app:2"].map(String::from);
     let saved = [
-        Saved { manifest: images[2].manifest, names: names.to_vec() },
-        Saved { manifest: images[0].manifest, names: Vec::new() },
+        ImageToSave { manifest: images[2].manifest, names: names.to_vec() },
+        ImageToSave { manifest: images[0].manifest, names: Vec::new() },
     ];
     let saving = store.save(&saved).unwrap();
 

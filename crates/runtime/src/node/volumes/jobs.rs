@@ -129,9 +129,9 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
     // A file copy resolves an attempt's mounts again, so the pin may already be mounted.
     mounts::unmount(pin)?;
     if is_directory {
-        files::private_dir(pin)?;
+        files::create_private_dir(pin)?;
     } else {
-        files::private_dir(pin.parent().unwrap_or(pin))?;
+        files::create_private_dir(pin.parent().unwrap_or(pin))?;
         File::create(pin)?;
     }
     mounts::bind(&opened, pin)

@@ -65,7 +65,7 @@ impl Server {
         );
 
         let listener =
-            world.bed.outside().within(|| TcpListener::bind((OUTSIDE_ADDRESS, 8443))).unwrap().unwrap();
+            world.testbed.outside().within(|| TcpListener::bind((OUTSIDE_ADDRESS, 8443))).unwrap().unwrap();
         let server =
             Arc::new(Server { ca_bundle: STANDARD.encode(&authority.certificate), ..Server::default() });
 

@@ -121,9 +121,9 @@ fn release_when_unused(world: &World, load: &[Client], pod: &str) {
 
 /// Runs `change` while clients send requests to the NodePort and the Ingress of every node.
 fn under_load(world: &World, what: &str, change: impl FnOnce(&[Client]) + Send) {
-    let outside = world.bed.outside();
+    let outside = world.testbed.outside();
     let mut load = Vec::new();
-    for host in world.bed.hosts() {
+    for host in world.testbed.hosts() {
         for port in [NODE_PORT, 80] {
             let address = SocketAddr::from((host.address(), port));
             world.until("nginx responds", || outside.within(|| request(address)).unwrap().is_ok());

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::client::Client;
 use crate::client::kubeconfig::Context;
 
-const REACH_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Endpoints {
     /// By node. With the agent's socket, there is only this machine's.
@@ -50,7 +50,7 @@ impl Endpoints {
 
         let reach = async |server: &String| {
             let client = Client::remote(Ok(Context { servers: vec![server.clone()], ..context.clone() }));
-            let status = tokio::time::timeout(REACH_LIMIT, client.poll(&Endpoint::ClusterStatus.path()))
+            let status = tokio::time::timeout(CONNECT_TIMEOUT, client.poll(&Endpoint::ClusterStatus.path()))
                 .await
                 .ok()?
                 .ok()?;

@@ -31,16 +31,16 @@ use tokio::runtime::Handle;
 use super::endpoints::Endpoints;
 use super::objects::Objects;
 use super::plan::{self, Change, Facts, Plan, PlannedDrill};
-use crate::client::{Client, build, decode, escape, full};
+use crate::client::{Client, decode, escape, full, request_builder};
 use crate::commands::CommandError;
 use crate::commands::cluster::{ClusterStatus, chaos};
 use crate::output;
 
-const QUERY_LIMIT: Duration = Duration::from_secs(3);
-const LEADER_LIMIT: Duration = Duration::from_secs(15);
-const RETURN_LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_OUTPUT: usize = 8 << 20;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_OUTPUT_BYTES: usize = 8 << 20;
 
 pub struct Installed {
     runtime: Handle,
@@ -115,18 +115,19 @@ impl Installed {
     }
 
     fn status(&self) -> Result<ClusterStatus, Failure> {
-        self.wait(QUERY_LIMIT, async { decode(self.api().poll(&Endpoint::ClusterStatus.path()).await?) })
+        self.wait(QUERY_TIMEOUT, async { decode(self.api().poll(&Endpoint::ClusterStatus.path()).await?) })
     }
 
     fn is_ready(&self, client: &Client) -> bool {
-        let Ok(request) = build(Method::GET, "/readyz").body(full("")) else { return false };
-        self.wait(QUERY_LIMIT, client.send(request)).is_ok()
+        let Ok(request) = request_builder(Method::GET, "/readyz").body(full("")) else { return false };
+        self.wait(QUERY_TIMEOUT, client.send(request)).is_ok()
     }
 
     fn choose(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
         let leader = || {
-            let found =
-                clock::poll(LEADER_LIMIT, PAUSE, || self.leader().filter(|node| !self.has_drill(node)));
+            let found = clock::poll(LEADER_TIMEOUT, POLL_INTERVAL, || {
+                self.leader().filter(|node| !self.has_drill(node))
+            });
             found.ok_or("the cluster has no leader: name a node instead")
         };
 
@@ -140,7 +141,7 @@ impl Installed {
         let alive = self.status()?.members.into_iter().filter(|member| member.state == MemberState::Alive);
         let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
         nodes.retain(|node| {
-            !self.has_drill(node) && ![&excluded, &self.facts.own].contains(&&Some(node.clone()))
+            !self.has_drill(node) && ![&excluded, &self.facts.local_node].contains(&&Some(node.clone()))
         });
         nodes.sort();
 
@@ -161,8 +162,8 @@ impl Installed {
         if self.has_drill(&node) {
             return Err(format!("{node} already has a drill").into());
         }
-        if self.facts.own.as_ref() == Some(&node) && !planned.works_offline {
-            return Err(self.facts.own_node_is_needed().into());
+        if self.facts.local_node.as_ref() == Some(&node) && !planned.works_offline {
+            return Err(self.facts.local_node_needed_message().into());
         }
 
         let seconds = planned.seconds;
@@ -252,7 +253,7 @@ impl Installed {
         let mut pending = self.disturbed.lock().clone();
         pending.retain(|node| !self.has_drill(node));
 
-        clock::poll(RETURN_LIMIT, PAUSE, || {
+        clock::poll(RETURN_TIMEOUT, POLL_INTERVAL, || {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
             pending.retain(|node| {
@@ -320,7 +321,7 @@ impl Cluster for Installed {
     }
 
     fn is_observable(&self) -> bool {
-        self.facts.own.as_ref().is_none_or(|own| !self.has_drill(own))
+        self.facts.local_node.as_ref().is_none_or(|own| !self.has_drill(own))
     }
 
     fn injects_late(&self) -> bool {
@@ -358,7 +359,7 @@ impl Cluster for Installed {
 
         if was_offline && self.is_observable() {
             // The next step needs this machine's agent.
-            clock::poll(RETURN_LIMIT, PAUSE, || self.is_ready(self.api()).then_some(()));
+            clock::poll(RETURN_TIMEOUT, POLL_INTERVAL, || self.is_ready(self.api()).then_some(()));
         }
 
         Ok(Applied { description: fault.to_string(), nodes })
@@ -407,8 +408,8 @@ impl Cluster for Installed {
             let mut stream = client.upgrade(&path, "skein-exec").await?;
             loop {
                 match read_frame(&mut stream).await {
-                    Some(ExecFrame::Stdout(bytes)) if stdout.len() < LONGEST_OUTPUT => stdout.extend(bytes),
-                    Some(ExecFrame::Stderr(bytes)) if stderr.len() < LONGEST_OUTPUT => stderr.extend(bytes),
+                    Some(ExecFrame::Stdout(bytes)) if stdout.len() < MAX_OUTPUT_BYTES => stdout.extend(bytes),
+                    Some(ExecFrame::Stderr(bytes)) if stderr.len() < MAX_OUTPUT_BYTES => stderr.extend(bytes),
                     Some(ExecFrame::Exit(code)) => return Ok(End::Code(code)),
                     Some(ExecFrame::Failed(why)) => return Err(Failure::from(why)),
                     Some(_) => {}

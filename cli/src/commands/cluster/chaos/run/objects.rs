@@ -23,7 +23,7 @@ use crate::output;
 
 const LABEL: &str = "skein.dev/chaos-run";
 /// The kinds that may join a namespace that exists. Others, such as policies, would affect its workloads.
-const GUESTS: [&Kind; 13] = [
+const KINDS_FOR_EXISTING_NAMESPACES: [&Kind; 13] = [
     Deployment::KIND,
     StatefulSet::KIND,
     DaemonSet::KIND,
@@ -39,8 +39,8 @@ const GUESTS: [&Kind; 13] = [
     ServiceAccount::KIND,
 ];
 const WORKLOADS: [&Kind; 4] = [Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND, Pod::KIND];
-const DELETE_LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(200);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Objects {
     id: String,
@@ -50,7 +50,7 @@ pub struct Objects {
     prober: Option<Object>,
 }
 
-fn is(object: &Object, kind: &Kind) -> bool {
+fn is_kind(object: &Object, kind: &Kind) -> bool {
     object.kind.type_name == kind.type_name
 }
 
@@ -98,7 +98,7 @@ impl Objects {
         self.is_planned(&resources::path(Namespace::KIND, "", name))
     }
 
-    fn is_own(&self, live: &Value) -> bool {
+    fn belongs_to_run(&self, live: &Value) -> bool {
         live["metadata"]["labels"][LABEL] == self.id
     }
 
@@ -119,7 +119,7 @@ impl Objects {
             let mut edited = api::Object(object.value.take());
             edited.set_label(LABEL, &self.id);
 
-            if is(object, StatefulSet::KIND) {
+            if is_kind(object, StatefulSet::KIND) {
                 edited.set(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"], json!("Delete"));
             }
 
@@ -136,7 +136,7 @@ impl Objects {
             let source = &object.source;
             let title = title(&object);
 
-            if !object.kind.namespaced && !is(&object, Namespace::KIND) {
+            if !object.kind.namespaced && !is_kind(&object, Namespace::KIND) {
                 return Err(format!(
                     "{source}: {title} affects the whole cluster: apply it yourself beforehand"
                 ));
@@ -144,7 +144,9 @@ impl Objects {
 
             let joins_existing_namespace =
                 object.kind.namespaced && !self.creates_namespace(&object.namespace);
-            if joins_existing_namespace && !GUESTS.iter().any(|kind| is(&object, kind)) {
+            if joins_existing_namespace
+                && !KINDS_FOR_EXISTING_NAMESPACES.iter().any(|kind| is_kind(&object, kind))
+            {
                 return Err(format!(
                     "{source}: {title} could affect other workloads: put it in a Namespace that the manifests create"
                 ));
@@ -183,11 +185,11 @@ impl Objects {
     /// Finds the planned objects that exist, that the API rejects, or that would get mixed up with others.
     pub async fn check(&self, client: &Client) -> Result<Vec<Refusal>, CommandError> {
         let mut refusals = Vec::new();
-        let mut applier = Applier::dry();
+        let mut applier = Applier::dry_run();
         for (line, object) in &self.planned {
             let checked = async {
                 if let Some(live) = get(client, object).await? {
-                    return Ok(Some(exists(object, &live)));
+                    return Ok(Some(already_exists_message(object, &live)));
                 }
 
                 applier.apply(client, object).await?;
@@ -198,7 +200,7 @@ impl Objects {
                 let list = async |kind: &Kind| client.get(&kind.path(Some(&object.namespace))).await;
                 let pods = list(Pod::KIND).await?;
                 let services = list(Service::KIND).await?;
-                let has_claims = is(object, StatefulSet::KIND);
+                let has_claims = is_kind(object, StatefulSet::KIND);
                 let claims = if has_claims { list(PersistentVolumeClaim::KIND).await? } else { Value::Null };
 
                 Ok::<_, ClientError>(overlap(object, &pods, &services, &claims))
@@ -242,8 +244,8 @@ impl Objects {
             }}},
         });
 
-        let prober = files::only(&manifest.to_string(), &self.scope, None)?;
-        Applier::dry().apply(client, &prober).await?;
+        let prober = files::parse_single(&manifest.to_string(), &self.scope, None)?;
+        Applier::dry_run().apply(client, &prober).await?;
 
         let text = format!("Those pods run {image}, as {}", title(&prober));
         self.prober = Some(prober);
@@ -264,7 +266,7 @@ impl Objects {
     /// Creates the object, unless this run has done so. Returns whether it has to be updated instead.
     pub async fn create(&self, client: &Client, object: &Object) -> Result<bool, ClientError> {
         match get(client, object).await? {
-            Some(live) if self.is_own(&live) => Ok(true),
+            Some(live) if self.belongs_to_run(&live) => Ok(true),
             // This fails if somebody else has created it since the check.
             _ => create(client, object).await.map(|()| false),
         }
@@ -273,7 +275,8 @@ impl Objects {
     /// Why the workloads that exist so far are not ready.
     pub async fn problems(&self, client: &Client) -> Result<Vec<Problem>, ClientError> {
         let mut problems = Vec::new();
-        for (_, object) in self.planned.iter().filter(|(_, o)| WORKLOADS.iter().any(|kind| is(o, kind))) {
+        for (_, object) in self.planned.iter().filter(|(_, o)| WORKLOADS.iter().any(|kind| is_kind(o, kind)))
+        {
             problems.extend(get(client, object).await?.as_ref().and_then(unready));
         }
         Ok(problems)
@@ -293,7 +296,7 @@ impl Objects {
 
     /// Deletes what the run created, and waits until it is gone. Returns a message for each object that is left.
     pub async fn delete(&self, client: &Client) -> Vec<String> {
-        let deadline = agent::clock::monotonic() + DELETE_LIMIT;
+        let deadline = agent::clock::monotonic() + DELETE_TIMEOUT;
         let mut remaining: Vec<(&Object, String)> =
             self.all().rev().map(|object| (object, String::new())).collect();
         loop {
@@ -309,7 +312,7 @@ impl Objects {
                 break;
             }
 
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
 
         remaining
@@ -320,13 +323,17 @@ impl Objects {
 
     /// Returns whether the object is gone.
     async fn delete_one(&self, client: &Client, object: &Object) -> Result<bool, ClientError> {
-        let Some(live) = get(client, object).await?.filter(|live| self.is_own(live)) else { return Ok(true) };
+        let Some(live) = get(client, object).await?.filter(|live| self.belongs_to_run(live)) else {
+            return Ok(true);
+        };
         if live["metadata"]["deletionTimestamp"].is_null() {
             // A namespace waits for its contents anyway.
             let policy = if object.kind.namespaced { "Foreground" } else { "Background" };
             let options =
                 json!({"propagationPolicy": policy, "preconditions": {"uid": live["metadata"]["uid"]}});
-            client.ask(Method::DELETE, &path(object), "application/json", options.to_string().into()).await?;
+            client
+                .request_json(Method::DELETE, &path(object), "application/json", options.to_string().into())
+                .await?;
         }
 
         Ok(false)
@@ -342,7 +349,7 @@ async fn create(client: &Client, object: &Object) -> Result<(), ClientError> {
         "{}?fieldManager=skein-apply&fieldValidation=Strict",
         object.kind.path(Some(&object.namespace))
     );
-    let response = client.ask(Method::POST, &path, "application/json", new.to_vec()).await?;
+    let response = client.request_json(Method::POST, &path, "application/json", new.to_vec()).await?;
 
     for warning in response.warnings.iter() {
         output::warn(warning);
@@ -356,7 +363,7 @@ fn remedy(object: &Object) -> String {
     format!("delete it with 'skein delete {} {}{scope}'", object.kind.singular, object.name)
 }
 
-fn exists(object: &Object, live: &Value) -> String {
+fn already_exists_message(object: &Object, live: &Value) -> String {
     if live["metadata"]["labels"][LABEL].is_string() {
         return format!("belongs to another run: if that one was killed, {}", remedy(object));
     }
@@ -369,14 +376,14 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     let name = |other: &Value| text(other, "/metadata/name").to_owned();
 
     // A Service without pods of its own is a way to probe those that already run.
-    let selector = spec.get("selector").filter(|_| !is(object, Service::KIND));
+    let selector = spec.get("selector").filter(|_| !is_kind(object, Service::KIND));
     let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
     let selected =
         |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
 
-    let template = if is(object, Pod::KIND) {
+    let template = if is_kind(object, Pod::KIND) {
         &object.value
-    } else if is(object, CronJob::KIND) {
+    } else if is_kind(object, CronJob::KIND) {
         &spec["jobTemplate"]["spec"]["template"]
     } else {
         &spec["template"]
@@ -432,10 +439,10 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_takes_no_pods_traffic_or_claims_of_others_and_its_own_claims_go_with_it() {
+    fn workload_does_not_overlap_with_existing_objects() {
         let objects = Objects::new("default");
         let set = objects.parse("a.yaml", &format!("---\n{SET}")).unwrap().remove(0);
-        assert!(objects.is_own(&set.value) && !Objects::new("default").is_own(&set.value));
+        assert!(objects.belongs_to_run(&set.value) && !Objects::new("default").belongs_to_run(&set.value));
         assert_eq!(set.value["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"], "Delete");
 
         let found = |app: &str, tier: &str, claim: &str| {

@@ -19,7 +19,7 @@ use crate::commands::parser::{self, ParseError};
 /// How much longer a drill may last than planned, because slow steps delay the step that ends it.
 const SLACK: Duration = Duration::from_secs(30);
 /// The commands that change no object.
-const COMMANDS: [&str; 17] = [
+const READ_ONLY_COMMANDS: [&str; 17] = [
     "get",
     "describe",
     "events",
@@ -47,7 +47,7 @@ pub struct Facts {
     pub voters: Vec<String>,
     pub leader: Option<String>,
     /// The node that this process runs on.
-    pub own: Option<String>,
+    pub local_node: Option<String>,
     /// Whether it uses the agent's socket, and so can end a drill of its own node.
     pub has_socket: bool,
 }
@@ -95,7 +95,7 @@ pub struct Plan {
     longest: Duration,
     steps: Vec<String>,
     /// Whether this machine is expected to be a target.
-    hits_own: bool,
+    hits_local_node: bool,
 }
 
 impl Facts {
@@ -104,7 +104,7 @@ impl Facts {
     }
 
     /// Why a drill must not hit this machine.
-    pub fn own_node_is_needed(&self) -> String {
+    pub fn local_node_needed_message(&self) -> String {
         let remedy = if self.has_socket {
             "choose another target. On this machine, it can have no probes inside the cluster and no other step during its drill"
         } else {
@@ -113,7 +113,7 @@ impl Facts {
 
         format!(
             "the target can be this machine, {}, which would lose its access to the API: run the scenario on another machine, or {remedy}",
-            self.own.as_deref().unwrap_or_default()
+            self.local_node.as_deref().unwrap_or_default()
         )
     }
 }
@@ -192,7 +192,7 @@ impl Plan {
     ) -> Result<Plan, Vec<Refusal>> {
         let budgets = scenario.probes.iter().filter_map(|(_, b)| b.total.into_iter().chain(b.longest).min());
         let longest = scenario.duration + budgets.max().unwrap_or_default();
-        let plan = Plan { drills: Vec::new(), longest, steps: Vec::new(), hits_own: false };
+        let plan = Plan { drills: Vec::new(), longest, steps: Vec::new(), hits_local_node: false };
         let probes_inside = scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster);
 
         let mut planner = Planner { facts, objects, force, probes_inside, running: Vec::new(), plan };
@@ -250,8 +250,8 @@ impl Plan {
             lines.push(format!("Probe {}: {description} every {:?}, from {from}", probe.name, probe.every));
         }
 
-        if let Some(local_node) = &facts.own
-            && self.hits_own
+        if let Some(local_node) = &facts.local_node
+            && self.hits_local_node
         {
             lines.push(format!(
                 "This machine is {local_node}, which may be a target. During its drill, probes of other nodes' addresses still measure what clients see. Probes of {local_node}, of LoadBalancer addresses and of the API do not, and the report lacks leader changes and pod moves. Run the scenario on another machine to measure those"
@@ -337,7 +337,7 @@ impl Planner<'_> {
         let is_alone = overlaps.is_empty()
             && later[..end.unwrap_or(later.len())].iter().all(|step| ending(step).is_some());
         let works_offline = is_alone && self.facts.has_socket && !self.probes_inside;
-        self.check_own_node(&target, works_offline)?;
+        self.check_local_node(&target, works_offline)?;
 
         let effect = match kind {
             DrillKind::Kill => "isolate it, and kill all its pods and its agent",
@@ -381,8 +381,8 @@ impl Planner<'_> {
         Ok(loses_quorum)
     }
 
-    fn check_own_node(&mut self, target: &Target, works_offline: bool) -> Result<(), String> {
-        let Some(local_node) = &self.facts.own else { return Ok(()) };
+    fn check_local_node(&mut self, target: &Target, works_offline: bool) -> Result<(), String> {
+        let Some(local_node) = &self.facts.local_node else { return Ok(()) };
         let is_hit = match target {
             Target::Name(node) => node == local_node,
             // An earlier drill can make any voter the leader.
@@ -391,8 +391,8 @@ impl Planner<'_> {
             Target::Follower | Target::Random => false,
         };
 
-        self.plan.hits_own |= is_hit;
-        if is_hit && !works_offline { Err(self.facts.own_node_is_needed()) } else { Ok(()) }
+        self.plan.hits_local_node |= is_hit;
+        if is_hit && !works_offline { Err(self.facts.local_node_needed_message()) } else { Ok(()) }
     }
 
     fn end(&mut self, ending: &Ending) -> Result<(), String> {
@@ -415,10 +415,10 @@ impl Planner<'_> {
 fn check_command(words: &[String]) -> Result<(), String> {
     let arguments = || words.iter().map(OsString::from).collect::<Vec<_>>();
     let command = parser::reorder(arguments(), &help::command()).1.join(" ") + " ";
-    if !COMMANDS.iter().any(|allowed| command.starts_with(&format!("{allowed} "))) {
+    if !READ_ONLY_COMMANDS.iter().any(|allowed| command.starts_with(&format!("{allowed} "))) {
         return Err(format!(
             "this command could change the cluster permanently: run it yourself beforehand, put the objects in a manifest, or use one of {}",
-            COMMANDS.join(", ")
+            READ_ONLY_COMMANDS.join(", ")
         ));
     }
 

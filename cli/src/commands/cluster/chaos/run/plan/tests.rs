@@ -25,7 +25,7 @@ fn facts() -> Facts {
         nodes: NODES.map(node).into(),
         voters,
         leader: Some("alpha".into()),
-        own: None,
+        local_node: None,
         has_socket: false,
     }
 }
@@ -52,7 +52,7 @@ fn timeline(steps: &str) -> String {
 }
 
 #[test]
-fn a_drill_lasts_until_the_step_that_ends_it_or_until_the_last_outage_is_judged() {
+fn drill_lasts_until_its_end_step_or_the_last_check() {
     for (steps, expected) in [
         ("kill leader", "kill leader 45"),
         ("kill leader; start", "kill leader 40"),
@@ -165,9 +165,9 @@ fn probes_use_the_clusters_own_names_and_ranges() {
 }
 
 #[test]
-fn this_machine_is_a_target_only_if_the_run_can_do_without_the_api_meanwhile() {
+fn local_node_is_a_target_only_if_no_api_is_needed() {
     let plan = |own: &str, has_socket, probe: &str, steps| {
-        let facts = Facts { own: Some(own.into()), has_socket, ..facts() };
+        let facts = Facts { local_node: Some(own.into()), has_socket, ..facts() };
         let scenario = read(&format!("probes: [{probe}]\n{}", timeline(steps))).unwrap();
         let plan = Plan::new(&scenario, &facts, &mut Objects::new("default"), true).ok()?;
         Some(plan.describe(&scenario, &facts).last().unwrap().starts_with("This machine is"))

@@ -19,6 +19,9 @@ use tokio::io::Interest;
 use crate::net::{HELD_LABEL, is_our_link};
 pub use yielding::yield_when_announced;
 
+#[doc(hidden)]
+pub use crate::deprecated::arp::*;
+
 /// The ARP EtherType, then the hardware and protocol types (Ethernet, IPv4), their address lengths, and the
 /// request opcode (RFC 826).
 const REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];

@@ -28,6 +28,8 @@ pub(crate) mod plan;
 mod sys;
 pub(crate) mod table;
 
+#[doc(hidden)]
+pub use deprecated::root::*;
 pub use action::{Condition, Failure, Reason, Report, Subject};
 pub use desired::{
     Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort,

@@ -4,7 +4,7 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::patch::PatchFormat;
 use api::webhooks::Operation;
-use api::{Object, idle, managed, patch};
+use api::{Object, managed, patch, unsupported_fields};
 
 use super::guards::Write;
 use super::rules::Rules;
@@ -25,7 +25,7 @@ impl Objects {
         let (object, mut warnings) = model.decode(body, options.field_validation)?;
 
         if options.part == Part::Main {
-            warnings.extend(idle::warnings(target.kind.type_name, &object.0));
+            warnings.extend(unsupported_fields::warnings(target.kind.type_name, &object.0));
             warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
         }
 
@@ -33,7 +33,7 @@ impl Objects {
         model.check_is_conditional(&object)?;
 
         let written = self.change(target, options, |_| Ok(object.clone())).await?;
-        warnings.extend(idle::of_dropped_change(target.kind, &object.0, &written.0));
+        warnings.extend(unsupported_fields::of_dropped_change(target.kind, &object.0, &written.0));
         Ok(Written { object: written, warnings })
     }
 
@@ -57,13 +57,17 @@ impl Objects {
 
                 // A list of operations does not have the object's shape.
                 if patch.value.is_array() {
-                    let [known, all] =
-                        [current, &object].map(|version| idle::warnings(target.kind.type_name, &version.0));
+                    let [known, all] = [current, &object]
+                        .map(|version| unsupported_fields::warnings(target.kind.type_name, &version.0));
                     warnings.extend(all.into_iter().filter(|warning| !known.contains(warning)));
                 }
 
                 if options.part == Part::Main {
-                    warnings.extend(idle::of_dropped_change(target.kind, &object.0, &current.0));
+                    warnings.extend(unsupported_fields::of_dropped_change(
+                        target.kind,
+                        &object.0,
+                        &current.0,
+                    ));
                 }
 
                 check_identity(target.kind, target.namespace, Some(target.name), &object)?;
@@ -74,7 +78,7 @@ impl Objects {
         warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
 
         // Warns about the fields in the patch, not those that were already set.
-        warnings.extend(idle::warnings(target.kind.type_name, &patch.value));
+        warnings.extend(unsupported_fields::warnings(target.kind.type_name, &patch.value));
         Ok(Written { object, warnings })
     }
 

@@ -4,7 +4,7 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::webhooks::Operation;
-use api::{Object, idle, keys};
+use api::{Object, keys, unsupported_fields};
 use raft_store::View;
 
 use super::container_claims::Locks;
@@ -37,7 +37,7 @@ impl Objects {
     ) -> Result<Written, ApiError> {
         let model = self.model(kind).await?;
         let (mut object, mut warnings) = model.decode(body, options.field_validation)?;
-        warnings.extend(idle::of_new(kind, &object.0));
+        warnings.extend(unsupported_fields::of_new(kind, &object.0));
         warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
         check_identity(kind, namespace, None, &object)?;
         self.track(&model, options, None, &mut object);

@@ -7,7 +7,7 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::managed::{self, Scope, Topology, Writer};
 use api::typed::AnyObject;
-use api::{Object, idle};
+use api::{Object, unsupported_fields};
 use control::features;
 use serde_json::{Map, Value};
 
@@ -148,8 +148,12 @@ impl Objects {
                     let rules = Rules::of(target.kind);
                     if options.part == Part::Main {
                         warnings.extend((rules.warnings)(&object, target.namespace, &self.store.view()));
-                        warnings.extend(idle::warnings(target.kind.type_name, &config.0));
-                        warnings.extend(idle::of_dropped_change(target.kind, &config.0, &object.0));
+                        warnings.extend(unsupported_fields::warnings(target.kind.type_name, &config.0));
+                        warnings.extend(unsupported_fields::of_dropped_change(
+                            target.kind,
+                            &config.0,
+                            &object.0,
+                        ));
                     }
 
                     return Ok((Written { object, warnings }, false));

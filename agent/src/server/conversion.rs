@@ -4,7 +4,7 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::patch::{self, PatchFormat};
-use api::{Object, older};
+use api::{Object, conversion};
 use hyper::body::Incoming;
 use hyper::{Method, Request};
 
@@ -57,7 +57,7 @@ pub async fn handle(
     };
 
     Ok(http::with_warnings(
-        http::json(code, &older::from_storage_version(written.object.0)),
+        http::json(code, &conversion::from_storage_version(written.object.0)),
         &written.warnings,
     ))
 }
@@ -70,7 +70,7 @@ async fn create(
 ) -> Result<Written, ApiError> {
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
-    body.value = older::to_storage_version(requested_kind, body.value, None)?;
+    body.value = conversion::to_storage_version(requested_kind, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
 }
@@ -84,7 +84,7 @@ async fn apply(
 ) -> Result<(u16, Written), ApiError> {
     let mut config = write_options::read_apply_body(request).await?;
     check_type(&requested_kind.api_version(), requested_kind.kind, &config.value)?;
-    config.value = older::to_storage_version(requested_kind, config.value, None)?;
+    config.value = conversion::to_storage_version(requested_kind, config.value, None)?;
     let (written, is_new) = objects.apply(target(resource, name), config, force, options).await?;
     Ok((if is_new { 201 } else { 200 }, written))
 }
@@ -107,11 +107,11 @@ async fn update(
     let build_object = |current: &Object| {
         let mut value = body.value.clone();
         if let Some(format) = format {
-            value = older::from_storage_version(current.0.clone());
+            value = conversion::from_storage_version(current.0.clone());
             patch::apply(requested_kind, name, format, &body.value, &mut value)?;
         }
 
-        let value = older::to_storage_version(requested_kind, value, Some(&current.0))?;
+        let value = conversion::to_storage_version(requested_kind, value, Some(&current.0))?;
         let document = body.with_value(value);
         let (object, decode_warnings) = decoded(resource.kind, document, options.field_validation)?;
         warnings = decode_warnings;

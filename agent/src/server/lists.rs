@@ -114,7 +114,7 @@ impl Form {
 
     fn render(&self, model: &Model, object: Object) -> Value {
         match self {
-            Form::Whole => list::item(model.kind, api::older::in_version_of(model.kind, object)),
+            Form::Whole => list::item(model.kind, api::conversion::in_version_of(model.kind, object)),
             Form::Metadata => partial(&object),
             Form::Table { now, include } => model.row(&object, *now, *include),
         }

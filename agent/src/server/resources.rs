@@ -380,7 +380,7 @@ async fn delete_collection(
     }
 
     let model = reader.model();
-    let item = |object| list::item(model.kind, api::older::in_version_of(model.kind, object));
+    let item = |object| list::item(model.kind, api::conversion::in_version_of(model.kind, object));
     let items: Vec<Value> = selected.into_iter().map(item).collect();
 
     Ok(http::json(

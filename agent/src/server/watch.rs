@@ -391,7 +391,7 @@ impl Watch {
             return partial(&object);
         }
         if !self.accept.table {
-            return api::older::in_version_of(model.kind, object).0;
+            return api::conversion::in_version_of(model.kind, object).0;
         }
 
         let definitions =

@@ -7,7 +7,8 @@ use crate::kinds::{Kind, Registry};
 pub const OBJECTS: &str = "o/";
 
 fn collection(kind: &Kind) -> String {
-    let group = Some(crate::older::stored_id(kind).group).filter(|group| !group.is_empty()).unwrap_or("core");
+    let group =
+        Some(crate::conversion::stored_id(kind).group).filter(|group| !group.is_empty()).unwrap_or("core");
     format!("{OBJECTS}{group}/{}/", kind.plural)
 }
 

@@ -45,7 +45,9 @@ impl Kind {
 
     /// The storage version, if this is an older one.
     pub fn storage_version(&self) -> Option<&'static Kind> {
-        Registry::builtin().get(crate::older::stored_id(self)).filter(|row| *row != self && !self.is_custom())
+        Registry::builtin()
+            .get(crate::conversion::stored_id(self))
+            .filter(|row| *row != self && !self.is_custom())
     }
 
     /// Resolves a plural, singular or short name, optionally with its group (`deployments.apps`).

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
+use crate::conversion::event;
 use crate::kind::Kind;
 use crate::object::Object;
-use crate::older::event;
 use crate::typed::{Event, ReplicationController, Workload};
 
 /// One requirement of a label selector.

@@ -242,7 +242,7 @@ pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) ->
         Include::Metadata => json!({
             "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.0["metadata"],
         }),
-        Include::Object => crate::older::in_version_of(kind, object.clone()).0,
+        Include::Object => crate::conversion::in_version_of(kind, object.clone()).0,
     };
 
     json!({"cells": cells, "object": carried})

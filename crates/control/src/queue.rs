@@ -145,7 +145,7 @@ impl WorkQueue {
 
 /// Whether the controllers cache objects of this kind.
 pub fn is_cached(kind: &Kind) -> bool {
-    !matches!(api::older::stored_id(kind), Event::ID | Image::ID)
+    !matches!(api::conversion::stored_id(kind), Event::ID | Image::ID)
 }
 
 /// The Services of the cluster's own API, with their endpoints.

@@ -3,7 +3,7 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::{Kind, OLDER};
-use api::{Object, older};
+use api::{Object, conversion};
 use serde_json::Value;
 
 use super::{Admission, Payload};
@@ -34,7 +34,7 @@ impl Admission<'_> {
         } else if version.is_custom() {
             self.objects.model(version).await?.present(object).await?.0
         } else {
-            older::in_version_of(version, object).0
+            conversion::in_version_of(version, object).0
         })
     }
 
@@ -52,7 +52,7 @@ impl Admission<'_> {
         } else if version.is_custom() {
             self.model.present(patched).await?.0
         } else {
-            older::to_storage_version(version, patched.0, Some(&current.0))?
+            conversion::to_storage_version(version, patched.0, Some(&current.0))?
         };
 
         let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;

@@ -9,8 +9,8 @@ use serde_json::{Map, Value};
 use super::MAX_MANAGER_BYTES;
 use super::set::FieldSet;
 use super::topology::Node;
+use crate::conversion::event;
 use crate::duration::rfc3339;
-use crate::older::event;
 
 /// Older updates are merged into one entry of this manager.
 const ANCIENT: &str = "ancient-changes";

@@ -31,7 +31,7 @@ pub(super) const POD_TEMPLATE: Kind = Kind {
     ..BASE
 };
 
-/// Other API versions of stored kinds; see [`crate::older`]. Their cells and field selectors read the stored form.
+/// Other API versions of stored kinds; see [`crate::conversion`]. Their cells and field selectors read the stored form.
 pub static OLDER: [Kind; 2] = [
     Kind {
         group: "autoscaling",

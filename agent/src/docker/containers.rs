@@ -19,7 +19,7 @@ use crate::store::all;
 
 pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
     let mut pods = all(view, Pod::KIND, Some(cx.namespace));
-    pods.retain(|pod| containers::annotation_is_true(pod, CONTAINER));
+    pods.retain(|pod| pod.annotation_is_true(CONTAINER));
 
     if let Scope::Node(node) = cx.scope {
         pods.retain(|pod| Pod::of(pod).spec().node_name() == node);
@@ -61,7 +61,7 @@ async fn remove_stopped(cx: Context<'_>, pod: &Object) -> Result<(), ApiError> {
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::exactly(pod) };
     cx.authorized_deletion(target, cx.writer(Pod::KIND).delete_if(target, &options, check_stopped)).await?;
 
-    if containers::annotation_is_true(pod, REMOVE) {
+    if pod.annotation_is_true(REMOVE) {
         volumes::remove_anonymous(cx, pod).await?;
     }
     Ok(())

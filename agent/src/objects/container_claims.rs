@@ -73,9 +73,7 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
 /// The rule for an update of a pod: a container's new name must be free.
 pub(super) fn check_rename(old: &Object, new: &Object, view: &View) -> Result<TransactionBuilder, ApiError> {
     let plan = TransactionBuilder::new();
-    if !containers::annotation_is_true(new, CONTAINER)
-        || names::display_name(&old.0) == names::display_name(&new.0)
-    {
+    if !new.annotation_is_true(CONTAINER) || names::display_name(&old.0) == names::display_name(&new.0) {
         return Ok(plan);
     }
     Ok(claim_name(view, new.namespace(), new)?.take(view, plan))

@@ -56,14 +56,12 @@ pub async fn submit(
 
         match action {
             _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
-            Action::Pause | Action::Unpause
-                if !containers::annotation_is_true(&pod, containers::CONTAINER) =>
-            {
+            Action::Pause | Action::Unpause if !pod.annotation_is_true(containers::CONTAINER) => {
                 return Err(ApiError::BadRequest(format!(
                     "{name} was not created by 'skein run', and a pod cannot be paused"
                 )));
             }
-            _ if !containers::annotation_is_true(&pod, containers::CONTAINER) => {
+            _ if !pod.annotation_is_true(containers::CONTAINER) => {
                 return Err(ApiError::BadRequest(format!(
                     "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
                 )));
@@ -107,7 +105,7 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
     let is_wanted = is_running && containers::stop_grace_seconds(pod).is_none();
     let id = lifecycle::status(pod).container_id().to_string();
 
-    let is_paused = is_wanted && containers::annotation(pod, PAUSE) == Some(&id);
+    let is_paused = is_wanted && pod.annotation(PAUSE) == Some(&id);
     match action {
         Action::Start { .. } if is_paused => return Err("is paused: resume it with 'skein unpause'"),
         Action::Start { .. } if is_wanted => {}
@@ -230,7 +228,7 @@ mod tests {
             assert!([Action::Pause, START].iter().all(|action| apply(&mut pod, *action).is_err()));
 
             apply(&mut pod, ending).unwrap();
-            assert_eq!(containers::annotation(&pod, PAUSE), None);
+            assert_eq!(pod.annotation(PAUSE), None);
         }
     }
 

@@ -33,7 +33,7 @@ fn mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
 /// The pods of all namespaces that are containers.
 pub fn containers(view: &View) -> Vec<Object> {
     let mut pods = mentioning(view, Pod::KIND, containers::CONTAINER);
-    pods.retain(|pod| containers::annotation_is_true(pod, containers::CONTAINER));
+    pods.retain(|pod| pod.annotation_is_true(containers::CONTAINER));
     pods
 }
 

@@ -307,7 +307,7 @@ pub fn title(object: &Object) -> String {
         format!("{}/", object.namespace())
     };
 
-    if api::containers::annotation_is_true(object, api::containers::CONTAINER) {
+    if object.annotation_is_true(api::containers::CONTAINER) {
         format!("container {within}{}", api::containers::names::display_name(&object.0))
     } else {
         format!("{} {within}{}", object.kind().to_lowercase(), object.name())

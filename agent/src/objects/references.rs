@@ -151,7 +151,7 @@ pub fn record(
 
     // Other pods wait for a missing claim or network. A container's request fails instead, so it must notice a
     // deletion that commits first.
-    if containers::annotation_is_true(new, CONTAINER) {
+    if new.annotation_is_true(CONTAINER) {
         for key in added.iter().filter_map(Reference::object_key) {
             plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
         }

@@ -41,7 +41,7 @@ struct Writer<'a> {
 impl<'a> Writer<'a> {
     fn of(kind: &Kind, object: &'a Object) -> Option<Writer<'a>> {
         let pod = template(kind, object)?;
-        let (tool, application) = if containers::annotation_is_true(object, CONTAINER) {
+        let (tool, application) = if object.annotation_is_true(CONTAINER) {
             (Tool::Compose, project_of(object)?)
         } else {
             (Tool::Stack, pod.metadata().labels().get(STACK)?)
@@ -101,7 +101,7 @@ fn project_of(object: &Object) -> Option<&str> {
 fn is_idle(kind: &Kind, object: &Object) -> bool {
     let has_ended = || matches!(Pod::of(object).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
     match kind.id() {
-        Pod::ID if containers::annotation_is_true(object, CONTAINER) => {
+        Pod::ID if object.annotation_is_true(CONTAINER) => {
             let awaits_start = containers::stop_grace_seconds(object).is_none() && !is_current(object);
             matches!(status_of(&object.0), Status::Created) || (has_ended() && !awaits_start)
         }
@@ -162,7 +162,7 @@ pub fn admit(
 }
 
 fn check_alone(view: &View, writer: &Writer<'_>, claim: &Object) -> Result<(), ApiError> {
-    if containers::annotation_is_true(claim, SHARED) {
+    if claim.annotation_is_true(SHARED) {
         return Ok(());
     }
 

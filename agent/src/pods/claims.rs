@@ -29,7 +29,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
 pub async fn resolve(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
-    if containers::annotation_is_true(pod, containers::CONTAINER) {
+    if pod.annotation_is_true(containers::CONTAINER) {
         let claims = claim_names(pod);
         let are_bound =
             |view: &View| claims.iter().all(|claim| bound_volume(view, pod.namespace(), claim).is_ok());

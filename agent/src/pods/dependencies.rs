@@ -54,7 +54,7 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
         store_keys.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
     }
 
-    let by_digest = containers::annotation_is_true(pod, containers::CONTAINER)
+    let by_digest = pod.annotation_is_true(containers::CONTAINER)
         || all_containers(pod).any(|container| container.image().contains('@'));
     Dependencies { keys: store_keys, all_images: obstacles.has_failed && by_digest }
 }

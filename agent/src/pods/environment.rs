@@ -28,8 +28,8 @@ pub fn environment(
     }
 
     // Programs take the variables of the cluster's API to mean that they run in Kubernetes and have a token.
-    let is_docker_style = containers::annotation_is_true(pod, containers::CONTAINER)
-        || pod.label(docker_compat::stack::STACK).is_some();
+    let is_docker_style =
+        pod.annotation_is_true(containers::CONTAINER) || pod.label(docker_compat::stack::STACK).is_some();
     if !is_docker_style && !services.iter().any(|service| service.name() == "kubernetes") {
         let api = (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
         services.extend(api);

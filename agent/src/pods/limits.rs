@@ -22,8 +22,8 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
         ))
     };
 
-    let annotated = containers::annotation(pod, containers::PIDS_LIMIT)
-        .map(|text| text.parse().map_err(|_| invalid(text)));
+    let annotated =
+        pod.annotation(containers::PIDS_LIMIT).map(|text| text.parse().map_err(|_| invalid(text)));
     Ok(match annotated.transpose()?.or(configured) {
         // The kernel rejects values above its highest PID.
         Some(limit) => u64::try_from(limit.min(1 << 22)).ok().filter(|limit| *limit > 0),
@@ -39,7 +39,7 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
 /// Whether the pod may be evicted for its use of the disk.
 pub fn is_evictable(state: &PodState, pod: &Object) -> bool {
     state.spec.has_limits
-        && containers::annotation(pod, containers::STORAGE_EVICTION) != Some("false")
+        && pod.annotation(containers::STORAGE_EVICTION) != Some("false")
         && containers::stop_grace_seconds(pod).is_none()
 }
 

@@ -233,11 +233,11 @@ fn wants_pause(pod: &Object, facts: &ObservedPod) -> bool {
             && id == container_id(pod, name, fact.attempt)
     };
 
-    if !containers::annotation_is_true(pod, containers::CONTAINER) {
+    if !pod.annotation_is_true(containers::CONTAINER) {
         return false;
     }
 
-    let id = containers::annotation(pod, lifecycle::PAUSE);
+    let id = pod.annotation(lifecycle::PAUSE);
     id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
 }
 
@@ -331,8 +331,7 @@ fn plan_removal(pod: Option<&Object>, facts: &ObservedPod, grace_seconds: i64, f
 
 /// Keeps a container that a user has stopped, or has not started yet, from running.
 fn plan_stopped(pod: &Object, facts: &ObservedPod, grace_seconds: i64) -> Step {
-    let has_not_run =
-        containers::annotation_is_true(pod, containers::CONTAINER) && facts.containers.is_empty();
+    let has_not_run = pod.annotation_is_true(containers::CONTAINER) && facts.containers.is_empty();
     if let Some(stop) = next_stop(Some(pod), facts, grace_seconds) {
         stop
     } else if has_not_run && facts.attached {
@@ -351,7 +350,7 @@ fn plan_halt(pod: &Object, facts: &ObservedPod) -> Step {
 
 /// Stops what still runs in a pod that has ended, as after an eviction, and then releases its resources.
 fn plan_ended(pod: &Object, facts: &ObservedPod) -> Step {
-    let is_container = containers::annotation_is_true(pod, containers::CONTAINER);
+    let is_container = pod.annotation_is_true(containers::CONTAINER);
     if let Some(stop) = next_stop(Some(pod), facts, termination_grace(pod)) {
         stop
     } else if is_container && facts.attached {
@@ -468,9 +467,7 @@ fn plan_container(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &O
 
     match observed.state {
         // A start replaces the partial attempt too, and keeps the container's files.
-        ContainerState::Stale if containers::annotation_is_true(pod, containers::CONTAINER) => {
-            start(observed.attempt)
-        }
+        ContainerState::Stale if pod.annotation_is_true(containers::CONTAINER) => start(observed.attempt),
         ContainerState::Stale => ContainerPlan::Do(Step::Discard { container: name.into() }),
         ContainerState::Running { .. } if observed.replaced => ContainerPlan::Do(Step::Stop {
             containers: vec![name.into()],
@@ -482,11 +479,7 @@ fn plan_container(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &O
             ContainerPlan::Done
         }
         ContainerState::Exited { code, started, finished } if should_restart(policy, code) => {
-            let wait = if containers::annotation_is_true(pod, containers::CONTAINER) {
-                docker_back_off
-            } else {
-                back_off
-            };
+            let wait = if pod.annotation_is_true(containers::CONTAINER) { docker_back_off } else { back_off };
             let due = finished + wait(observed.restart_streak, finished - started);
 
             // The container cannot have exited in the future, so the clock was set back.

@@ -499,8 +499,7 @@ impl PodTask {
 
         match step {
             Step::Sandbox
-                if let Some(pod) =
-                    pod.filter(|pod| containers::annotation_is_true(pod, containers::CONTAINER)) =>
+                if let Some(pod) = pod.filter(|pod| pod.annotation_is_true(containers::CONTAINER)) =>
             {
                 self.create_container_sandbox(pod).await
             }

@@ -85,7 +85,7 @@ async fn candidates(
         let earlier = before.and_then(|before| before.get(&state.spec.uid));
 
         let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
-        let keeps_files = containers::annotation_is_true(&pod, containers::CONTAINER);
+        let keeps_files = pod.annotation_is_true(containers::CONTAINER);
         found.push(Candidate {
             priority,
             used,

@@ -41,7 +41,7 @@ pub fn may_fail(pod: &Object) -> bool {
     let is_replicated =
         controllers.any(|owner| owner.replicating_kind().is_some() || owner.is(DaemonSet::KIND));
 
-    is_pending(pod) && !is_replicated && !containers::annotation_is_true(pod, containers::CONTAINER)
+    is_pending(pod) && !is_replicated && !pod.annotation_is_true(containers::CONTAINER)
 }
 
 /// Checks what the pod's spec alone decides.

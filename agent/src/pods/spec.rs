@@ -103,10 +103,10 @@ pub fn container(
         spec.security.user = Some(user.into());
     }
 
-    spec.keeps_files = containers::annotation_is_true(pod, containers::CONTAINER);
-    spec.syncs_files = spec.keeps_files && !containers::annotation_is_true(pod, containers::REMOVE);
+    spec.keeps_files = pod.annotation_is_true(containers::CONTAINER);
+    spec.syncs_files = spec.keeps_files && !pod.annotation_is_true(containers::REMOVE);
     spec.awaits_viewer =
-        containers::annotation_is_true(pod, containers::ATTACHED) && attempt == containers::current_run(pod);
+        pod.annotation_is_true(containers::ATTACHED) && attempt == containers::current_run(pod);
     spec.filled = prefilled_paths(pod, container);
     spec.tmpfs = tmpfs(pod, container)?;
     process::apply(pod, container, &mut spec)?;
@@ -118,8 +118,7 @@ pub fn container(
 /// OOM-kill single processes.
 fn is_from_docker(pod: &Object) -> bool {
     let labels = Pod::of(pod).metadata().labels();
-    containers::annotation_is_true(pod, containers::CONTAINER)
-        || labels.get(docker_compat::stack::STACK).is_some()
+    pod.annotation_is_true(containers::CONTAINER) || labels.get(docker_compat::stack::STACK).is_some()
 }
 
 /// What the runtime needs to open the files of a stopped container. Volumes that are generated from other objects are
@@ -145,7 +144,7 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
 /// The options of the container's tmpfs mounts, by their paths.
 fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, TmpfsOptions>, SpecError> {
     let mut by_path = BTreeMap::<String, TmpfsOptions>::new();
-    let items = containers::annotation(pod, containers::TMPFS).unwrap_or("").split(',');
+    let items = pod.annotation(containers::TMPFS).unwrap_or("").split(',');
     for (volume, option) in items.filter_map(|item| item.split_once(':')) {
         let Some(mount) = container.volume_mounts().find(|mount| mount.name() == volume) else { continue };
         let options = by_path.entry(mount.mount_path().into()).or_default();
@@ -163,7 +162,7 @@ fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, Tmpf
 
 /// The paths of the volumes that are initialized with the image's files.
 fn prefilled_paths(pod: &Object, container: Container<'_>) -> Vec<String> {
-    let names = containers::annotation(pod, containers::FILLED).unwrap_or("");
+    let names = pod.annotation(containers::FILLED).unwrap_or("");
     let mounts = container.volume_mounts().filter(|mount| names.split(',').any(|name| mount.name() == name));
     mounts.map(|mount| mount.mount_path().into()).collect()
 }

@@ -89,13 +89,13 @@ pub fn check(view: &View, pod: &Object) -> Result<(), WaitReason> {
 }
 
 fn belongs_to_its_node(pod: &Object) -> bool {
-    if containers::annotation_is_true(pod, containers::RESCHEDULE) {
+    if pod.annotation_is_true(containers::RESCHEDULE) {
         return false;
     }
 
     match pod.meta().owner_references().find(|owner| owner.is_controller()) {
         Some(controller) => controller.is(DaemonSet::KIND),
-        None => containers::annotation_is_true(pod, containers::CONTAINER),
+        None => pod.annotation_is_true(containers::CONTAINER),
     }
 }
 

@@ -55,13 +55,9 @@ pub const STORAGE_EVICTION: &str = "skein.dev/storage-eviction";
 /// The prefix of the pod's names for the anonymous volumes that were created for it.
 pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
-pub fn annotation<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
-    pod.annotation(name)
-}
-
 /// Parses an annotation that holds JSON. A missing one is the default.
 fn read_annotation<T: DeserializeOwned + Default>(pod: &Object, name: &str) -> Result<T, String> {
-    let parsed = annotation(pod, name).map(serde_json::from_str).transpose();
+    let parsed = pod.annotation(name).map(serde_json::from_str).transpose();
     parsed.map(Option::unwrap_or_default).map_err(|error| format!("invalid annotation {name}: {error}"))
 }
 
@@ -79,33 +75,29 @@ pub fn id(pod: &Value) -> String {
     pod["metadata"]["uid"].as_str().unwrap_or("").replace('-', "")
 }
 
-pub fn annotation_is_true(pod: &Object, name: &str) -> bool {
-    annotation(pod, name) == Some("true")
-}
-
 /// The grace period in seconds, if a stop was requested.
 pub fn stop_grace_seconds(pod: &Object) -> Option<i64> {
-    annotation(pod, STOPPED).map(|seconds| seconds.parse().unwrap_or(10))
+    pod.annotation(STOPPED).map(|seconds| seconds.parse().unwrap_or(10))
 }
 
 /// The first run that has not been superseded.
 pub fn current_run(pod: &Object) -> u32 {
-    annotation(pod, RUN).and_then(|run| run.parse().ok()).unwrap_or(0)
+    pod.annotation(RUN).and_then(|run| run.parse().ok()).unwrap_or(0)
 }
 
 pub fn user(pod: &Object) -> Option<&str> {
-    annotation(pod, USER)
+    pod.annotation(USER)
 }
 
 /// The grace period in seconds for a run to exit before the next one starts.
 pub fn restart_grace_seconds(pod: &Object) -> i64 {
-    let requested = annotation(pod, GRACE).and_then(|seconds| seconds.parse().ok());
+    let requested = pod.annotation(GRACE).and_then(|seconds| seconds.parse().ok());
     requested.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
 }
 
 /// Whether this is the last attempt since a user started the container.
 pub fn is_last_attempt(pod: &Object, attempt: u32) -> bool {
-    let retries = annotation(pod, RETRIES).and_then(|count| count.parse::<u32>().ok());
+    let retries = pod.annotation(RETRIES).and_then(|count| count.parse::<u32>().ok());
     retries.is_some_and(|retries| attempt >= current_run(pod).saturating_add(retries))
 }
 
@@ -115,8 +107,8 @@ pub fn image(pod: &Object) -> Option<&str> {
     let name = pod.text("/spec/containers/0/image");
     let status = &pod.0["status"]["containerStatuses"][0];
     let ran = status["imageID"].as_str().filter(|digest| !digest.is_empty() && status["image"] == name);
-    let created = || annotation(pod, IMAGE)?.strip_prefix(name)?.strip_prefix('=');
-    ran.or_else(created).filter(|_| annotation_is_true(pod, CONTAINER))
+    let created = || pod.annotation(IMAGE)?.strip_prefix(name)?.strip_prefix('=');
+    ran.or_else(created).filter(|_| pod.annotation_is_true(CONTAINER))
 }
 
 /// Pins the image name of a container to a manifest digest.
@@ -154,10 +146,7 @@ pub fn anonymous_claim(volume: &Value) -> Option<&str> {
 
 /// The claims that `rm -v` and `--rm` remove with a container.
 pub fn anonymous_claims(pod: &Object) -> impl Iterator<Item = &str> {
-    pod.list("/spec/volumes")
-        .iter()
-        .filter(|_| annotation_is_true(pod, CONTAINER))
-        .filter_map(anonymous_claim)
+    pod.list("/spec/volumes").iter().filter(|_| pod.annotation_is_true(CONTAINER)).filter_map(anonymous_claim)
 }
 
 #[cfg(test)]

@@ -67,6 +67,10 @@ impl Object {
         self.0["metadata"]["annotations"][key].as_str()
     }
 
+    pub fn annotation_is_true(&self, key: &str) -> bool {
+        self.annotation(key) == Some("true")
+    }
+
     /// The uid of the owner that controls this object.
     pub fn controller_uid(&self) -> Option<&str> {
         let owners = self.0["metadata"]["ownerReferences"].as_array()?;

@@ -118,7 +118,7 @@ impl Standard {
         !images(before).eq(images(after))
             || containers::user(old) != containers::user(new)
             // Unlike other pods, a container can be started again after it has ended.
-            || (containers::annotation_is_true(new, containers::CONTAINER) && !containers::annotation_is_true(old, containers::CONTAINER))
+            || (new.annotation_is_true(containers::CONTAINER) && !old.annotation_is_true(containers::CONTAINER))
             || (containers::stop_grace_seconds(old).is_some() && containers::stop_grace_seconds(new).is_none())
             || pins(new).any(|pin| pins(old).all(|known| known != pin))
             || adds_violation()

@@ -54,7 +54,7 @@ pub fn is_automounted(volume: Volume<'_>) -> bool {
 
 /// Completes a new pod. `account` is the one that it [requests](requested_by), and may be created later.
 pub fn admit(pod: &mut Object, account: Option<&Object>, random: u64) {
-    if containers::annotation_is_true(pod, containers::CONTAINER) || !Pod::of(pod).spec().exists() {
+    if pod.annotation_is_true(containers::CONTAINER) || !Pod::of(pod).spec().exists() {
         return;
     }
 

@@ -113,7 +113,7 @@ fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
     add_for_other_fields(&mut causes, (kind.validate)(object));
 
     // `skein run` accepts what Docker does, such as host names with capital letters.
-    if !(kind == Pod::KIND && containers::annotation_is_true(object, containers::CONTAINER)) {
+    if !(kind == Pod::KIND && object.annotation_is_true(containers::CONTAINER)) {
         add_for_other_fields(&mut causes, invalid);
     }
 

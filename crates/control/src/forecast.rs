@@ -207,7 +207,7 @@ fn workload(cache: &Cache, pod: &Object) -> Workload {
     let top = objects.find_map(|object| object.meta().owner_references().find(|owner| owner.is_controller()));
     let (kind, name) = match top {
         Some(owner) => (owner.kind(), owner.name()),
-        None if containers::annotation_is_true(pod, containers::CONTAINER) => ("Container", pod.name()),
+        None if pod.annotation_is_true(containers::CONTAINER) => ("Container", pod.name()),
         None => (Pod::KIND.kind, pod.name()),
     };
 

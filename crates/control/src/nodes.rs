@@ -210,7 +210,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         let is_replaced = owner.is_some_and(|(_, owner)| {
             matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
         });
-        let is_rescheduled = containers::annotation_is_true(&cached.object, containers::RESCHEDULE);
+        let is_rescheduled = cached.object.annotation_is_true(containers::RESCHEDULE);
         let decision = failover::decide(cx, cached, pod, pod.deleting);
 
         if health == Health::Stale {

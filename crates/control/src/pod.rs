@@ -136,7 +136,7 @@ impl PodInfo {
         let claims: Vec<&str> = self.claims.iter().map(ObjectKey::as_str).collect();
         let network = json!([pod.namespace(), api::network::named_by(pod), spec.host_network()]);
         let parts = json!([rules, self.host_ports, self.extended, claims, network]);
-        let is_container = api::containers::annotation_is_true(pod, api::containers::CONTAINER);
+        let is_container = pod.annotation_is_true(api::containers::CONTAINER);
         let priority = (self.priority, spec.priority_class_name(), spec.preemption_policy(), is_container);
 
         format!("{} {:?} {parts} {priority:?} {}", self.group, self.requests, self.nominated_node)

@@ -42,8 +42,7 @@ fn detailed(name: &str, key: &'static str, value: impl ToString) -> Action {
 
 /// The events of one write to a pod's key. Pods that are not containers have none.
 pub fn between(before: Option<&Object>, after: Option<&Object>, time: Timestamp) -> Vec<Event> {
-    let [before, after] =
-        [before, after].map(|pod| pod.filter(|pod| containers::annotation_is_true(pod, CONTAINER)));
+    let [before, after] = [before, after].map(|pod| pod.filter(|pod| pod.annotation_is_true(CONTAINER)));
     let events = |pod, actions: Vec<Action>| actions.into_iter().map(move |action| event(pod, action, time));
 
     if let (Some(before), Some(after)) = (before, after)

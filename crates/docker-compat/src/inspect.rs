@@ -139,7 +139,7 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
     let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
     exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
 
-    let hostname = containers::annotation(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
+    let hostname = pod.annotation(containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
     let mut config = json!({
         "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all_labels,
         "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),

@@ -27,7 +27,7 @@ fn rank(pod: &Object) -> Rank {
     let is_ready = |condition: typed::PodCondition<'_>| {
         condition.type_() == "Ready" && condition.status() == typed::ConditionStatus::True
     };
-    if !has_aliases || containers::annotation_is_true(pod, containers::CONTAINER) {
+    if !has_aliases || pod.annotation_is_true(containers::CONTAINER) {
         Rank::ReadyPod
     } else if pod.is_deleting() {
         Rank::TerminatingPod
@@ -65,10 +65,10 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
 
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let report = Report::of(pod).unwrap_or_default();
-    let is_container = containers::annotation_is_true(pod, containers::CONTAINER);
+    let is_container = pod.annotation_is_true(containers::CONTAINER);
     let is_host_network = fields.spec().host_network();
 
-    let hostname = containers::annotation(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
+    let hostname = pod.annotation(containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
         let is_named = is_container || !settings.pod_cidr.contains(*address);

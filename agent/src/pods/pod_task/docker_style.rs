@@ -67,7 +67,7 @@ impl PodTask {
     /// Starts a stopped container with the policy `always`, once per boot of the node.
     pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
         let runtime = &self.host.runtime;
-        let is_always = containers::annotation(pod, RESTART) == Some("always");
+        let is_always = pod.annotation(RESTART) == Some("always");
         let Some(known) = state else { return };
         if !is_always || runtime.is_boot_marked(&self.uid) {
             return;
@@ -113,7 +113,7 @@ impl PodTask {
 
 /// Whether a pod has exited and is to be removed. An attached client removes the pod itself.
 pub(super) fn is_due_for_removal(pod: &Object) -> bool {
-    let is_set = |name| containers::annotation_is_true(pod, name);
+    let is_set = |name| pod.annotation_is_true(name);
     plan::is_terminal(pod)
         && !pod.is_deleting()
         && is_set(containers::REMOVE)

@@ -90,7 +90,7 @@ impl PodTask {
     /// The message of a pending eviction. A Docker-style container is stopped instead, so that it keeps its files.
     pub(super) async fn take_eviction(&mut self, pod: Option<&Object>) -> Option<String> {
         let message = self.pending_eviction.take().or_else(|| self.shared.take_eviction(&self.uid))?;
-        let Some(pod) = pod.filter(|pod| containers::annotation_is_true(pod, containers::CONTAINER)) else {
+        let Some(pod) = pod.filter(|pod| pod.annotation_is_true(containers::CONTAINER)) else {
             return Some(message);
         };
 

@@ -38,10 +38,8 @@ impl PodTask {
     /// Takes the result of the last check, and starts the next one if it is due.
     pub(super) fn check_health(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
         let before = self.health_checker.take();
-        let is_checked = |pod: &&Object| {
-            containers::annotation_is_true(pod, CONTAINER)
-                && containers::annotation(pod, HEALTH_CHECK).is_some()
-        };
+        let is_checked =
+            |pod: &&Object| pod.annotation_is_true(CONTAINER) && pod.annotation(HEALTH_CHECK).is_some();
         let Some(pod) = pod.filter(is_checked) else { return };
         let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
             return;

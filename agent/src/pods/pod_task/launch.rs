@@ -93,8 +93,8 @@ impl Launch {
 
     /// Gets the volumes and the image that an attempt needs, and builds its spec.
     pub(super) async fn container_spec(&mut self, attempt: u32) -> Result<ContainerSpec, ActionError> {
-        let awaits_volume = containers::annotation_is_true(&self.pod, containers::CONTAINER)
-            && self.failures < QUIET_VOLUME_ATTEMPTS;
+        let awaits_volume =
+            self.pod.annotation_is_true(containers::CONTAINER) && self.failures < QUIET_VOLUME_ATTEMPTS;
         let pod = match claims::resolve(&self.host.objects, &self.host.runtime, &self.pod).await {
             Ok(located) => located,
             Err(message) if awaits_volume => return Err(failed(message)),

@@ -146,8 +146,7 @@ impl Puller {
 
     /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.
     async fn pinned_digest(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
-        if !containers::annotation_is_true(pod, containers::CONTAINER) || first_container(pod).name() != name
-        {
+        if !pod.annotation_is_true(containers::CONTAINER) || first_container(pod).name() != name {
             return None;
         }
         self.last_image(pod, name, reference).await.or_else(|| containers::image(pod)?.parse().ok())

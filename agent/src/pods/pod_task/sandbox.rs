@@ -56,7 +56,7 @@ impl PodTask {
         let created = self.host.runtime.create_pod(spec.clone()).await.map_err(sandbox_error)?;
 
         let leases = self.host.addresses.leases(pod.uid());
-        if existed && (leases != before || containers::annotation_is_true(pod, containers::CONTAINER)) {
+        if existed && (leases != before || pod.annotation_is_true(containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
         }
 
@@ -94,7 +94,7 @@ impl PodTask {
         spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node, vec![name.clone()])));
 
         // Older nodes would answer in this one's place without applying the container's settings.
-        if containers::annotation_is_true(pod, containers::CONTAINER)
+        if pod.annotation_is_true(containers::CONTAINER)
             && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
             && self.cluster.store.view().version() >= features::CONTAINERS
         {

@@ -55,7 +55,7 @@ pub(super) fn apply(
     spec.security.added_groups = process.groups;
 
     // Images for VPNs create /dev/net/tun themselves.
-    spec.security.may_create_devices = containers::annotation_is_true(pod, containers::CONTAINER);
+    spec.security.may_create_devices = pod.annotation_is_true(containers::CONTAINER);
 
     let resources = &mut spec.resources;
     // -1 becomes the highest value, which is unlimited.

@@ -25,7 +25,7 @@ pub fn sandbox(
     let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
 
     let pod_spec = Pod::of(pod).spec();
-    let hostname = containers::annotation(pod, containers::HOSTNAME).unwrap_or(pod_spec.hostname());
+    let hostname = pod.annotation(containers::HOSTNAME).unwrap_or(pod_spec.hostname());
     let name = non_empty(hostname).unwrap_or(pod.name());
     spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
     spec.host_network = pod_spec.host_network();
@@ -45,9 +45,7 @@ pub fn sandbox(
     }
 
     match pod_ip.parse::<IpAddr>() {
-        _ if spec.host_network
-            && containers::annotation_is_true(pod, containers::CONTAINER)
-            && !hostname.is_empty() => {}
+        _ if spec.host_network && pod.annotation_is_true(containers::CONTAINER) && !hostname.is_empty() => {}
         // A pod on the host's network has the node's host name.
         _ if spec.host_network => spec.hostname = host_name.into(),
         Ok(address) => spec.hosts.push((address, names)),

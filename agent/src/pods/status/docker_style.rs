@@ -19,7 +19,7 @@ pub fn has_not_run(pod: &Object, state: &ContainerState) -> bool {
 
 /// Replaces these conditions in the list.
 pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_>) {
-    if !containers::annotation_is_true(pod, CONTAINER) {
+    if !pod.annotation_is_true(CONTAINER) {
         return;
     }
 
@@ -46,7 +46,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, observed: &Observed<'_
     // As in Docker, a container that is paused or has exited is unhealthy.
     let unchecked = || {
         let has_run = state.is_some_and(|state| !has_not_run(pod, state));
-        let is_checked = has_run && containers::annotation(pod, HEALTH_CHECK).is_some();
+        let is_checked = has_run && pod.annotation(HEALTH_CHECK).is_some();
         let last = lifecycle::health(pod).or_else(|| is_checked.then(Health::default))?;
         Some(Health { status: health::UNHEALTHY.into(), ..last })
     };

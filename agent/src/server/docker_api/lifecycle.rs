@@ -142,7 +142,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let pod = match submit_action(call, pod, action).await {
-        Err(refusal @ Failure(403, _)) if containers::annotation_is_true(pod, REMOVE) && !is_up(pod) => {
+        Err(refusal @ Failure(403, _)) if pod.annotation_is_true(REMOVE) && !is_up(pod) => {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
         }
@@ -165,7 +165,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     let Some(Err(failure)) = started.await? else { return Ok(()) };
 
     // The reason matters more than a failed cleanup.
-    if containers::annotation_is_true(&pod, REMOVE) {
+    if pod.annotation_is_true(REMOVE) {
         let _ = remove(call, &pod, true, true).await;
     } else {
         let _ = submit_action(call, &pod, Action::Stop { seconds: Some(0) }).await;
@@ -223,7 +223,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         Err(error) => return Err(error.into()),
     }
 
-    if with_volumes || containers::annotation_is_true(pod, REMOVE) {
+    if with_volumes || pod.annotation_is_true(REMOVE) {
         docker::volumes::remove_anonymous(call.context(), pod).await?;
     }
 

@@ -48,7 +48,7 @@ pub(crate) async fn begin(
 
     let is_first =
         Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == location.container);
-    if !containers::annotation_is_true(&pod, containers::CONTAINER)
+    if !pod.annotation_is_true(containers::CONTAINER)
         || !is_first
         || !sessions::has_container_modes(access, &location)
     {

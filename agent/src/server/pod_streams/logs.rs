@@ -111,7 +111,7 @@ pub(crate) async fn begin(
         return Err(ApiError::NoSuchPath);
     }
 
-    let all_runs = containers::annotation_is_true(&pod, containers::CONTAINER) && !selection.previous;
+    let all_runs = pod.annotation_is_true(containers::CONTAINER) && !selection.previous;
     let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
     sessions::begin(
         access,

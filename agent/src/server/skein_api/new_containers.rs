@@ -343,7 +343,7 @@ impl ContainerApi<'_> {
         let new_name = new_name.trim_start_matches('/');
         let refusal = match names::of_object(new_name) {
             Err(why) => why,
-            _ if !containers::annotation_is_true(&pod, containers::CONTAINER) => {
+            _ if !pod.annotation_is_true(containers::CONTAINER) => {
                 format!("{name} was not created by 'skein run', and a pod cannot be renamed")
             }
             _ if names::display_name(&pod.0) == new_name => {

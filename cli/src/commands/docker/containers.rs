@@ -15,8 +15,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
+use api::containers::REMOVE;
 pub use api::containers::names;
-use api::containers::{REMOVE, annotation_is_true};
 use api::skein_v1::Endpoint;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
@@ -224,7 +224,7 @@ pub async fn delete(client: &Client, pod: &Value, with_volumes: bool) -> Result<
         .await
     {
         Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
-        _ if with_volumes || annotation_is_true(&object, REMOVE) => {
+        _ if with_volumes || object.annotation_is_true(REMOVE) => {
             volume::remove_anonymous(client, namespace, &object).await
         }
         _ => Ok(()),

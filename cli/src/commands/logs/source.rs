@@ -49,7 +49,7 @@ impl Source {
         let query = logs.query(container, tail);
 
         let needs_frames = logs.split_streams || logs.until.is_some();
-        if needs_frames || api::containers::annotation_is_true(pod, api::containers::CONTAINER) {
+        if needs_frames || pod.annotation_is_true(api::containers::CONTAINER) {
             let path = Endpoint::Logs(namespace, pod.name()).with_query(&query);
             match client.upgrade(&client.read_path(&path), "skein-exec").await {
                 Ok(session) => {

@@ -99,7 +99,7 @@ pub fn leave_unstarted(pod: &mut Object) {
 
 /// Whether a container still waits for its first start. It holds no address and no host ports.
 pub fn is_unstarted(pod: &Object) -> bool {
-    super::annotation_is_true(pod, UNSTARTED) && super::stop_grace_seconds(pod).is_some()
+    pod.annotation_is_true(UNSTARTED) && super::stop_grace_seconds(pod).is_some()
 }
 
 /// Whether the node has the image, volumes and root file system of a container that has not run yet.

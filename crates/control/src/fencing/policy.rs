@@ -224,7 +224,7 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
     }
 
     // An ephemeral volume is created again with the replacement, and so are the anonymous volumes of a rescheduled container.
-    let is_rescheduled = containers::annotation_is_true(pod, containers::RESCHEDULE);
+    let is_rescheduled = pod.annotation_is_true(containers::RESCHEDULE);
     let persistent = Pod::of(pod).spec().volumes().filter(|volume| {
         !(volume.ephemeral().exists()
             || (is_rescheduled && containers::anonymous_claim(volume.json()).is_some()))
@@ -274,9 +274,8 @@ pub fn tolerated_lease(state: &impl State, pod: &Object) -> Option<u64> {
 /// The lease of an exclusive pod. A pod that would not be replaced has none, because freezing it would only cause downtime.
 pub fn lease(state: &impl State, pod: &Object) -> Option<u64> {
     // An orphan is marked. It keeps its lease, because a new owner may adopt it while its node is cut off.
-    let is_replaceable = owners::controller(pod).is_some()
-        || containers::annotation_is_true(pod, containers::RESCHEDULE)
-        || is_marked(pod);
+    let is_replaceable =
+        owners::controller(pod).is_some() || pod.annotation_is_true(containers::RESCHEDULE) || is_marked(pod);
     if !is_replaceable || !needs_lease(state, pod) || is_pinned(state, pod) {
         return None;
     }

@@ -129,7 +129,7 @@ fn read_budgets<'a>(cx: &Context<'a>) -> Vec<Budget<'a>> {
 
 /// A Docker-style container takes no part in preemption: nothing recreates it, and its files are deleted with it.
 fn is_container((_, cached, pod): PodRef<'_>) -> bool {
-    pod.controller.is_none() && containers::annotation_is_true(&cached.object, containers::CONTAINER)
+    pod.controller.is_none() && cached.object.annotation_is_true(containers::CONTAINER)
 }
 
 impl<'a> Pass<'a> {

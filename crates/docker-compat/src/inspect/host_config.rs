@@ -14,10 +14,10 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
     let policy = match pod.text("/spec/restartPolicy") {
         "Never" => "no",
         "OnFailure" => "on-failure",
-        _ => containers::annotation(pod, RESTART).unwrap_or("always"),
+        _ => pod.annotation(RESTART).unwrap_or("always"),
     };
 
-    let number = |name| containers::annotation(pod, name).and_then(|text| text.parse::<i64>().ok());
+    let number = |name| pod.annotation(name).and_then(|text| text.parse::<i64>().ok());
     let limit = |name: &str| Quantity::parse(text(&spec["resources"]["limits"][name])).ok();
     let ulimits = process
         .ulimits
@@ -29,7 +29,7 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
 
     let mut config = json!({
         "RestartPolicy": {"Name": policy, "MaximumRetryCount": number(containers::RETRIES).unwrap_or(0)},
-        "AutoRemove": containers::annotation_is_true(pod, containers::REMOVE), "PortBindings": bindings(spec),
+        "AutoRemove": pod.annotation_is_true(containers::REMOVE), "PortBindings": bindings(spec),
         "NanoCpus": limit("cpu").map_or(0, |cpu| cpu.millis().saturating_mul(1_000_000)),
         "Memory": limit("memory").map_or(0, |memory| memory.units()), "MemorySwap": process.memory_swap.unwrap_or(0),
         "MemoryReservation": process.memory_reservation.unwrap_or(0), "CpuShares": process.cpu_shares.unwrap_or(0),

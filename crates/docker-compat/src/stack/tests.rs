@@ -60,7 +60,7 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
     );
 
     assert_eq!(pod.int("/spec/terminationGracePeriodSeconds"), 90);
-    assert!(!api::containers::annotation_is_true(&pod, api::containers::CONTAINER));
+    assert!(!pod.annotation_is_true(api::containers::CONTAINER));
 
     let networks = api::containers::sandbox::Sandbox::of(&pod).unwrap().networks.unwrap();
     assert_eq!(networks[0].network, "s_default", "the internal network has no default route");

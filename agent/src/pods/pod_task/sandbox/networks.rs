@@ -191,8 +191,8 @@ impl PodTask {
 
 /// The status of an ordinary pod in the default network has only what Kubernetes defines.
 fn is_reported(pod: &Object, report: &Report) -> bool {
-    containers::annotation_is_true(pod, containers::CONTAINER)
-        || containers::annotation(pod, sandbox::SANDBOX).is_some()
+    pod.annotation_is_true(containers::CONTAINER)
+        || pod.annotation(sandbox::SANDBOX).is_some()
         || Report::of(pod).is_some()
         || report.interfaces.iter().any(|interface| interface.network != DEFAULT)
 }

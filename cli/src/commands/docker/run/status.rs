@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
-use api::containers::{ATTACHED, REMOVE, annotation_is_true, lifecycle};
+use api::containers::{ATTACHED, REMOVE, lifecycle};
 use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -132,7 +132,7 @@ impl<'a> StatusWatch<'a> {
             match self.next().await? {
                 Status::Running | Status::Restarting(_) => {}
                 Status::Ended(_)
-                    if annotation_is_true(&self.pod, REMOVE) && !annotation_is_true(&self.pod, ATTACHED) => {}
+                    if self.pod.annotation_is_true(REMOVE) && !self.pod.annotation_is_true(ATTACHED) => {}
                 Status::Blocked(why) if is_lost(&self.pod.0) => return Err(CommandError::Failed(why)),
                 _ => return Ok(()),
             }
@@ -159,7 +159,7 @@ impl<'a> StatusWatch<'a> {
         self.is_first = true;
 
         let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
-        if annotation_is_true(&self.pod, REMOVE)
+        if self.pod.annotation_is_true(REMOVE)
             && let Err(error) = containers::delete(self.client, &self.pod.0, true).await
         {
             output::warn(&format!("could not remove the container: {error}"));

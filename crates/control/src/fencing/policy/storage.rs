@@ -78,7 +78,7 @@ pub(super) fn writes_shared_volume(objects: &impl Objects, pod: &Object) -> bool
 /// Whether the pod can write data that is meant to last, and that stays behind if the pod moves. `emptyDir` and
 /// `ephemeral` volumes do not count: every rollout discards them too.
 pub(super) fn writes_node_data(objects: &impl Objects, pod: &Object) -> bool {
-    let is_container = containers::annotation_is_true(pod, containers::CONTAINER);
+    let is_container = pod.annotation_is_true(containers::CONTAINER);
 
     writable_volumes(pod).any(|volume| {
         if is_container && containers::anonymous_claim(volume.json()).is_some() {

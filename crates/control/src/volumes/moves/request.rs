@@ -33,8 +33,7 @@ pub(super) fn pods(view: &View, namespace: &str) -> Vec<Object> {
     let has_claims = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains("claimName"));
     let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| has_claims(entry.value()));
     let pods = entries.filter_map(|entry| Object::from_slice(entry.value()).ok());
-    pods.filter(|pod| !Pod::of(pod).has_ended() || containers::annotation_is_true(pod, containers::CONTAINER))
-        .collect()
+    pods.filter(|pod| !Pod::of(pod).has_ended() || pod.annotation_is_true(containers::CONTAINER)).collect()
 }
 
 /// The claims that outlive a pod.
@@ -50,14 +49,15 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
     let controller = pod.meta().owner_references().find(|owner| owner.is_controller());
     let is_bound = policy::owner(view, pod)
         .is_some_and(|owner| !Workload::of(&owner).spec().template().spec().node_name().is_empty());
-    let container = containers::annotation(pod, containers::NAME).unwrap_or(name);
+    let container = pod.annotation(containers::NAME).unwrap_or(name);
 
     match controller {
         _ if pod.is_deleting() => None,
-        None if containers::annotation_is_true(pod, containers::CONTAINER) && is_in_place => (!Pod::of(pod)
-            .has_ended())
-        .then(|| format!("container {container} is using the volume: stop it with 'skein stop {container}'")),
-        None if containers::annotation_is_true(pod, containers::CONTAINER) => Some(format!(
+        None if pod.annotation_is_true(containers::CONTAINER) && is_in_place => (!Pod::of(pod).has_ended())
+            .then(|| {
+                format!("container {container} is using the volume: stop it with 'skein stop {container}'")
+            }),
+        None if pod.annotation_is_true(containers::CONTAINER) => Some(format!(
             "container {container} mounts the volume, and cannot leave its node. Remove it with 'skein rm -f {container}', \
              which keeps its volumes, and run it again afterwards with '--node {}'",
             record.to

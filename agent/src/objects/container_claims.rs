@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::Object;
-use api::containers::{self, CONTAINER, NAME, names};
+use api::containers::{CONTAINER, NAME, names};
 use api::errors::ApiError;
 use api::keys;
 use api::typed::Pod;

@@ -20,7 +20,7 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode};
 use images::Digest;
-use images::distribution::{DistributionError, ManifestName, Page, RegistryRequest, Verb, referrer};
+use images::distribution::{DistributionError, ManifestName, Operation, Page, Verb, referrer};
 use raft_store::View;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -196,8 +196,7 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 
     let query = Query::parse(request.uri().query());
-    let call =
-        RegistryRequest::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
+    let call = Operation::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
     let call = match call {
         Ok(call) => call,
         Err(fault) => {
@@ -208,8 +207,8 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     };
 
     // A push ends with its manifest, so uploads of layers are not logged.
-    if let RegistryRequest::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
-    | RegistryRequest::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
+    if let Operation::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
+    | Operation::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
     {
         let verb = if matches!(verb, Verb::Put) { "push" } else { "delete" };
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
@@ -221,20 +220,20 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 
     match call {
-        RegistryRequest::Ping => Ok(http::json(200, &json!({}))),
-        RegistryRequest::Repositories(page) => Ok(context.repositories(&page)),
-        RegistryRequest::Tags { repository, page } => context.tags(&repository, &page),
-        RegistryRequest::Referrers { repository, digest, artifact_type } => {
+        Operation::Ping => Ok(http::json(200, &json!({}))),
+        Operation::Repositories(page) => Ok(context.repositories(&page)),
+        Operation::Tags { repository, page } => context.tags(&repository, &page),
+        Operation::Referrers { repository, digest, artifact_type } => {
             context.referrers(&repository, &digest, artifact_type.as_deref()).await
         }
-        RegistryRequest::Manifest { verb: Verb::Put, repository, name } => {
+        Operation::Manifest { verb: Verb::Put, repository, name } => {
             context.put_manifest(&repository, &name, request).await
         }
-        RegistryRequest::Manifest { verb: Verb::Delete, repository, name } => {
+        Operation::Manifest { verb: Verb::Delete, repository, name } => {
             context.images.delete_manifest(&repository, &name).await?;
             Ok(empty(StatusCode::ACCEPTED))
         }
-        RegistryRequest::Manifest { verb, repository, name } => {
+        Operation::Manifest { verb, repository, name } => {
             context.get_manifest(verb, &repository, &name).await
         }
         call => context.blobs(call, request).await,
@@ -253,24 +252,24 @@ fn header(text: &str) -> HeaderValue {
 }
 
 impl RegistryRequest<'_> {
-    fn authorize_call(&self, call: &RegistryRequest) -> Result<(), DistributionError> {
+    fn authorize_call(&self, call: &Operation) -> Result<(), DistributionError> {
         let (repository, permission) = match call {
-            RegistryRequest::Ping | RegistryRequest::Repositories(_) => {
+            Operation::Ping | Operation::Repositories(_) => {
                 return if self.user.is_some() { Ok(()) } else { Err(DistributionError::Unauthorized) };
             }
-            RegistryRequest::Tags { repository, .. }
-            | RegistryRequest::Referrers { repository, .. }
-            | RegistryRequest::Manifest { verb: Verb::Get | Verb::Head, repository, .. }
-            | RegistryRequest::Blob { verb: Verb::Get | Verb::Head, repository, .. } => {
+            Operation::Tags { repository, .. }
+            | Operation::Referrers { repository, .. }
+            | Operation::Manifest { verb: Verb::Get | Verb::Head, repository, .. }
+            | Operation::Blob { verb: Verb::Get | Verb::Head, repository, .. } => {
                 (repository, Permission::Read)
             }
-            RegistryRequest::Manifest { repository, .. }
-            | RegistryRequest::Blob { repository, .. }
-            | RegistryRequest::BeginUpload { repository, .. }
-            | RegistryRequest::UploadStatus { repository, .. }
-            | RegistryRequest::Append { repository, .. }
-            | RegistryRequest::Finish { repository, .. }
-            | RegistryRequest::Cancel { repository, .. } => (repository, Permission::Write),
+            Operation::Manifest { repository, .. }
+            | Operation::Blob { repository, .. }
+            | Operation::BeginUpload { repository, .. }
+            | Operation::UploadStatus { repository, .. }
+            | Operation::Append { repository, .. }
+            | Operation::Finish { repository, .. }
+            | Operation::Cancel { repository, .. } => (repository, Permission::Write),
         };
 
         self.authorize(repository, permission)

@@ -26,7 +26,7 @@ pub use contexts::unpack_context;
 pub use draft::Draft;
 pub use run::{Mount, Run, Source};
 pub use sources::DigestCache;
-pub use stages::BuildPlan;
+pub use stages::StagePlan;
 
 use crate::dockerfile::ignore::Ignore;
 use crate::dockerfile::words::Scope;
@@ -87,7 +87,7 @@ pub fn build(
     host: &dyn BuildHost,
 ) -> Result<Loaded, LineError> {
     let without_line = |error: io::Error| LineError { line: 0, message: error.to_string() };
-    let recipe = &BuildPlan::of(options)?;
+    let recipe = &StagePlan::of(options)?;
     let ignore = Ignore::parse(&options.ignore)
         .map_err(|message| LineError { line: 0, message: format!(".dockerignore: {message}") })?;
 
@@ -116,7 +116,7 @@ pub fn build(
 
 struct Build<'a> {
     options: &'a BuildOptions,
-    recipe: &'a BuildPlan,
+    recipe: &'a StagePlan,
     store: &'a ImageStore,
     digests: &'a DigestCache,
     host: &'a dyn BuildHost,

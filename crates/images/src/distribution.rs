@@ -10,5 +10,5 @@ mod uploads;
 pub use document::{Document, referrer};
 pub use error::DistributionError;
 pub use index::{Entry, RepositoryIndex};
-pub use request::{ManifestName, Mount, Page, RegistryRequest, Verb, byte_range, check_chunk_range};
+pub use request::{ManifestName, Mount, Operation, Page, Verb, byte_range, check_chunk_range};
 pub use uploads::{ActiveUpload, Uploads, disk_error_message};

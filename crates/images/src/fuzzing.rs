@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::build::{BuildPlan, Draft};
+use crate::build::{Draft, StagePlan};
 use crate::distribution::Document;
 use crate::layer::{decompress, unpack_at_most};
 use crate::manifest::{Index, Manifest, OCI_MANIFEST};
@@ -35,7 +35,7 @@ fn check_dockerfile(bytes: &[u8]) -> Result<bool, String> {
         dockerfile: String::from_utf8_lossy(bytes).into(),
         ..api::skein_v1::BuildOptions::default()
     };
-    match BuildPlan::of(&options) {
+    match StagePlan::of(&options) {
         Err(error) if error.line > options.dockerfile.lines().count() => {
             Err(format!("no such line: {error:?}"))
         }

@@ -83,7 +83,7 @@ pub enum RegistryError {
     Unresolved { host: String, reason: String },
     #[error("registry {server} is unreachable: {reason}")]
     Unreachable { server: String, reason: String },
-    #[error("registry {server} returned {status}: {message}{}", retry_after::told(.retry_after))]
+    #[error("registry {server} returned {status}: {message}{}", retry_after::retry_after_suffix(.retry_after))]
     Status { server: String, status: StatusCode, message: String, retry_after: Option<Duration> },
     #[error("invalid response from registry {server}: {reason}")]
     InvalidResponse { server: String, reason: String },

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::Object;
+use api::containers::CONTAINER;
 use api::containers::lifecycle::{self, HEALTH_CHECK, Health, HealthCheck, HealthResult};
-use api::containers::{self, CONTAINER};
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use runtime::state::{ContainerState, ContainerStatus, PodState};

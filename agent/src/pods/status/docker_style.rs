@@ -1,8 +1,8 @@
 //! The conditions that report what only a Docker-style container has: created, paused, its health and its PID.
 
 use api::Object;
+use api::containers::CONTAINER;
 use api::containers::lifecycle::{self, CREATED, HEALTH_CHECK, HEALTHY, Health, PAUSED, PROCESS};
-use api::containers::{self, CONTAINER};
 use api::typed::{Pod, PodCondition};
 use runtime::state::{ContainerState, ContainerStatus};
 use serde_json::{Value, json};

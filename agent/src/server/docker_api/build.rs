@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use ::images::build::{BuildPlan, LineError};
+use ::images::build::{LineError, StagePlan};
 use api::Object;
 use api::skein_v1::{BuildOptions, BuildRequest, CommitRequest};
 use docker_compat::image;
@@ -107,7 +107,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         builds::check_tag(tag)?;
     }
 
-    let recipe = BuildPlan::of(&options)
+    let recipe = StagePlan::of(&options)
         .map_err(|LineError { line, message: why }| invalid(format!("{name}:{line}: {why}")))?;
     for (reference, _) in recipe.images {
         if call.is_set("pull") || find(&call.view().await?, &reference).is_none() {

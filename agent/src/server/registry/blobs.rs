@@ -16,7 +16,7 @@ use hyper::header::{
 };
 use hyper::{Request, StatusCode};
 use images::distribution::{
-    ActiveUpload, DistributionError, Mount, RegistryRequest, Uploads, Verb, byte_range, check_chunk_range,
+    ActiveUpload, DistributionError, Mount, Operation, Uploads, Verb, byte_range, check_chunk_range,
 };
 use images::{Digest, PutError};
 use sha2::{Digest as _, Sha256};
@@ -60,17 +60,15 @@ fn created(repository: &str, digest: &Digest) -> crate::server::http::HttpRespon
 }
 
 impl RegistryRequest<'_> {
-    pub(super) async fn blobs(&self, call: RegistryRequest, request: Request<Incoming>) -> Outcome {
+    pub(super) async fn blobs(&self, call: Operation, request: Request<Incoming>) -> Outcome {
         let uploads = &self.images.catalog.uploads;
         match call {
-            RegistryRequest::Blob { verb: Verb::Delete, repository, digest } => {
-                self.delete(&repository, &digest)
-            }
-            RegistryRequest::Blob { verb, repository, digest } => {
+            Operation::Blob { verb: Verb::Delete, repository, digest } => self.delete(&repository, &digest),
+            Operation::Blob { verb, repository, digest } => {
                 let range = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
                 self.serve_blob(verb, &repository, &digest, range).await
             }
-            RegistryRequest::BeginUpload { repository, digest: whole, mount } => {
+            Operation::BeginUpload { repository, digest: whole, mount } => {
                 if let Some(mount) = mount
                     && self.mount(&repository, &mount).await
                 {
@@ -87,18 +85,18 @@ impl RegistryRequest<'_> {
                     None => Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, 0)),
                 }
             }
-            RegistryRequest::UploadStatus { repository, id } => {
+            Operation::UploadStatus { repository, id } => {
                 let size = uploads.size(&repository, &id)?;
                 Ok(upload_status(StatusCode::NO_CONTENT, &repository, &id, size))
             }
-            RegistryRequest::Append { repository, id } => {
+            Operation::Append { repository, id } => {
                 let size = append(uploads, &repository, &id, request).await?;
                 Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, size))
             }
-            RegistryRequest::Finish { repository, id, digest } => {
+            Operation::Finish { repository, id, digest } => {
                 self.finish(&repository, &id, &digest, request).await
             }
-            RegistryRequest::Cancel { repository, id } => {
+            Operation::Cancel { repository, id } => {
                 uploads.size(&repository, &id)?;
                 uploads.forget(&id);
                 Ok(empty(StatusCode::NO_CONTENT))

@@ -10,7 +10,7 @@ use api::skein_v1::{
 use api::typed::Pod;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use images::build::{BuildPlan, LineError};
+use images::build::{LineError, StagePlan};
 use serde_json::json;
 
 use super::read_json;
@@ -59,7 +59,7 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
     }
 
     let plan =
-        BuildPlan::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused_args });
+        StagePlan::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused_args });
     http::reply(200, &outcome(plan))
 }
 

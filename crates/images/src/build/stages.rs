@@ -26,7 +26,7 @@ pub(super) struct Stage {
 }
 
 #[derive(Default)]
-pub struct BuildPlan {
+pub struct StagePlan {
     /// The values of ARG before the first FROM.
     pub(super) globals: Variables,
     contexts: Variables,
@@ -39,12 +39,12 @@ pub struct BuildPlan {
     pub unused_args: Vec<String>,
 }
 
-impl BuildPlan {
-    pub fn of(options: &BuildOptions) -> Result<BuildPlan, LineError> {
-        let mut plan = BuildPlan {
+impl StagePlan {
+    pub fn of(options: &BuildOptions) -> Result<StagePlan, LineError> {
+        let mut plan = StagePlan {
             globals: platform_variables(),
             contexts: options.contexts.clone(),
-            ..BuildPlan::default()
+            ..StagePlan::default()
         };
         plan.unused_args = options
             .args
@@ -255,9 +255,9 @@ mod tests {
             ..BuildOptions::default()
         };
 
-        let plan = BuildPlan::of(&options(None)).unwrap();
+        let plan = StagePlan::of(&options(None)).unwrap();
         assert_eq!((plan.order, plan.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
-        assert_eq!(BuildPlan::of(&options(Some("b"))).err().unwrap().line, 4, "it needs itself");
-        assert!(BuildPlan::of(&options(Some("c"))).err().unwrap().message.ends_with("a, b"));
+        assert_eq!(StagePlan::of(&options(Some("b"))).err().unwrap().line, 4, "it needs itself");
+        assert!(StagePlan::of(&options(Some("c"))).err().unwrap().message.ends_with("a, b"));
     }
 }

@@ -36,7 +36,7 @@ pub struct Page {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegistryRequest {
+pub enum Operation {
     Ping,
     Repositories(Page),
     Tags { repository: String, page: Page },
@@ -50,13 +50,13 @@ pub enum RegistryRequest {
     Cancel { repository: String, id: String },
 }
 
-impl RegistryRequest {
+impl Operation {
     /// `path` is already percent-decoded. `query` looks up a query parameter.
     pub fn parse<'a>(
         method: &Method,
         path: &str,
         query: impl Fn(&str) -> Option<&'a str>,
-    ) -> Result<RegistryRequest, DistributionError> {
+    ) -> Result<Operation, DistributionError> {
         let verb = match *method {
             Method::GET => Some(Verb::Get),
             Method::HEAD => Some(Verb::Head),
@@ -82,12 +82,12 @@ impl RegistryRequest {
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
 
         match (parts.as_slice(), verb) {
-            ([""], Some(Verb::Get | Verb::Head)) => Ok(RegistryRequest::Ping),
-            (["_catalog"], Some(Verb::Get)) => Ok(RegistryRequest::Repositories(page()?)),
+            ([""], Some(Verb::Get | Verb::Head)) => Ok(Operation::Ping),
+            (["_catalog"], Some(Verb::Get)) => Ok(Operation::Repositories(page()?)),
             ([name @ .., "tags", "list"], Some(Verb::Get)) => {
-                Ok(RegistryRequest::Tags { repository: repository(name)?, page: page()? })
+                Ok(Operation::Tags { repository: repository(name)?, page: page()? })
             }
-            ([name @ .., "referrers", reference], Some(Verb::Get)) => Ok(RegistryRequest::Referrers {
+            ([name @ .., "referrers", reference], Some(Verb::Get)) => Ok(Operation::Referrers {
                 repository: repository(name)?,
                 digest: digest(reference)?,
                 artifact_type: query("artifactType").map(String::from),
@@ -103,7 +103,7 @@ impl RegistryRequest {
                 }
 
                 let mount = query("mount").map(digest).transpose()?;
-                Ok(RegistryRequest::BeginUpload {
+                Ok(Operation::BeginUpload {
                     repository: repository(name)?,
                     digest: query("digest").map(digest).transpose()?,
                     mount: mount.map(|digest| Mount { digest, from: query("from").map(String::from) }),
@@ -113,24 +113,24 @@ impl RegistryRequest {
                 let repository = repository(name)?;
                 let id = (*id).to_string();
                 match verb {
-                    None if method == Method::PATCH => Ok(RegistryRequest::Append { repository, id }),
-                    Some(Verb::Get) => Ok(RegistryRequest::UploadStatus { repository, id }),
-                    Some(Verb::Put) => Ok(RegistryRequest::Finish {
+                    None if method == Method::PATCH => Ok(Operation::Append { repository, id }),
+                    Some(Verb::Get) => Ok(Operation::UploadStatus { repository, id }),
+                    Some(Verb::Put) => Ok(Operation::Finish {
                         repository,
                         id,
                         digest: digest(query("digest").unwrap_or(""))?,
                     }),
-                    Some(Verb::Delete) => Ok(RegistryRequest::Cancel { repository, id }),
+                    Some(Verb::Delete) => Ok(Operation::Cancel { repository, id }),
                     _ => Err(unsupported()),
                 }
             }
             ([name @ .., "blobs", reference], Some(verb)) if verb != Verb::Put => {
-                Ok(RegistryRequest::Blob { verb, repository: repository(name)?, digest: digest(reference)? })
+                Ok(Operation::Blob { verb, repository: repository(name)?, digest: digest(reference)? })
             }
             ([name @ .., "manifests", reference], Some(verb)) => {
                 let repository = repository(name)?;
                 let name = manifest_name(&repository, reference)?;
-                Ok(RegistryRequest::Manifest { verb, repository, name })
+                Ok(Operation::Manifest { verb, repository, name })
             }
             _ => Err(unsupported()),
         }
@@ -204,10 +204,10 @@ pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Distrib
 mod tests {
     use super::*;
 
-    fn parsed(method: &Method, target: &str) -> Result<RegistryRequest, DistributionError> {
+    fn parsed(method: &Method, target: &str) -> Result<Operation, DistributionError> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let pairs: Vec<(&str, &str)> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
-        RegistryRequest::parse(method, path, |name| {
+        Operation::parse(method, path, |name| {
             pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
         })
     }
@@ -217,18 +217,17 @@ mod tests {
         let digest = Digest::of(b"");
         let repository = "blobs/tags/list/manifests".to_string();
         let last = Some("b".to_string());
-        let tags =
-            RegistryRequest::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
+        let tags = Operation::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
         assert_eq!(parsed(&Method::GET, &format!("/v2/{repository}/tags/list?n=2&last=b")), Ok(tags));
 
         let name = ManifestName::Digest(digest);
-        let manifest = RegistryRequest::Manifest { verb: Verb::Put, repository: "a/b".into(), name };
+        let manifest = Operation::Manifest { verb: Verb::Put, repository: "a/b".into(), name };
         assert_eq!(parsed(&Method::PUT, &format!("/v2/a/b/manifests/{digest}")), Ok(manifest));
 
         let mount = Some(Mount { digest, from: Some("c".into()) });
-        let begin = RegistryRequest::BeginUpload { repository: "a".into(), digest: None, mount };
+        let begin = Operation::BeginUpload { repository: "a".into(), digest: None, mount };
         assert_eq!(parsed(&Method::POST, &format!("/v2/a/blobs/uploads/?mount={digest}&from=c")), Ok(begin));
-        assert_eq!(parsed(&Method::GET, "/v2/"), Ok(RegistryRequest::Ping));
+        assert_eq!(parsed(&Method::GET, "/v2/"), Ok(Operation::Ping));
     }
 
     #[test]

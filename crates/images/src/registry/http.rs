@@ -187,7 +187,7 @@ impl HttpClient {
                 if matches!(payload, Payload::Secret(_)) {
                     let reason =
                         "refusing to follow a redirect that would send credentials to another server".into();
-                    return Err(RegistryError::InvalidResponse { server: server(&url), reason: reason });
+                    return Err(RegistryError::InvalidResponse { server: server(&url), reason });
                 }
 
                 // Custom headers from hosts.toml may contain credentials too.
@@ -211,9 +211,9 @@ impl HttpClient {
         let unreachable = |reason: String| match self.proxies.for_server(url) {
             Some(proxy) => {
                 let reason = format!("through the proxy {}: {reason}", server(proxy.uri()));
-                RegistryError::Unreachable { server: server(url), reason: reason }
+                RegistryError::Unreachable { server: server(url), reason }
             }
-            None => RegistryError::Unreachable { server: server(url), reason: reason },
+            None => RegistryError::Unreachable { server: server(url), reason },
         };
 
         let send = async |request: Request<Body>| {
@@ -296,8 +296,7 @@ impl<'a> RateCheckedBody<'a> {
 
     /// The next chunk, or `None` at the end.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, RegistryError> {
-        let interrupted =
-            |reason: String| RegistryError::Unreachable { server: self.server.into(), reason: reason };
+        let interrupted = |reason: String| RegistryError::Unreachable { server: self.server.into(), reason };
         loop {
             let frame = tokio::select! {
                 biased;
@@ -330,7 +329,7 @@ pub async fn read_to_end(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > limit {
             let reason = format!("the response is larger than {limit} bytes");
-            return Err(RegistryError::InvalidResponse { server: at.into(), reason: reason });
+            return Err(RegistryError::InvalidResponse { server: at.into(), reason });
         }
     }
 
@@ -385,7 +384,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 
 fn client_config(options: &TlsOptions) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
-    let unusable = |reason: String| RegistryError::Certificates { reason: reason };
+    let unusable = |reason: String| RegistryError::Certificates { reason };
 
     let mut pinned = Vec::new();
     for path in &options.authorities {

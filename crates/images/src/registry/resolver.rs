@@ -25,7 +25,7 @@ impl Resolver {
             return Ok(addresses.clone());
         }
 
-        let unresolved = |reason: String| RegistryError::Unresolved { host: host.into(), reason: reason };
+        let unresolved = |reason: String| RegistryError::Unresolved { host: host.into(), reason };
         let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
         let found = found.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
         let addresses: Vec<SocketAddr> = found.map_err(|error| unresolved(error.to_string()))?.collect();

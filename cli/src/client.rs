@@ -39,7 +39,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("{}", no_agent(path, cause))]
+    #[error("{}", no_agent_message(path, cause))]
     NoAgent { path: PathBuf, cause: std::io::Error },
     /// The kubeconfig is unusable, or none of its nodes can be reached. Nothing was sent.
     #[error("{0}")]

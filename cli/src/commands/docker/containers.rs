@@ -199,7 +199,7 @@ async fn start_and_wait<'a>(
     let mut watch = StatusWatch::of(client, &request(client, pod, action).await?).await?;
     if let Err(error) = watch.started().await {
         // The start error matters more than a failure to remove or stop.
-        if annotation_is_true(&Object(pod.clone()), REMOVE) {
+        if Object(pod.clone()).annotation_is_true(REMOVE) {
             let _ = delete(client, pod, true).await;
         } else if request(client, pod, Action::Stop { seconds: None }).await.is_ok() {
             let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };

@@ -160,7 +160,7 @@ fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.chars().map(escape).collect(),
         Value::Null => "<no value>".into(),
-        Value::Array(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(format_value).collect::<Vec<_>>().join(" ")),
         Value::Object(fields) => {
             let fields = fields.iter().map(|(name, value)| format!("{name}:{}", format_value(value)));
             format!("map[{}]", fields.collect::<Vec<_>>().join(" "))

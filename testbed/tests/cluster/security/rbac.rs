@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::kinds::{KINDS, KillMode, METRICS, OLDER, REVIEWS};
+use api::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
 use api::skein_v1::Endpoint;
 use serde_json::{Value, json};
-use testbed::KillMode as Death;
+use testbed::KillMode;
 
 use crate::support::api_client::ApiClient;
 use crate::support::cases::{cases, run_in_order};
@@ -48,7 +48,7 @@ fn team(world: &World) -> String {
 }
 
 /// Every path of a kind in a namespace, with the resource as a rule names it.
-fn paths_of(kind: &KillMode, namespace: Option<&str>) -> Vec<(String, String)> {
+fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
     let collection = kind.path(namespace);
     let mut paths = vec![(collection.clone(), kind.plural.to_string())];
     if kind.namespaced == namespace.is_some() && kind.verbs.contains(&"get") {
@@ -321,7 +321,7 @@ fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
 
     // The next leader aggregates roles, and restores default ones.
-    world.host(leader).kill(Death::Silent).unwrap();
+    world.host(leader).kill(KillMode::Silent).unwrap();
 
     let api = world.api(near);
     world.until("a new leader responds", || api.get("/api/v1/nodes").is_ok());

@@ -2,8 +2,10 @@
 //! message can consume. Applying commands depends on the first group, so changing one requires a new cluster
 //! version.
 
+mod deprecated;
+
 #[doc(hidden)]
-pub use crate::deprecated::limits::*;
+pub use deprecated::*;
 
 /// The number of results kept for each session.
 pub const SESSION_WINDOW: usize = 256;

@@ -3,8 +3,10 @@
 //!
 //! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and silent feeders.
 
+mod deprecated;
+
 #[doc(hidden)]
-pub use crate::deprecated::timing::*;
+pub use deprecated::*;
 
 /// The length of one tick. The driver sends an `Input::Tick` at this interval.
 pub const TICK_MS: u64 = 25;

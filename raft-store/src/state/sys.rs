@@ -12,8 +12,8 @@ use std::ops::Deref;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
-#[cfg(not(miri))]
 use parking_lot::{Mutex, MutexGuard};
+#[cfg(not(miri))]
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 /// Slot sizes are multiples of this many bytes, called a step.
@@ -274,7 +274,7 @@ unsafe fn unmap(begin: NonNull<u8>) {
 /// Uses the global allocator, because Miri does not support these mappings.
 #[cfg(miri)]
 fn map_extent() -> NonNull<u8> {
-    allocated(EXTENT)
+    allocate_large(EXTENT)
 }
 
 /// # Safety

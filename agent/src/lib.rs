@@ -19,6 +19,7 @@ pub mod drills;
 mod events;
 #[doc(hidden)]
 pub mod fuzzing;
+mod hardware;
 pub mod identity;
 mod images;
 mod ingress;

@@ -24,6 +24,7 @@ use tracing::warn;
 use crate::clock::comparison::Suspicion;
 use crate::cluster::Cluster;
 use crate::config::PublishAddresses;
+use crate::hardware;
 use crate::identity::roster;
 use crate::members::clock_check::CLOCK_SUSPECT;
 use crate::members::join;
@@ -357,19 +358,6 @@ fn set_network_conditions(node: &mut Object, conditions: &[Condition], rules: Op
     }
 }
 
-/// The node's total memory.
-pub fn memory_bytes() -> i64 {
-    let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kilobytes = memory.lines().find_map(|line| {
-        line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.trim().parse::<i64>().ok()
-    });
-    kilobytes.unwrap_or(0) << 10
-}
-
-pub fn cpus() -> i64 {
-    std::thread::available_parallelism().map_or(1, |count| count.get() as i64)
-}
-
 /// Resources that the node does not measure are an administrator's, and stay. All capacity is allocatable.
 fn set_capacity(node: &mut Object, mut capacity: Value) {
     for (name, amount) in Node::of(node).status().capacity().iter() {
@@ -384,8 +372,8 @@ fn set_capacity(node: &mut Object, mut capacity: Value) {
 
 fn capacity(config: &crate::config::Config) -> Value {
     let mut capacity = vec![
-        ("cpu", cpus().to_string()),
-        ("memory", format!("{}Ki", memory_bytes() >> 10)),
+        ("cpu", hardware::cpus().to_string()),
+        ("memory", format!("{}Ki", hardware::memory_bytes() >> 10)),
         ("pods", MAX_PODS.to_string()),
     ];
 

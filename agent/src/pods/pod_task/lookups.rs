@@ -22,7 +22,7 @@ use crate::pods::spec::{self, PodContext};
 use crate::pods::tokens::TokenReader;
 use crate::pods::{PodHost, dependencies, fields, volumes};
 use crate::store::{self, read_object};
-use crate::{clock, node};
+use crate::{clock, hardware};
 
 /// Shared by a pod's task and the tasks that start its containers.
 #[derive(Clone)]
@@ -64,8 +64,8 @@ impl Lookups {
             pod_ip: &if is_host_network { host_ip.clone() } else { pod_address.unwrap_or_default() },
             host_ip: &host_ip,
             node: self.host.cluster.name(),
-            memory_bytes: node::memory_bytes(),
-            cpus: node::cpus(),
+            memory_bytes: hardware::memory_bytes(),
+            cpus: hardware::cpus(),
         })
     }
 

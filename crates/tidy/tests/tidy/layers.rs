@@ -4,7 +4,7 @@ use super::cycles;
 
 /// The agent's top-level modules, from the bottom up. Each may use all that come before it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &["timing", "clock", "config", "metrics", "restart", "testing"]),
+    ("base", &["timing", "clock", "hardware", "config", "metrics", "restart", "testing"]),
     ("transport and identity", &["identity", "mesh"]),
     ("store", &["store", "cluster", "events"]),
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),

@@ -89,7 +89,7 @@ impl Forwarder {
                     return Some(reply);
                 }
                 Ok(reply) => {
-                    tracing::debug!(%upstream, name, code = %reply.code, "upstream DNS server did not respond")
+                    tracing::debug!(%upstream, name, code = %reply.code, "upstream DNS server returned an error")
                 }
                 Err(error) => {
                     tracing::debug!(%upstream, name, %error, "upstream DNS server is unreachable");

@@ -290,8 +290,12 @@ impl Host {
         self.shared.switch.plug(&self.port, network)?;
         let address = self.address;
         let outside = OUTSIDE_ADDRESS;
+
+        // A machine keeps its MAC address when it reboots. With a new one, its peers would use a stale ARP entry for seconds.
+        let mac = format!("02:77:{}", address.octets().map(|octet| hex::encode([octet])).join(":"));
         let lines = format!(
-            "link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {outside}\n"
+            "link set lo up\nlink set eth0 address {mac}\naddr add {address}/24 dev eth0\nlink set eth0 up\n\
+             route add default via {outside}\n"
         );
 
         namespace::ip(network, &lines)

@@ -99,20 +99,21 @@ pub(crate) async fn handle(
         return readiness::handle(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
     }
 
-    let began = crate::clock::monotonic();
+    let start_time = crate::clock::monotonic();
     let mut entry = Entry::begin(&server.audit, &request);
 
+    // Resolve the route. A custom kind's definition may not have reached this node yet.
     let mut target = discovery::route(&server.objects, &path);
     let has_credentials = user.is_some() || request.headers().contains_key(hyper::header::AUTHORIZATION);
     if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &target) {
-        let newest = server.objects.view(Freshness::Linearizable).await;
-        target = newest.and_then(|_| discovery::route(&server.objects, &path));
+        let read_barrier = server.objects.view(Freshness::Linearizable).await;
+        target = read_barrier.and_then(|_| discovery::route(&server.objects, &path));
     }
 
+    // Classify the request before the handler consumes it.
     let info =
         RequestInfo::new(request.method(), &path, target.as_ref().ok(), &Query::parse(request.uri().query()));
     let [verb, resource] = info.metric_labels(target.as_ref().ok());
-
     let is_unknown_endpoint =
         matches!(&target, Ok(Route::Skein(route)) if Endpoint::parse(request.method(), route).is_none());
 
@@ -131,6 +132,7 @@ pub(crate) async fn handle(
 
     let mut response = match reply {
         Ok(response) => response,
+        // Paths that end in `z`, such as `/statusz`, get a Status like those of the built-in groups.
         Err(ApiError::NoSuchPath) if !path.ends_with('z') && !path::is_in_builtin_group(&path) => {
             let mut response = http::plain(404, "404 page not found\n");
             http::set_reason(&mut response, Reason::UnknownRoute);
@@ -145,7 +147,7 @@ pub(crate) async fn handle(
     }
 
     entry.code = Some(response.status().as_u16());
-    record_metrics(verb, resource, response.status(), crate::clock::monotonic() - began);
+    record_metrics(verb, resource, response.status(), crate::clock::monotonic() - start_time);
 
     response
 }
@@ -174,6 +176,7 @@ async fn admit(
         return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
 
+    // Authenticate.
     let connection_user = authentication::authenticate(connection_user);
     let is_unconfirmed =
         request.extensions().get().is_some_and(|connection: &Connection| connection.is_unconfirmed);
@@ -196,6 +199,7 @@ async fn admit(
         entry.impersonated = Some(user.clone());
     }
 
+    // Authorize, as the impersonated user if there is one.
     let permissions = info.permissions(route.as_ref().ok());
     require(server, &user, &permissions, entry).await?;
 
@@ -242,6 +246,7 @@ pub(crate) async fn serve_store_stream<S>(
     let mut entry = Entry::begin(&server.audit, &request);
     let permission = permissions::store_stream();
     entry.describe(&permission);
+    // The entry is written when it is dropped, so an early return records a failed login.
     entry.code = Some(401);
 
     let Some(user) = authentication::authenticate(connection_user).map(|user| user.with_group(AUTHENTICATED))
@@ -251,6 +256,7 @@ pub(crate) async fn serve_store_stream<S>(
     entry.user = Some(user.clone());
 
     if require(server, &user, &[permission], &mut entry).await.is_ok() {
+        // The stream is audited like a protocol upgrade, at its start.
         entry.code = Some(101);
         drop(entry);
 
@@ -341,7 +347,7 @@ async fn dispatch_resource(
         }
         (_, Some("proxy")) => proxy::handle(objects, &resource, request).await,
         _ => match resource.kind.storage_version() {
-            Some(newer) => conversion::handle(objects, resource, newer, accept, request).await,
+            Some(storage_kind) => conversion::handle(objects, resource, storage_kind, accept, request).await,
             None => {
                 let deprecation = objects.model(resource.kind).await?.deprecation();
                 caller.notes().warnings.extend(deprecation);

@@ -103,10 +103,14 @@ fn find_service(objects: &Objects, view: &View, remote: &AggregatedPath) -> Opti
 /// An APIService never replaces built-in or custom kinds, such as those of `metrics.k8s.io`.
 fn is_forwarded(objects: &Objects, view: &View, service: &Object) -> bool {
     let spec = APIService::of(service).spec();
-    let is_same = |kind: &api::Kind| (kind.group, kind.version) == (spec.group(), spec.version());
+    let has_same_version = |kind: &api::Kind| (kind.group, kind.version) == (spec.group(), spec.version());
     spec.service().exists()
-        && !api::kinds::builtin().any(is_same)
-        && !objects.catalog.all(view).iter().any(|definition| definition.kinds.iter().copied().any(is_same))
+        && !api::kinds::builtin().any(has_same_version)
+        && !objects
+            .catalog
+            .all(view)
+            .iter()
+            .any(|definition| definition.kinds.iter().copied().any(has_same_version))
 }
 
 fn peer(service: &Object, credential: &Credential) -> Peer {
@@ -134,8 +138,8 @@ pub async fn handle(
     let unavailable = |why: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("the server of APIService {} is unavailable: {why}", service.name()))
     };
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, peer.connect(&view)).await;
-    let stream = match connected.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+    let connect_result = tokio::time::timeout(CONNECT_TIMEOUT, peer.connect(&view)).await;
+    let stream = match connect_result.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
         Ok(stream) => stream,
         Err(why) => return http::refuse(request, unavailable(&why)).await,
     };
@@ -144,7 +148,6 @@ pub async fn handle(
     *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
     *request.version_mut() = Version::HTTP_11;
     set_user(request.headers_mut(), user)?;
-
     let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
 
@@ -180,14 +183,16 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
 
     for (name, value) in fields {
         // HTTP drops the spaces around a value, which would turn one name into another.
-        let encoded = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| value.trim() == value);
-        let Some((name, encoded)) = HeaderName::try_from(format!("x-remote-{name}")).ok().zip(encoded) else {
+        let header_value = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| value.trim() == value);
+        let Some((name, header_value)) =
+            HeaderName::try_from(format!("x-remote-{name}")).ok().zip(header_value)
+        else {
             return Err(ApiError::Forbidden(format!(
                 "the user's {name} {value:?} cannot be sent in an HTTP header"
             )));
         };
 
-        headers.append(name, encoded);
+        headers.append(name, header_value);
     }
 
     Ok(())
@@ -200,8 +205,10 @@ mod tests {
     #[test]
     fn ambiguous_paths_are_not_forwarded() {
         let parts = |path| {
-            AggregatedPath::parse(path)
-                .map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","))
+            AggregatedPath::parse(path).map(|parsed_path| {
+                [parsed_path.namespace, parsed_path.resource, parsed_path.name, parsed_path.subresource]
+                    .join(",")
+            })
         };
         assert_eq!(parts("/apis/a.test/v1").unwrap(), ",,,");
         assert_eq!(parts("/apis/a.test/v1/namespaces/n/things/t/status").unwrap(), "n,things,t,status");

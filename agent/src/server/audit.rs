@@ -105,14 +105,15 @@ impl Entry {
         }
 
         let query = Query::parse(self.uri.query());
-        let logged = LOGGED_PARAMETERS
+        let logged_parameters = LOGGED_PARAMETERS
             .iter()
             .chain(&["command"])
             .filter_map(|name| Some(format!("{name}={}", query.get(name)?)));
 
         // Of a command, only the program.
-        let logged = logged.map(|pair| pair.split(' ').next().unwrap_or("").to_string());
-        format!("{path}?{}", logged.collect::<Vec<_>>().join("&")).trim_end_matches('?').into()
+        let logged_parameters =
+            logged_parameters.map(|pair| pair.split(' ').next().unwrap_or("").to_string());
+        format!("{path}?{}", logged_parameters.collect::<Vec<_>>().join("&")).trim_end_matches('?').into()
     }
 
     fn build_event(&mut self) -> Value {
@@ -138,8 +139,10 @@ impl Entry {
             annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
         }
 
-        let agent =
-            self.user_agent.as_ref().map(|agent| json!(truncate(&String::from_utf8_lossy(agent.as_bytes()))));
+        let agent_value = self
+            .user_agent
+            .as_ref()
+            .map(|agent_value| json!(truncate(&String::from_utf8_lossy(agent_value.as_bytes()))));
         for (field, value) in [
             ("objectRef", (!object["resource"].is_null()).then_some(object)),
             ("impersonatedUser", self.impersonated.as_ref().map(User::info)),
@@ -147,7 +150,7 @@ impl Entry {
                 "sourceIPs",
                 self.connection.as_ref().and_then(|connection| connection.peer).map(|peer| json!([peer])),
             ),
-            ("userAgent", agent),
+            ("userAgent", agent_value),
             ("responseStatus", self.code.map(|code| json!({"metadata": {}, "code": code}))),
             ("annotations", annotations),
         ] {

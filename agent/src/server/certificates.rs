@@ -56,7 +56,7 @@ impl Authenticated {
 
     /// Returns once the certificate has expired or is revoked.
     pub async fn until_invalid(&self, store: &Store) {
-        let expired = async {
+        let expiry = async {
             while let remaining_s @ 0.. = self.not_after_s - clock::agreed().as_second() {
                 tokio::time::sleep(Duration::from_secs(remaining_s.clamp(1, CLOCK_CHECK_S).unsigned_abs()))
                     .await;
@@ -64,7 +64,7 @@ impl Authenticated {
         };
 
         tokio::select! {
-            () = expired => {}
+            () = expiry => {}
             () = self.certificate.until_revoked(store) => {}
         }
 
@@ -96,11 +96,11 @@ impl Certificates {
         self.0.verify_client_cert(leaf, intermediates, now).ok()?;
 
         let (name, groups) = pki::subject(leaf).ok()?;
-        let (_, until_s) = pki::validity(leaf).ok()?;
+        let (_, valid_until_s) = pki::validity(leaf).ok()?;
         let user = User { name, groups, ..User::default() };
         let certificate = Certificate { fingerprint: pki::fingerprint(leaf), subject: user.clone() };
 
-        Some(Authenticated { user, not_after_s: until_s, certificate, is_revoked: Arc::default() })
+        Some(Authenticated { user, not_after_s: valid_until_s, certificate, is_revoked: Arc::default() })
     }
 }
 

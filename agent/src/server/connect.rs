@@ -54,6 +54,8 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
             ("PortForward", json!({"ports": ports.collect::<Vec<u16>>()}))
         }
         "proxy" => {
+            // Skips the segments of `/api/v1[/namespaces/NAMESPACE]/KIND/NAME/proxy`, and the empty one before
+            // them.
             let rest = uri.path().split('/').skip(if resource.kind.namespaced { 8 } else { 6 });
             ("Proxy", json!({"path": rest.flat_map(|part| ["/", part]).collect::<String>()}))
         }

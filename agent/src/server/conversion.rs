@@ -18,7 +18,7 @@ use crate::objects::{Objects, Written, decoded};
 pub async fn handle(
     objects: &Objects,
     resource: Resource,
-    newer: &'static Kind,
+    storage_kind: &'static Kind,
     accept: Accept,
     request: Request<Incoming>,
 ) -> Reply {
@@ -34,7 +34,7 @@ pub async fn handle(
     let requested_kind = resource.kind;
     let write = Write::of(objects, &resource, &request);
 
-    let resource = Resource { kind: newer, ..resource };
+    let resource = Resource { kind: storage_kind, ..resource };
     let name = resource.name.as_deref();
     let method = request.method().clone();
     let (code, written) = match (name, method) {
@@ -68,8 +68,8 @@ async fn create(
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
-    let media = http::content_type(&request);
-    let mut body = Document::from_body(&media, &http::body(request).await?)?;
+    let media_type = http::content_type(&request);
+    let mut body = Document::from_body(&media_type, &http::body(request).await?)?;
     body.value = conversion::to_storage_version(requested_kind, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
@@ -96,13 +96,14 @@ async fn update(
     name: &str,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
-    let media = http::content_type(&request);
+    let media_type = http::content_type(&request);
     let format =
-        (request.method() == Method::PATCH).then(|| PatchFormat::from_media_type(&media)).transpose()?;
+        (request.method() == Method::PATCH).then(|| PatchFormat::from_media_type(&media_type)).transpose()?;
 
     let bytes = http::body(request).await?;
-    let media = if format.is_some() { "application/json" } else { &media };
-    let body = Document::from_body(media, &bytes)?;
+    let media_type = if format.is_some() { "application/json" } else { &media_type };
+    let body = Document::from_body(media_type, &bytes)?;
+
     let mut warnings = Vec::new();
     let build_object = |current: &Object| {
         let mut value = body.value.clone();

@@ -40,6 +40,7 @@ pub fn needs_newest_definitions(method: &Method, path: &str, route: &Result<Rout
         }
         Ok(_) => false,
         Err(_) => {
+            // Any resource path whose group could be a custom one, which must contain a dot.
             matches!(path.split('/').collect::<Vec<_>>()[..], ["", "apis", group, _, _, ..] if group.contains('.'))
         }
     }
@@ -60,19 +61,20 @@ pub async fn handle(objects: &Objects, credential: &Credential, route: Route, ac
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
     let definitions = if is_core { Vec::new() } else { objects.catalog.all(&newest_view(objects).await) };
-    let served = Discovery::with(definitions.iter().flat_map(|definition| definition.kinds.iter().copied()));
+    let discovery =
+        Discovery::with(definitions.iter().flat_map(|definition| definition.kinds.iter().copied()));
 
     let document = match route {
-        Route::Core if accept.aggregated => return Ok(http::discovery(&served.aggregated(true))),
+        Route::Core if accept.aggregated => return Ok(http::discovery(&discovery.aggregated(true))),
         Route::Groups if accept.aggregated => {
             return Ok(http::discovery(
-                &remote::add_resources(objects, credential, served.aggregated(false)).await,
+                &remote::add_resources(objects, credential, discovery.aggregated(false)).await,
             ));
         }
         Route::Core => Some(api::discovery::versions()),
-        Route::Groups => Some(remote::add_groups(objects, served.group_list())),
-        Route::Group(name) => remote::group(&remote::add_groups(objects, served.group_list()), &name),
-        Route::GroupVersion(group, version) => served.resource_list(&group, &version),
+        Route::Groups => Some(remote::add_groups(objects, discovery.group_list())),
+        Route::Group(name) => remote::group(&remote::add_groups(objects, discovery.group_list()), &name),
+        Route::GroupVersion(group, version) => discovery.resource_list(&group, &version),
         Route::OpenApiIndex => {
             let revisions = definitions.iter().flat_map(|definition| {
                 definition.kinds.iter().map(|kind| (*kind, definition.entry.mod_revision().0))
@@ -91,17 +93,18 @@ async fn open_api(path: String, definitions: Vec<Arc<Definition>>) -> Reply {
     let kind_in = |definition: &Definition| {
         definition.kinds.iter().copied().find(|kind| openapi::path_of(kind) == path)
     };
-    let members: Vec<_> = definitions
+    let custom_kinds: Vec<_> = definitions
         .iter()
         .filter_map(|definition| Some((kind_in(definition)?, definition.entry.clone())))
         .collect();
-    if members.is_empty() {
+    if custom_kinds.is_empty() {
         return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
     }
 
     catalog::compute(move || {
-        let custom = members.iter().filter_map(|(kind, entry)| Some((*kind, read_object(entry)?)));
-        Ok(http::text(200, "application/json", openapi::v3_with(&path, custom)))
+        let custom_definitions =
+            custom_kinds.iter().filter_map(|(kind, entry)| Some((*kind, read_object(entry)?)));
+        Ok(http::text(200, "application/json", openapi::v3_with(&path, custom_definitions)))
     })
     .await
 }

@@ -134,7 +134,7 @@ impl Call {
     async fn view(&self) -> Outcome<View> {
         match self.server.objects.view(Freshness::Linearizable).await {
             Err(_) => Ok(self.server.objects.view(Freshness::Any).await?),
-            newest => Ok(newest?),
+            view => Ok(view?),
         }
     }
 
@@ -149,8 +149,8 @@ impl Call {
 
     /// A parameter in JSON, or null.
     fn json_parameter(&self, name: &str) -> Outcome<Value> {
-        let parsed = self.parameter(name).map(serde_json::from_str).transpose();
-        parsed
+        let parse_result = self.parameter(name).map(serde_json::from_str).transpose();
+        parse_result
             .map(Option::unwrap_or_default)
             .map_err(|error| invalid(format!("invalid parameter {name}: {error}")))
     }
@@ -175,9 +175,9 @@ impl Call {
 
     async fn container(&self, name_or_id: &str) -> Outcome<Object> {
         let pods = self.containers(&self.view().await?);
-        let found =
+        let matching_pod =
             docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), name_or_id).map_err(invalid)?;
-        found
+        matching_pod
             .map(|pod| Object(pod.clone()))
             .ok_or_else(|| Failure(404, format!("No such container: {name_or_id}")))
     }

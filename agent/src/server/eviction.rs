@@ -19,8 +19,8 @@ use crate::objects::delete::DeleteOptions;
 /// Handles a POST of an `Eviction` (policy/v1).
 pub async fn handle(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let query = Query::parse(request.uri().query());
-    let media = http::content_type(&request);
-    let eviction = Document::from_body(&media, &http::body(request).await?)?.value;
+    let media_type = http::content_type(&request);
+    let eviction = Document::from_body(&media_type, &http::body(request).await?)?.value;
     let name = resource.name.as_deref().unwrap_or_default();
     let named_pod = eviction["metadata"]["name"].as_str().unwrap_or_default();
 

@@ -58,9 +58,9 @@ impl Accept {
         let mut accept = Accept::default();
         for entry in text.split(',').map(str::trim) {
             let mut parts = entry.split(';').map(str::trim);
-            let media = parts.next().unwrap_or("");
+            let media_type = parts.next().unwrap_or("");
             let form = parts.find_map(|part| part.strip_prefix("as="));
-            match (media, form) {
+            match (media_type, form) {
                 ("application/json", Some("Table")) => accept.table = true,
                 ("application/json", Some("APIGroupDiscoveryList"))
                     if entry.contains("v=v2;") || entry.ends_with("v=v2") =>
@@ -196,8 +196,8 @@ impl Body for Chunks {
 /// Adds a `Warning` header for each text (RFC 9111 form that kubectl prints).
 pub fn with_warnings(mut response: HttpResponse, warnings: &[String]) -> HttpResponse {
     for text in warnings {
-        let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+        let escaped_text = text.replace('\\', "\\\\").replace('"', "\\\"");
+        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{escaped_text}\"")) {
             response.headers_mut().append(HeaderName::from_static("warning"), value);
         }
     }
@@ -230,9 +230,9 @@ pub(super) async fn body_with_idle_timeout(
             }
             Err(_) => {
                 drain_in_background(body);
-                let received = bytes.len();
+                let received_bytes = bytes.len();
                 return Err(ApiError::BadRequest(format!(
-                    "the request body is incomplete: after {received} bytes, no data arrived for {idle_timeout:?}"
+                    "the request body is incomplete: after {received_bytes} bytes, no data arrived for {idle_timeout:?}"
                 )));
             }
         }
@@ -254,8 +254,8 @@ pub async fn refuse(request: Request<Incoming>, error: ApiError) -> Reply {
 
 /// Discards the rest of a body. A short one is drained before the response, which keeps the connection usable.
 pub async fn drain(mut body: Incoming) {
-    let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-    if tokio::time::timeout(DRAIN_IDLE_TIMEOUT, rest).await.is_err() {
+    let discard_rest = async { while let Some(Ok(_)) = body.frame().await {} };
+    if tokio::time::timeout(DRAIN_IDLE_TIMEOUT, discard_rest).await.is_err() {
         drain_in_background(body);
     }
 }
@@ -264,10 +264,10 @@ pub async fn drain(mut body: Incoming) {
 /// body early resets the stream.
 fn drain_in_background(mut body: Incoming) {
     spawn(async move {
-        let rest = async {
+        let discard_rest = async {
             while let Ok(Some(Ok(_))) = tokio::time::timeout(DRAIN_IDLE_TIMEOUT, body.frame()).await {}
         };
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, discard_rest).await;
     });
 }
 

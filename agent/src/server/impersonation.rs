@@ -24,8 +24,8 @@ pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
             ("user", [name]) => user.name.clone_from(name),
             ("uid", [uid]) => user.uid.clone_from(uid),
             ("group", _) => user.groups = values,
-            (other, _) => {
-                let Some(key) = other.strip_prefix("extra-") else {
+            (suffix, _) => {
+                let Some(key) = suffix.strip_prefix("extra-") else {
                     return Err(ApiError::BadRequest(format!("the header {name} is unknown or repeated")));
                 };
                 user.extra.insert(unescape(key), values);
@@ -99,12 +99,12 @@ mod tests {
         ];
 
         let user = take_from(&headers).unwrap().unwrap();
-        let needed = permissions(&user).into_iter().map(|permission| {
+        let required_permissions = permissions(&user).into_iter().map(|permission| {
             format!("{} {} {}", permission.full_resource(), permission.namespace, permission.name)
         });
         let expected =
             ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
-        assert_eq!(needed.collect::<Vec<_>>(), expected);
+        assert_eq!(required_permissions.collect::<Vec<_>>(), expected);
 
         let groups = with_implied_groups(take_from(&headers[..1]).unwrap().unwrap()).groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED]);

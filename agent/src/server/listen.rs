@@ -93,11 +93,11 @@ pub struct ListenerOptions {
 }
 
 impl ListenerOptions {
-    pub fn of_api(handler: Handler, store: Arc<ApiServer>) -> ListenerOptions {
+    pub fn of_api(handler: Handler, server: Arc<ApiServer>) -> ListenerOptions {
         ListenerOptions {
             handler,
-            credentials: store.cluster.store.clone(),
-            store_server: Some(store),
+            credentials: server.cluster.store.clone(),
+            store_server: Some(server),
             max_unauthenticated: MAX_UNAUTHENTICATED,
             unauthenticated_lifetime: UNAUTHENTICATED_LIFETIME,
         }
@@ -177,11 +177,11 @@ pub fn https(
     credential: &Credential,
     options: ListenerOptions,
 ) -> Result<(), ListenError> {
-    let failed = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
-    let certificates = Certificates::of(ca_certificate).map_err(|error| failed(&error))?;
+    let to_error = |error: &dyn std::fmt::Display| ListenError::Tls(error.to_string());
+    let certificates = Certificates::of(ca_certificate).map_err(|error| to_error(&error))?;
     let acceptor = TlsAcceptor::from(Arc::new(
         tls_config(&certificates, credential, options.store_server.is_some())
-            .map_err(|error| failed(&error))?,
+            .map_err(|error| to_error(&error))?,
     ));
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
 
@@ -198,9 +198,9 @@ pub fn https(
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
 
-            let unread = (options.store_server.is_none() && are_limited()).then_some(UNREAD_TIMEOUT);
-            if let Some(unread) = unread {
-                let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread.as_millis() as u32));
+            let unread_limit = (options.store_server.is_none() && are_limited()).then_some(UNREAD_TIMEOUT);
+            if let Some(unread_limit) = unread_limit {
+                let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread_limit.as_millis() as u32));
             }
 
             // Without shedding, a wait for a slot here would hold up clients that have a certificate.
@@ -211,9 +211,9 @@ pub fn https(
             }
 
             let (stream, entry) = clients.track(stream, peer.ip());
-            let mut session =
-                Session { requests: stream.requests(), unread_timeout: unread, ..Session::default() };
 
+            let mut session =
+                Session { requests: stream.requests(), unread_timeout: unread_limit, ..Session::default() };
             let slots = slots.clone();
             let acceptor = acceptor.clone();
             let certificates = certificates.clone();
@@ -222,10 +222,11 @@ pub fn https(
                 let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
+                        // A valid certificate counts only if its record in the store is live.
                         let mut identity = authenticate_peer(&stream, &certificates);
-                        if let Some(unconfirmed) = identity.take() {
-                            let subject = unconfirmed.subject();
-                            identity = unconfirmed.confirm(&options.credentials).await;
+                        if let Some(unconfirmed_identity) = identity.take() {
+                            let subject = unconfirmed_identity.subject();
+                            identity = unconfirmed_identity.confirm(&options.credentials).await;
                             let connection = &mut session.connection;
                             connection.rejected = identity.is_none().then(|| Arc::new(subject));
                             connection.is_unconfirmed =
@@ -240,6 +241,7 @@ pub fn https(
                         // A client with a certificate needs no slot after the handshake, and is never shed.
                         session.slot = identity.is_none().then_some(Box::new((slot, entry)));
 
+                        // The pair is the socket and its TLS state.
                         let tls = stream.get_ref().1;
                         session.connection.peer = Some(peer.ip());
                         session.connection.has_certificate = tls.peer_certificates().is_some();
@@ -319,13 +321,13 @@ fn tls_config(
 /// Ensures that no other agent serves this socket while the result is held. A second agent would take the first one's clients.
 pub async fn claim(socket: &Path) -> Result<File, ListenError> {
     let path = socket.with_extension("lock");
-    let failed = |cause| ListenError::Socket { path: path.display().to_string(), cause };
-    let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
+    let to_error = |cause| ListenError::Socket { path: path.display().to_string(), cause };
+    let lock = File::options().create(true).truncate(false).write(true).open(&path).map_err(to_error)?;
     for _ in 0..CLAIM_ATTEMPTS {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
             Err(TryLockError::WouldBlock) => tokio::time::sleep(CLAIM_RETRY_DELAY).await,
-            Err(TryLockError::Error(cause)) => return Err(failed(cause)),
+            Err(TryLockError::Error(cause)) => return Err(to_error(cause)),
         }
     }
 
@@ -334,10 +336,10 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
 
 /// Serves the unix socket (mode 0600, so that only root gets in) until the process ends.
 pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
-    let failed = |cause| ListenError::Socket { path: path.display().to_string(), cause };
+    let to_error = |cause| ListenError::Socket { path: path.display().to_string(), cause };
     let _ = std::fs::remove_file(path);
-    let listener = UnixListener::bind(path).map_err(failed)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
+    let listener = UnixListener::bind(path).map_err(to_error)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(to_error)?;
 
     spawn(async move {
         loop {
@@ -366,9 +368,9 @@ async fn serve_tls<S>(
 {
     let is_unauthenticated = identity.is_none();
     let slot = session.slot.take();
-    let authenticated = session.connection.authenticated.clone();
-    let expired = async move {
-        if !is_unauthenticated || tokio::time::timeout(lifetime, authenticated.notified()).await.is_ok() {
+    let on_authenticated = session.connection.authenticated.clone();
+    let lifetime_expiry = async move {
+        if !is_unauthenticated || tokio::time::timeout(lifetime, on_authenticated.notified()).await.is_ok() {
             drop(slot);
             std::future::pending::<()>().await;
         }
@@ -377,7 +379,7 @@ async fn serve_tls<S>(
     tokio::select! {
         () = serve(stream, move || identity.as_ref()?.current_user(), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
-        () = expired => {}
+        () = lifetime_expiry => {}
     }
 }
 
@@ -387,21 +389,22 @@ async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Session { connection, requests, idle_timeout: idle, unread_timeout: unread, .. } = session;
+    let Session { connection, requests, idle_timeout: idle_limit, unread_timeout: unread_limit, .. } =
+        session;
     let is_authenticated = user().is_some();
     let mut is_closing = false;
-    let mut seen = 0;
+    let mut seen_activity = 0;
 
-    let counted = requests.clone();
+    let request_counter = requests.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
-        let in_flight = counted.begin();
+        let in_flight = request_counter.begin();
         let span = request_span::new(&request);
         let response = request_span::run(span, handler(user(), request));
         async move { Ok::<_, Infallible>(in_flight.until_end_of(response.await)) }
     });
 
-    let mut builder = Builder::new(StreamExecutor { unread_timeout: unread });
+    let mut builder = Builder::new(StreamExecutor { unread_timeout: unread_limit });
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
@@ -412,10 +415,11 @@ where
     let mut connection =
         std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     loop {
-        match tokio::time::timeout(idle.unwrap_or(Duration::MAX), &mut connection).await {
+        match tokio::time::timeout(idle_limit.unwrap_or(Duration::MAX), &mut connection).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => return debug!(%error, "API connection closed"),
-            Err(_) if requests.was_busy(&mut seen) => {}
+            Err(_) if requests.was_busy(&mut seen_activity) => {}
+            // The first idle timeout starts a graceful shutdown.
             Err(_) if !std::mem::replace(&mut is_closing, true) => connection.as_mut().graceful_shutdown(),
             // The end of a response may still be buffered for a client that has paused.
             Err(_) if is_authenticated => {}

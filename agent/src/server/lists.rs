@@ -48,8 +48,8 @@ pub async fn respond(form: Form, reader: PageReader) -> Reply {
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
     spawn(async move {
         loop {
-            let sent = tokio::time::timeout(SEND_TIMEOUT, sender.send(next_chunk.into())).await;
-            if !has_more || !matches!(sent, Ok(Ok(()))) {
+            let send_result = tokio::time::timeout(SEND_TIMEOUT, sender.send(next_chunk.into())).await;
+            if !has_more || !matches!(send_result, Ok(Ok(()))) {
                 return;
             }
 
@@ -67,8 +67,8 @@ impl ListWriter {
     /// The next chunk of the document, and whether another follows.
     async fn next_chunk(&mut self) -> Result<(Vec<u8>, bool), ApiError> {
         let mut text = Vec::with_capacity(list::CHUNK_BYTES / 16);
-        let copied = matches!(self.form, Form::Whole).then(|| self.reader.next_verbatim(&mut text));
-        let has_more = match copied.flatten() {
+        let verbatim_result = matches!(self.form, Form::Whole).then(|| self.reader.next_verbatim(&mut text));
+        let has_more = match verbatim_result.flatten() {
             Some(has_more) => has_more?,
             None => {
                 let (objects, has_more) = self.reader.next().await?;
@@ -165,27 +165,27 @@ mod tests {
         let mut writer = ListWriter { form, reader, prefix };
 
         let mut text = Vec::new();
-        let mut longest = 0;
+        let mut longest_chunk = 0;
         loop {
             let (next_chunk, has_more) = writer.next_chunk().await.unwrap();
-            longest = longest.max(next_chunk.len());
+            longest_chunk = longest_chunk.max(next_chunk.len());
             text.extend(next_chunk);
 
             if !has_more {
-                return (serde_json::from_slice(&text).unwrap(), longest);
+                return (serde_json::from_slice(&text).unwrap(), longest_chunk);
             }
         }
     }
 
     #[tokio::test]
     async fn a_long_list_is_sent_in_short_chunks_that_form_one_document() {
-        let (list, longest) = write_list(4_000, Form::Whole, "", 0, None).await;
+        let (list, longest_chunk) = write_list(4_000, Form::Whole, "", 0, None).await;
         assert_eq!((list["kind"].as_str(), list["apiVersion"].as_str()), (Some("ConfigMapList"), Some("v1")));
 
         let items = list["items"].as_array().unwrap();
         assert_eq!((items.len(), &items[3_999]["metadata"]["name"]), (4_000, &json!("m03999")));
         assert!(items[0]["kind"].is_null() && list["metadata"]["continue"].is_null());
-        assert!(longest < 2 * CHUNK_BYTES, "{longest}");
+        assert!(longest_chunk < 2 * CHUNK_BYTES, "{longest_chunk}");
 
         let table = || Form::Table { now: Timestamp::UNIX_EPOCH, include: tables::Include::None };
         assert_eq!(write_list(3, table(), "", 0, None).await.0["rows"].as_array().map(Vec::len), Some(3));
@@ -200,16 +200,16 @@ mod tests {
 
     #[tokio::test]
     async fn pages_are_consecutive_and_report_the_remaining_count() {
-        let (first, _) = write_list(300, Form::Whole, "", 200, None).await;
-        assert_eq!(first["metadata"]["remainingItemCount"], 100);
+        let (first_page, _) = write_list(300, Form::Whole, "", 200, None).await;
+        assert_eq!(first_page["metadata"]["remainingItemCount"], 100);
 
-        let token = first["metadata"]["continue"].as_str();
-        let (last, _) = write_list(300, Form::Whole, "", 200, token).await;
+        let token = first_page["metadata"]["continue"].as_str();
+        let (last_page, _) = write_list(300, Form::Whole, "", 200, token).await;
         assert_eq!(
-            (last["items"].as_array().unwrap().len(), &last["items"][0]["metadata"]["name"]),
+            (last_page["items"].as_array().unwrap().len(), &last_page["items"][0]["metadata"]["name"]),
             (100, &json!("m00200"))
         );
-        assert!(last["metadata"]["continue"].is_null());
+        assert!(last_page["metadata"]["continue"].is_null());
         assert!(write_list(200, Form::Whole, "", 200, None).await.0["metadata"]["continue"].is_null());
     }
 }

@@ -41,6 +41,7 @@ pub async fn handle(access: &PodAccess, resource: &Resource, query: Query) -> Re
 
     let selection = resources::selection(objects, resource, &query).await?;
     let view = objects.view(Freshness::Any).await?;
+    // A limit of 0 is none.
     let pods = PageReader::begin(view, selection, 0, None)?.rest().await?;
 
     let mut items = Vec::new();

@@ -25,9 +25,10 @@ pub async fn report(monitor: &Monitor, node: &str, report: Report, request: Requ
 /// `nodes/NAME/proxy/PATH`, for the kubelet's paths that report on a node. The name may have a port.
 pub async fn node_proxy(monitor: &Monitor, resource: &Resource, request: Request<Incoming>) -> Reply {
     let node = resource.name.as_deref().and_then(|name| name.split(':').next()).unwrap_or("");
+    // What follows `/api/v1/nodes/NAME/proxy/`.
     let path = request.uri().path().trim_end_matches('/').splitn(7, '/').nth(6);
     match path.and_then(Report::from_path) {
-        Some(requested) => report(monitor, node, requested, request).await,
+        Some(requested_report) => report(monitor, node, requested_report, request).await,
         None => http::refuse(request, ApiError::NoSuchPath).await,
     }
 }
@@ -72,7 +73,7 @@ pub async fn handle(
 }
 
 fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
-    let usage = |used: ResourceUsage| json!({"cpu": format!("{}n", used.nanocores), "memory": format!("{}Ki", used.memory_bytes >> 10)});
+    let usage = |resources: ResourceUsage| json!({"cpu": format!("{}n", resources.nanocores), "memory": format!("{}Ki", resources.memory_bytes >> 10)});
     let time = duration::rfc3339(node.time);
     let mut item = Object(json!({
         "kind": kind.kind, "apiVersion": kind.api_version(), "timestamp": time, "window": format!("{}ms", node.window_ms),

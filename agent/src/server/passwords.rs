@@ -91,9 +91,8 @@ impl Passwords {
         headers: &HeaderMap,
     ) -> Result<Option<User>, BadCredentials> {
         let Some((name, password)) = basic_credentials(headers) else { return Ok(None) };
-        let stored = find_user(view, &name);
-
-        let hash = stored.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
+        let user_record = find_user(view, &name);
+        let hash = user_record.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
         let key: [u8; 32] = Sha256::digest(format!("{name}\0{password}\0{hash}")).into();
         if !self.is_cached(&key) {
             let _slot = self.check_slots.acquire().await;
@@ -109,17 +108,17 @@ impl Passwords {
                 return Err(BadCredentials);
             }
 
-            let mut verified = self.verified.lock();
-            verified.retain(|_, until| *until > clock::millis());
-            verified.insert(key, clock::millis() + CACHE_TTL_MS);
+            let mut cache = self.verified.lock();
+            cache.retain(|_, expires_ms| *expires_ms > clock::millis());
+            cache.insert(key, clock::millis() + CACHE_TTL_MS);
         }
 
-        Ok(Some(with_role(User::remote(&name, false), stored)))
+        Ok(Some(with_role(User::remote(&name, false), user_record)))
     }
 
     fn is_cached(&self, key: &[u8; 32]) -> bool {
-        let verified = self.verified.lock();
-        verified.get(key).is_some_and(|until| *until > clock::millis())
+        let cache = self.verified.lock();
+        cache.get(key).is_some_and(|expires_ms| *expires_ms > clock::millis())
     }
 }
 
@@ -128,8 +127,8 @@ fn find_user(view: &View, name: &str) -> Option<Object> {
     read_object(view.get(keys::object(kind, "", name).as_bytes())?)
 }
 
-fn with_role(user: User, stored: Option<Object>) -> User {
-    if stored.is_some_and(|stored| typed::User::of(&stored).spec().administrator()) {
+fn with_role(user: User, user_record: Option<Object>) -> User {
+    if user_record.is_some_and(|user_record| typed::User::of(&user_record).spec().administrator()) {
         user.with_group(REGISTRY_ADMINISTRATORS)
     } else {
         user
@@ -138,8 +137,8 @@ fn with_role(user: User, stored: Option<Object>) -> User {
 
 /// The user of a client certificate, with the rights that their password would give them.
 pub fn with_registry_role(view: &View, user: User) -> User {
-    let stored = find_user(view, &user.name);
-    with_role(user, stored)
+    let user_record = find_user(view, &user.name);
+    with_role(user, user_record)
 }
 
 /// Whether a user has full access to the registry.
@@ -198,9 +197,9 @@ mod tests {
 
     #[test]
     fn a_hash_matches_only_its_password_and_does_not_reveal_it() {
-        let stored = hash("open sesame").unwrap();
-        assert!(stored.starts_with("$argon2id$") && !stored.contains("sesame"));
-        assert!(verify("open sesame", &stored) && !verify("open", &stored) && !verify("", ""));
+        let stored_hash = hash("open sesame").unwrap();
+        assert!(stored_hash.starts_with("$argon2id$") && !stored_hash.contains("sesame"));
+        assert!(verify("open sesame", &stored_hash) && !verify("open", &stored_hash) && !verify("", ""));
     }
 
     #[tokio::test]

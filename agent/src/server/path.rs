@@ -46,7 +46,8 @@ pub struct Resource {
 type Kinds<'a> = &'a dyn Fn(&str, &str, &str) -> Option<&'static Kind>;
 
 /// Parses a path without its trailing slash.
-pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
+pub fn parse(path: &str, find_kind: Kinds<'_>) -> Result<Route, ApiError> {
+    // The leading slash yields an empty first segment.
     let parts: Vec<String> = path.split('/').skip(1).map(unescape).collect();
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
@@ -65,13 +66,18 @@ pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
         ["skein", "v1", rest @ ..] => Ok(Route::Skein(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),
-        ["api", version, rest @ ..] => parse_resource("", version, rest, kinds),
-        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest, kinds),
+        ["api", version, rest @ ..] => parse_resource("", version, rest, find_kind),
+        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest, find_kind),
         _ => Err(ApiError::NoSuchPath),
     }
 }
 
-fn parse_resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
+fn parse_resource(
+    group: &str,
+    version: &str,
+    rest: &[&str],
+    find_kind: Kinds<'_>,
+) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
     let (review_namespace, plural) = match rest {
         ["namespaces", namespace, plural] => (Some(*namespace), *plural),
@@ -88,15 +94,15 @@ fn parse_resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
     let (namespace, rest) = match rest {
         ["namespaces", namespace, tail @ ..]
-            if !tail.is_empty() && kinds(group, version, tail[0]).is_some() =>
+            if !tail.is_empty() && find_kind(group, version, tail[0]).is_some() =>
         {
             (Some(*namespace), tail)
         }
-        other => (None, other),
+        segments => (None, segments),
     };
 
     let (plural, tail) = rest.split_first().ok_or(ApiError::NoSuchPath)?;
-    let kind = kinds(group, version, plural).ok_or(ApiError::NoSuchPath)?;
+    let kind = find_kind(group, version, plural).ok_or(ApiError::NoSuchPath)?;
     if namespace.is_some() && !kind.namespaced {
         return Err(ApiError::NoSuchPath);
     }
@@ -145,11 +151,11 @@ pub struct Query(Vec<(String, String)>);
 impl Query {
     pub fn parse(query: Option<&str>) -> Query {
         let pairs = query.unwrap_or("").split('&').filter(|pair| !pair.is_empty());
-        let decoded = |text: &str| unescape(&text.replace('+', " "));
+        let unescape_component = |text: &str| unescape(&text.replace('+', " "));
         Query(
             pairs
                 .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-                .map(|(key, value)| (decoded(key), decoded(value)))
+                .map(|(key, value)| (unescape_component(key), unescape_component(value)))
                 .collect(),
         )
     }
@@ -211,14 +217,14 @@ mod tests {
         assert_eq!(describe("/api/v1/namespaces/a/status"), "Namespace - a status");
         assert_eq!(describe("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
 
-        for bad in [
+        for invalid_path in [
             "/api/v1/namespaces/a/nodes",
             "/api/v1/pods/b",
             "/api/v1/nodes/a/nothing",
             "/apis/x/v1/things",
             "/",
         ] {
-            assert_eq!(describe(bad), "nothing", "{bad}");
+            assert_eq!(describe(invalid_path), "nothing", "{invalid_path}");
         }
     }
 

@@ -64,10 +64,10 @@ pub async fn dispatch(peers: Arc<PeerServer>, mut incoming: mpsc::Receiver<Incom
                 let peers = peers.clone();
                 let span = debug_span!("peer_request", %from, kind = kind_of(&request));
                 let handler = async move {
-                    let began = clock::monotonic();
+                    let start_time = clock::monotonic();
                     handle(peers, from, request, send, receive).await;
                     drop(serving);
-                    debug!(duration = ?(clock::monotonic() - began), "responded");
+                    debug!(duration = ?(clock::monotonic() - start_time), "responded");
                 };
                 spawn(handler.instrument(span));
             }
@@ -256,28 +256,29 @@ async fn serve_forwarded(
     mut send: SendStream,
     mut receive: RecvStream,
 ) {
-    let (settled, mut outcomes) = mpsc::unbounded_channel::<ForwardOutcome>();
+    let (outcome_sender, mut outcomes) = mpsc::unbounded_channel::<ForwardOutcome>();
     let shared_cluster = cluster.clone();
-    let reading = spawn(async move {
+    let reader_task = spawn(async move {
         while let Ok(Forwarded { id, command }) = wire::read_frame(&mut receive).await {
             let cluster = shared_cluster.clone();
-            let settled = settled.clone();
+            let outcome_sender = outcome_sender.clone();
             spawn(async move {
                 let outcome = match propose(&cluster, from, &command).await {
                     Response::Outcome(outcome) => outcome,
                     // An empty outcome does not decode, so the sender treats it as no response.
                     _ => Vec::new(),
                 };
-                let _ = settled.send(ForwardOutcome { id, outcome });
+                let _ = outcome_sender.send(ForwardOutcome { id, outcome });
             });
         }
     });
 
-    let mut burst = Vec::new();
+    // Outcomes that are ready together share one write.
+    let mut batch = Vec::new();
     let mut bytes = Vec::new();
-    while outcomes.recv_many(&mut burst, 256).await > 0 {
-        for settled in burst.drain(..) {
-            wire::put_frame(&settled, &mut bytes);
+    while outcomes.recv_many(&mut batch, 256).await > 0 {
+        for outcome in batch.drain(..) {
+            wire::put_frame(&outcome, &mut bytes);
         }
 
         if send.write_all(&bytes).await.is_err() {
@@ -287,7 +288,7 @@ async fn serve_forwarded(
         bytes.clear();
     }
 
-    reading.abort();
+    reader_task.abort();
 }
 
 async fn exchange(gossip: &mpsc::UnboundedSender<GossipRequest>, peer_state: Vec<u8>) -> Response {
@@ -298,10 +299,10 @@ async fn exchange(gossip: &mpsc::UnboundedSender<GossipRequest>, peer_state: Vec
 }
 
 async fn send_blob(images: &Images, digest: &str, mut send: SendStream) {
-    let opened = parse_digest(digest)
+    let open_blob = parse_digest(digest)
         .ok()
         .and_then(|digest| Some((digest, images.store.size(&digest)?, images.store.read(&digest).ok()?)));
-    let Some((digest, size, file)) = opened else {
+    let Some((digest, size, file)) = open_blob else {
         let _ = wire::write_frame(&mut send, &Response::Refused("blob not found on this node".into())).await;
         return;
     };
@@ -380,8 +381,8 @@ mod tests {
         }
     }
 
-    fn put(member: &Member, at: &str) -> Transaction {
-        TransactionBuilder::new().put(&roster::key(at), serde_json::to_vec(member).unwrap()).build()
+    fn put(member: &Member, node_name: &str) -> Transaction {
+        TransactionBuilder::new().put(&roster::key(node_name), serde_json::to_vec(member).unwrap()).build()
     }
 
     #[test]
@@ -390,13 +391,13 @@ mod tests {
         let b = member("b", 2);
 
         let address = ([10, 0, 0, 9], 7443).into();
-        let updated = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
-        assert!(may_forward(Some(&a), &put(&updated, "a")));
-        assert!(!may_forward(Some(&b), &put(&updated, "a")));
-        assert!(!may_forward(Some(&a), &put(&updated, "b")));
+        let updated_member = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
+        assert!(may_forward(Some(&a), &put(&updated_member, "a")));
+        assert!(!may_forward(Some(&b), &put(&updated_member, "a")));
+        assert!(!may_forward(Some(&a), &put(&updated_member, "b")));
 
-        assert!(!may_forward(Some(&a), &put(&Member { key: "ef".into(), ..updated.clone() }, "a")));
-        assert!(!may_forward(None, &put(&updated, "a")));
+        assert!(!may_forward(Some(&a), &put(&Member { key: "ef".into(), ..updated_member.clone() }, "a")));
+        assert!(!may_forward(None, &put(&updated_member, "a")));
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().put("m/a", b"rubbish").build()));
         assert!(may_forward(Some(&a), &TransactionBuilder::new().delete("m/b").build()));
     }

@@ -350,9 +350,15 @@ mod tests {
             let info =
                 RequestInfo::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
 
-            let found = info.permissions(Some(&route))[0];
+            let permission = info.permissions(Some(&route))[0];
             assert_eq!(
-                format!("{} {} {} {}", found.verb, found.full_resource(), found.namespace, found.name),
+                format!(
+                    "{} {} {} {}",
+                    permission.verb,
+                    permission.full_resource(),
+                    permission.namespace,
+                    permission.name
+                ),
                 expected
             );
         }

@@ -96,18 +96,18 @@ fn choose_container(pod: &Object, requested: Option<&str>) -> Result<String, Api
         .filter_map(|container| container["name"].as_str())
         .collect();
 
-    let main: Vec<&str> =
+    let main_names: Vec<&str> =
         pod.list("/spec/containers").iter().filter_map(|container| container["name"].as_str()).collect();
-    match (requested, main.as_slice()) {
+    match (requested, main_names.as_slice()) {
         (Some(requested), _) if names.contains(&requested) => Ok(requested.into()),
         (Some(requested), _) => {
             Err(ApiError::BadRequest(format!("container {requested} is not valid for pod {}", pod.name())))
         }
-        (None, [only]) => Ok((*only).into()),
+        (None, [only_name]) => Ok((*only_name).into()),
         (None, _) => Err(ApiError::BadRequest(format!(
             "a container name must be specified for pod {}, choose one of: [{}]",
             pod.name(),
-            main.join(" ")
+            main_names.join(" ")
         ))),
     }
 }

@@ -87,21 +87,28 @@ pub async fn handle(objects: &Objects, resource: &Resource, mut request: Request
     let mut response = relay(stream, request).await.map_err(|error| unavailable(&error))?;
 
     // A redirect within the same server is rewritten to go through the proxy.
-    let redirect =
-        response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
-    if let Some(Ok(redirect)) = redirect.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
+    let redirect = response
+        .headers()
+        .get(LOCATION)
+        .and_then(|location| location.to_str().ok())
+        .filter(|location| location.starts_with('/'));
+    if let Some(Ok(redirect)) = redirect.map(|location| HeaderValue::from_str(&format!("{prefix}{location}")))
+    {
         response.headers_mut().insert(LOCATION, redirect);
     }
 
     let (mut head, mut body) = response.into_parts();
-    let is_page =
-        head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
+    let is_page = head
+        .headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|media_type| media_type.as_bytes().starts_with(b"text/html"));
     let is_whole = head.status != StatusCode::PARTIAL_CONTENT && !head.headers.contains_key(CONTENT_ENCODING);
-    let mut links = (is_page && is_whole).then(|| LinkRewriter::new(prefix));
-    if links.is_some() {
+    let mut link_rewriter = (is_page && is_whole).then(|| LinkRewriter::new(prefix));
+    if link_rewriter.is_some() {
         head.headers.remove(CONTENT_LENGTH);
     }
 
+    // Stream the body, rewriting the links of an HTML page.
     let (sender, chunks) = http::chunks(4);
     let abort = chunks.abort_handle();
     spawn(async move {
@@ -109,8 +116,8 @@ pub async fn handle(objects: &Objects, resource: &Resource, mut request: Request
             let Ok(frame) = frame else { return abort() };
             let Ok(bytes) = frame.into_data() else { continue };
 
-            let bytes = match &mut links {
-                Some(links) => links.rewrite(&bytes).into(),
+            let bytes = match &mut link_rewriter {
+                Some(link_rewriter) => link_rewriter.rewrite(&bytes).into(),
                 None => bytes,
             };
             if sender.send(bytes).await.is_err() {
@@ -118,8 +125,8 @@ pub async fn handle(objects: &Objects, resource: &Resource, mut request: Request
             }
         }
 
-        if let Some(links) = links {
-            let _ = sender.send(links.finish().into()).await;
+        if let Some(link_rewriter) = link_rewriter {
+            let _ = sender.send(link_rewriter.finish().into()).await;
         }
     });
 
@@ -140,15 +147,15 @@ fn slash_redirect(request: &Request<Incoming>) -> Option<HeaderValue> {
 
 /// Rewrites the request for the target server. Returns the proxy's path to that server.
 fn rewrite_request(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError> {
-    let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
+    let bad_request = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
     let (prefix, path) = split_path(request.uri().path());
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-    let uri: Uri = format!("/{path}{query}").parse().map_err(|error| bad(&error))?;
+    let uri: Uri = format!("/{path}{query}").parse().map_err(|error| bad_request(&error))?;
     let prefix = prefix.to_owned();
     *request.uri_mut() = uri;
     *request.version_mut() = Version::HTTP_11;
 
-    let host = HeaderValue::from_str(host).map_err(|error| bad(&error))?;
+    let host = HeaderValue::from_str(host).map_err(|error| bad_request(&error))?;
     let headers = request.headers_mut();
     headers.insert(HOST, host);
 
@@ -157,7 +164,7 @@ fn rewrite_request(request: &mut Request<Incoming>, host: &str) -> Result<String
     }
 
     // The links of a compressed page could not be rewritten.
-    if headers.get(ACCEPT).is_some_and(|media| media.as_bytes().starts_with(b"text/html")) {
+    if headers.get(ACCEPT).is_some_and(|media_type| media_type.as_bytes().starts_with(b"text/html")) {
         headers.remove(ACCEPT_ENCODING);
     }
 
@@ -170,8 +177,9 @@ fn rewrite_request(request: &mut Request<Incoming>, host: &str) -> Result<String
 
 /// `/api/v1/namespaces/NS/KIND/NAME/proxy`, and what follows its slash.
 pub(super) fn split_path(path: &str) -> (&str, &str) {
-    let slashes = path.match_indices('/').map(|(at, _)| at).nth(7);
-    slashes.map_or((path, ""), |at| (&path[..at], &path[at + 1..]))
+    // The eighth slash is the one after `proxy`.
+    let slash_position = path.match_indices('/').map(|(position, _)| position).nth(7);
+    slash_position.map_or((path, ""), |position| (&path[..position], &path[position + 1..]))
 }
 
 /// The address that serves, and its port: a number, the name of one, or the first.
@@ -184,8 +192,9 @@ fn address_and_port<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16)
     };
 
     let field = if is_service { "port" } else { "containerPort" };
-    let named = ports.iter().find(|declared| port.is_empty() || declared["name"] == port);
-    let number = named.and_then(|declared| declared[field].as_u64()).or_else(|| port.parse().ok());
+    let matching_port = ports.iter().find(|declared_port| port.is_empty() || declared_port["name"] == port);
+    let number =
+        matching_port.and_then(|declared_port| declared_port[field].as_u64()).or_else(|| port.parse().ok());
     let number = number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0);
 
     let address = if is_service { object.text("/spec/clusterIP") } else { object.text("/status/podIP") };

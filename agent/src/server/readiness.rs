@@ -46,8 +46,8 @@ async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -
         return Some(suspicion.to_string());
     }
 
-    let read = tokio::time::timeout(timing::READINESS.get(), cluster.store.linearizable()).await;
-    match read {
+    let quorum_read = tokio::time::timeout(timing::READINESS.get(), cluster.store.linearizable()).await;
+    match quorum_read {
         Ok(Some(_)) => None,
         _ => Some("this node cannot reach a quorum".into()),
     }

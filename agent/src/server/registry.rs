@@ -82,8 +82,9 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
         tokio::time::sleep(BIND_RETRY_DELAY).await;
     };
 
-    let shared = registry.clone();
-    let handler: Handler = Arc::new(move |user, request| Box::pin(handle(shared.clone(), user, request)));
+    let handler_registry = registry.clone();
+    let handler: Handler =
+        Arc::new(move |user, request| Box::pin(handle(handler_registry.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
     let options = ListenerOptions::of_registry(handler, registry.images.cluster.store.clone());
     if let Err(error) = listen::https(listener, ca, &credential, options) {
@@ -136,7 +137,7 @@ pub async fn handle(
         }
         result => result,
     };
-    let mut response = result.unwrap_or_else(|fault| error_response(&path, &fault));
+    let mut response = result.unwrap_or_else(|error| error_response(&path, &error));
     entry.code = Some(response.status().as_u16());
 
     let labels = [
@@ -171,10 +172,10 @@ async fn drain(request: Request<Incoming>) {
     let _ = http::refuse(request, ApiError::Unauthorized).await;
 }
 
-fn error_response(path: &str, fault: &DistributionError) -> HttpResponse {
-    let mut response = http::json(fault.status().as_u16(), &fault.body());
+fn error_response(path: &str, error: &DistributionError) -> HttpResponse {
+    let mut response = http::json(error.status().as_u16(), &error.body());
     let headers = response.headers_mut();
-    match fault {
+    match error {
         DistributionError::Unauthorized => {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"skein\""));
         }
@@ -196,30 +197,31 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
     }
 
     let query = Query::parse(request.uri().query());
-    let call = Operation::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
-    let call = match call {
-        Ok(call) => call,
-        Err(fault) => {
+    let operation =
+        Operation::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
+    let operation = match operation {
+        Ok(operation) => operation,
+        Err(error) => {
             drain(request).await;
             // An anonymous client learns only how to log in.
-            return Err(if context.user.is_none() { DistributionError::Unauthorized } else { fault });
+            return Err(if context.user.is_none() { DistributionError::Unauthorized } else { error });
         }
     };
 
     // A push ends with its manifest, so uploads of layers are not logged.
     if let Operation::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
-    | Operation::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
+    | Operation::Blob { verb: verb @ Verb::Delete, repository, .. } = &operation
     {
         let verb = if matches!(verb, Verb::Put) { "push" } else { "delete" };
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
 
-    if let Err(fault) = context.authorize_call(&call) {
+    if let Err(error) = context.authorize_call(&operation) {
         drain(request).await;
-        return Err(fault);
+        return Err(error);
     }
 
-    match call {
+    match operation {
         Operation::Ping => Ok(http::json(200, &json!({}))),
         Operation::Repositories(page) => Ok(context.repositories(&page)),
         Operation::Tags { repository, page } => context.tags(&repository, &page),
@@ -236,7 +238,7 @@ async fn route(context: &RegistryRequest<'_>, entry: &mut Entry, request: Reques
         Operation::Manifest { verb, repository, name } => {
             context.get_manifest(verb, &repository, &name).await
         }
-        call => context.blobs(call, request).await,
+        operation => context.blobs(operation, request).await,
     }
 }
 
@@ -252,8 +254,8 @@ fn header(text: &str) -> HeaderValue {
 }
 
 impl RegistryRequest<'_> {
-    fn authorize_call(&self, call: &Operation) -> Result<(), DistributionError> {
-        let (repository, permission) = match call {
+    fn authorize_call(&self, operation: &Operation) -> Result<(), DistributionError> {
+        let (repository, permission) = match operation {
             Operation::Ping | Operation::Repositories(_) => {
                 return if self.user.is_some() { Ok(()) } else { Err(DistributionError::Unauthorized) };
             }
@@ -281,11 +283,11 @@ impl RegistryRequest<'_> {
         }
 
         let Some(user) = &self.user else { return Err(DistributionError::Unauthorized) };
-        let what = if permission == Permission::Read { "read" } else { "write to" };
+        let action = if permission == Permission::Read { "read" } else { "write to" };
         let name = &user.name;
 
         Err(DistributionError::Denied(format!(
-            "{name} may not {what} {repository}: {name}'s own repositories are under {name}/, and others must be shared with 'skein repository share'"
+            "{name} may not {action} {repository}: {name}'s own repositories are under {name}/, and others must be shared with 'skein repository share'"
         )))
     }
 
@@ -318,18 +320,18 @@ impl RegistryRequest<'_> {
     }
 
     fn tags(&self, repository: &str, page: &Page) -> Outcome {
-        let found = self.images.catalog.query(&self.view, |index| {
+        let tag_page = self.images.catalog.query(&self.view, |index| {
             index.has_repository(repository).then(|| index.tags(repository, page))
         });
-        let (tags, has_more) = found.ok_or_else(|| DistributionError::NoRepository(repository.into()))?;
+        let (tags, has_more) = tag_page.ok_or_else(|| DistributionError::NoRepository(repository.into()))?;
         let next = next_page(&format!("/v2/{repository}/tags/list"), page, &tags, has_more);
 
         Ok(paged(&json!({"name": repository, "tags": tags}), next))
     }
 
     async fn get_manifest(&self, verb: Verb, repository: &str, name: &ManifestName) -> Outcome {
-        let found = self.images.manifest(&self.view, repository, name).await?;
-        let (digest, bytes) = found.ok_or_else(|| DistributionError::NoManifest {
+        let manifest = self.images.manifest(&self.view, repository, name).await?;
+        let (digest, bytes) = manifest.ok_or_else(|| DistributionError::NoManifest {
             repository: repository.into(),
             reference: match name {
                 ManifestName::Tag(tag) => tag.clone(),
@@ -381,16 +383,16 @@ impl RegistryRequest<'_> {
     async fn referrers(&self, repository: &str, subject: &Digest, artifact_type: Option<&str>) -> Outcome {
         let images = self.images;
         let referrers = images.catalog.query(&self.view, |index| index.referrers(repository, subject));
-        let mut found: Vec<Value> = Vec::new();
+        let mut descriptors: Vec<Value> = Vec::new();
         for digest in referrers.into_keys() {
             let name = ManifestName::Digest(digest);
             let manifest = images.manifest(&self.view, repository, &name).await?;
-            found.extend(manifest.and_then(|(_, bytes)| referrer(&bytes, artifact_type)));
+            descriptors.extend(manifest.and_then(|(_, bytes)| referrer(&bytes, artifact_type)));
         }
 
         let media_type = "application/vnd.oci.image.index.v1+json";
         let mut response =
-            http::json(200, &json!({"schemaVersion": 2, "mediaType": media_type, "manifests": found}));
+            http::json(200, &json!({"schemaVersion": 2, "mediaType": media_type, "manifests": descriptors}));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
 
         if artifact_type.is_some() {

@@ -23,10 +23,10 @@ pub fn record_user(user: &User) {
 
 /// Runs a handler in its span, and logs its status. The body of a stream is sent after that.
 pub async fn run(span: Span, handler: impl Future<Output = HttpResponse>) -> HttpResponse {
-    let began = clock::monotonic();
+    let start_time = clock::monotonic();
     let response = handler.instrument(span.clone()).await;
 
-    let duration = clock::monotonic() - began;
+    let duration = clock::monotonic() - start_time;
     span.in_scope(|| debug!(status = response.status().as_u16(), ?duration, "responded"));
     response
 }

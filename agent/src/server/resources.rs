@@ -138,11 +138,14 @@ pub(super) async fn selection(
 async fn list_collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
     let mut view = objects.view(freshness(query)?).await?;
     // The first page may have come from an agent that was ahead of this one.
-    if let Some(revision) =
-        query.get("continue").and_then(list::revision_of).filter(|at| *at > view.revision())
+    // A continue token names a revision.
+    if let Some(revision) = query
+        .get("continue")
+        .and_then(list::revision_of)
+        .filter(|token_revision| *token_revision > view.revision())
     {
-        let newer = objects.store.at_least(revision).await;
-        view = newer
+        let caught_up_view = objects.store.at_least(revision).await;
+        view = caught_up_view
             .ok_or_else(|| ApiError::Unavailable("this node has not caught up yet; try again".into()))?;
     }
 
@@ -169,10 +172,10 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
     let is_whole = resource.subresource.is_none() && !accept.table && !accept.metadata_only;
     if is_whole
         && verbatim::is_stored_form(resource.kind)
-        && let Some(stored) = Verbatim::split(entry.value())
+        && let Some(stored_text) = Verbatim::split(entry.value())
     {
         let mut text = Vec::with_capacity(entry.value().len() + 64);
-        stored.write(entry.mod_revision().0, false, &mut text);
+        stored_text.write(entry.mod_revision().0, false, &mut text);
         text.push(b'\n');
         return Ok(http::text(200, "application/json", text));
     }
@@ -196,8 +199,8 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
 async fn create(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
     let kind = resource.kind;
     let write = Write::of(objects, resource, &request);
-    let media = http::content_type(&request);
-    let body = Document::from_body(&media, &http::body(request).await?)?;
+    let media_type = http::content_type(&request);
+    let body = Document::from_body(&media_type, &http::body(request).await?)?;
     let Write { objects, options, .. } = write?;
 
     let namespace = match (&resource.namespace, kind.namespaced) {
@@ -219,10 +222,9 @@ fn written_response(code: u16, written: Written) -> HttpResponse {
 }
 
 async fn update(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
-    let media = http::content_type(&request);
+    let media_type = http::content_type(&request);
     let write = Write::of(objects, resource, &request);
-    let body = Document::from_body(&media, &http::body(request).await?)?;
-
+    let body = Document::from_body(&media_type, &http::body(request).await?)?;
     let write = write?;
     if write.options.part == Part::Scale {
         return scale(&write, resource, name, |_| Ok(body.value.clone())).await;
@@ -279,14 +281,17 @@ async fn scale(
     mut build_scale: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Reply {
     let model = objects.model(resource.kind).await?;
-    let written = objects.change(target(resource, name), *options, |current| {
-        let mut desired = build_scale(&model.scale_of(current))?;
-        let found = decode::decode("autoscaling.v1.Scale", &mut desired);
-        if !found.mistyped.is_empty() {
-            return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
+    let write = objects.change(target(resource, name), *options, |current| {
+        let mut desired_scale = build_scale(&model.scale_of(current))?;
+        let findings = decode::decode("autoscaling.v1.Scale", &mut desired_scale);
+        if !findings.mistyped.is_empty() {
+            return Err(ApiError::BadRequest(format!(
+                "invalid Scale object: {}",
+                findings.mistyped.join(", ")
+            )));
         }
 
-        let replicas = desired.pointer("/spec/replicas").and_then(Value::as_i64);
+        let replicas = desired_scale.pointer("/spec/replicas").and_then(Value::as_i64);
         if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
             let cause =
                 api::Cause::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
@@ -302,7 +307,7 @@ async fn scale(
         };
 
         let mut new = objects.scaled(&model, current, scaling)?;
-        match desired.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
+        match desired_scale.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
                 new.set(&["metadata", "resourceVersion"], json!(revision))
             }
@@ -314,13 +319,13 @@ async fn scale(
         Ok(new)
     });
 
-    Ok(http::json(200, &model.scale_of(&written.await?)))
+    Ok(http::json(200, &model.scale_of(&write.await?)))
 }
 
 async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<DeleteOptions, ApiError> {
-    let media = http::content_type(&request);
+    let media_type = http::content_type(&request);
     let bytes = http::body(request).await?;
-    let body = if bytes.is_empty() { Value::Null } else { Document::from_body(&media, &bytes)?.value };
+    let body = if bytes.is_empty() { Value::Null } else { Document::from_body(&media_type, &bytes)?.value };
 
     let mut options = DeleteOptions::from_body(&body);
     if let Some(seconds) = query.number("gracePeriodSeconds")? {
@@ -333,8 +338,8 @@ async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<Del
     options.dry_run = write_options::is_dry_deletion(query, &body)?;
     match options.propagation.as_deref() {
         None | Some("Background" | "Foreground" | "Orphan") => Ok(options),
-        Some(other) => Err(ApiError::BadRequest(format!(
-            "propagationPolicy: \"{other}\" is not Background, Foreground or Orphan"
+        Some(unknown_policy) => Err(ApiError::BadRequest(format!(
+            "propagationPolicy: \"{unknown_policy}\" is not Background, Foreground or Orphan"
         ))),
     }
 }
@@ -370,8 +375,8 @@ async fn delete_collection(
     let view = objects.view(Freshness::Linearizable).await?;
     let mut reader = PageReader::begin(view, selection, 0, None)?;
 
-    let selected = reader.rest().await?;
-    for object in &selected {
+    let selected_objects = reader.rest().await?;
+    for object in &selected_objects {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
         match objects.delete(target, &options).await {
             Ok(_) | Err(ApiError::NotFound { .. }) => {}
@@ -381,7 +386,7 @@ async fn delete_collection(
 
     let model = reader.model();
     let item = |object| list::item(model.kind, api::conversion::in_version_of(model.kind, object));
-    let items: Vec<Value> = selected.into_iter().map(item).collect();
+    let items: Vec<Value> = selected_objects.into_iter().map(item).collect();
 
     Ok(http::json(
         200,

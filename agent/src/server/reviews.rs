@@ -34,19 +34,22 @@ pub async fn handle(
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
 
-    let accepted = request.headers().get(hyper::header::ACCEPT).and_then(|value| value.to_str().ok());
-    if accepted.is_some_and(|accepted| accepted.split(',').all(|form| form.contains("as=Table"))) {
+    let accept_header = request.headers().get(hyper::header::ACCEPT).and_then(|value| value.to_str().ok());
+    if accept_header
+        .is_some_and(|accept_header| accept_header.split(',').all(|form| form.contains("as=Table")))
+    {
         return http::refuse(request, ApiError::NotAcceptable).await;
     }
 
-    let media = http::content_type(&request);
-    let body = Document::from_body(&media, &http::body(request).await?)?;
+    let media_type = http::content_type(&request);
+    let body = Document::from_body(&media_type, &http::body(request).await?)?;
 
     // A status that is sent along is overwritten.
     let (mut review, _) = objects::decoded(kind, body, FieldValidation::Ignore)?;
 
     let decide = || status(kind, namespace, &caller.authorizer.policy(), &caller.user, &review);
     let mut status = decide()?;
+    // This node may not have the newest grant yet, so a denial or a list of rules is checked again.
     if status["allowed"] == false || kind.id() == RULES_REVIEW {
         caller.authorizer.catch_up().await;
         status = decide()?;
@@ -149,15 +152,15 @@ fn access_status(policy: &Policy, user: &User, permission: &Attributes<'_>) -> V
 }
 
 fn rules_status(policy: &Policy, user: &User, namespace: &str) -> Value {
-    let of_role = |namespace| policy.rules_of(user, namespace).concat();
-    let (in_namespace, cluster_wide) = if user.is_admin() {
+    let rules_in = |namespace| policy.rules_of(user, namespace).concat();
+    let (namespace_rules, cluster_rules) = if user.is_admin() {
         (default_roles::everything(), default_roles::everything())
     } else {
-        (of_role(namespace), of_role(""))
+        (rules_in(namespace), rules_in(""))
     };
 
-    let resources: Vec<&Rule> = in_namespace.iter().filter(|rule| !rule.resources.is_empty()).collect();
-    let urls: Vec<&Rule> = cluster_wide.iter().filter(|rule| !rule.urls.is_empty()).collect();
+    let resources: Vec<&Rule> = namespace_rules.iter().filter(|rule| !rule.resources.is_empty()).collect();
+    let urls: Vec<&Rule> = cluster_rules.iter().filter(|rule| !rule.urls.is_empty()).collect();
     json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": false})
 }
 
@@ -177,11 +180,11 @@ mod tests {
     fn an_administrator_may_do_what_is_served() {
         let may =
             |spec: Value| review("SelfSubjectAccessReview", spec).map(|status| status["allowed"] == true);
-        let on =
+        let resource_spec =
             |verb: &str, resource: &str| json!({"resourceAttributes": {"verb": verb, "resource": resource}});
-        assert_eq!(may(on("create", "pods")), Ok(true));
-        assert_eq!(may(on("impersonate", "users")), Ok(true));
-        assert_eq!(may(on("create", "componentstatuses")), Ok(false));
+        assert_eq!(may(resource_spec("create", "pods")), Ok(true));
+        assert_eq!(may(resource_spec("impersonate", "users")), Ok(true));
+        assert_eq!(may(resource_spec("create", "componentstatuses")), Ok(false));
 
         assert_eq!(may(json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}})), Ok(true));
         assert_eq!(may(Value::Null), Err(422));

@@ -192,12 +192,12 @@ async fn dispatch(
         Endpoint::Mirrors => images::mirrors(name_parameter),
         Endpoint::SaveImages => images::save(&server.images, query.get("names").unwrap_or("")).await,
         Endpoint::Login => {
-            let keys = images::read_keys(request).await?;
-            images::login(&server.images.objects, &server.passwords, name_parameter, keys).await
+            let credentials = images::read_keys(request).await?;
+            images::login(&server.images.objects, &server.passwords, name_parameter, credentials).await
         }
         Endpoint::PullImage => {
-            let keys = images::read_keys(request).await?;
-            images::pull(&server.images, name_parameter, query.is_true("progress"), keys).await
+            let credentials = images::read_keys(request).await?;
+            images::pull(&server.images, name_parameter, query.is_true("progress"), credentials).await
         }
         Endpoint::PushImage => {
             images::push(&server.images, name_parameter, images::read_keys(request).await?).await
@@ -323,21 +323,21 @@ impl Drop for Upload {
 
 /// Streams a request body to a file.
 pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Result<(), ApiError> {
-    let failed = |error: std::io::Error| ApiError::Internal(format!("{}: {error}", path.display()));
+    let to_error = |error: std::io::Error| ApiError::Internal(format!("{}: {error}", path.display()));
     let directory = path.parent().unwrap_or(path);
-    tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.map_err(failed)?;
+    tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.map_err(to_error)?;
 
-    let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
+    let mut file = tokio::fs::File::create(path).await.map_err(to_error)?;
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
         let frame =
             frame.map_err(|error| ApiError::BadRequest(format!("the upload was interrupted: {error}")))?;
         if let Some(bytes) = frame.data_ref() {
-            file.write_all(bytes).await.map_err(failed)?;
+            file.write_all(bytes).await.map_err(to_error)?;
         }
     }
 
-    file.flush().await.map_err(failed)
+    file.flush().await.map_err(to_error)
 }
 
 #[cfg(test)]

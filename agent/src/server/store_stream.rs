@@ -83,7 +83,7 @@ struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn run(&mut self) -> Result<(), FrameError> {
-        let mut has_buffered = false;
+        let mut has_buffered_requests = false;
         loop {
             // Flush before starting more requests, or the output would grow.
             if self.has_output() {
@@ -94,20 +94,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if self.encode() {
                 continue;
             }
-            if self.has_input_ended && self.in_flight.is_empty() && !has_buffered {
+            if self.has_input_ended && self.in_flight.is_empty() && !has_buffered_requests {
                 return Ok(());
             }
 
             tokio::select! {
                 // Buffered requests go before newly arriving ones.
-                () = std::future::ready(()), if has_buffered && self.may_begin() => {}
+                () = std::future::ready(()), if has_buffered_requests && self.may_begin() => {}
                 Some(ready) = next_completed(&mut self.in_flight) => self.ready.extend(ready),
                 read = self.stream.read_buf(&mut self.input), if !self.has_input_ended && self.may_begin() => {
                     self.has_input_ended = read.map_err(ended)? == 0;
                 }
             }
 
-            has_buffered = self.start_requests()?;
+            has_buffered_requests = self.start_requests()?;
         }
     }
 
@@ -198,26 +198,28 @@ impl<S> Connection<S> {
 
     /// Starts the completely received requests, until enough responses are queued. Returns whether more may be left.
     fn start_requests(&mut self) -> Result<bool, FrameError> {
-        let mut used = 0;
-        let more = loop {
+        let mut consumed_bytes = 0;
+        let has_more = loop {
             if self.output.len() >= MAX_OUTPUT_BYTES || !self.may_begin() {
                 break true;
             }
 
-            let Some((request, length)) = protocol::take_frame::<StoreRequest>(&self.input[used..])? else {
+            let Some((request, length)) =
+                protocol::take_frame::<StoreRequest>(&self.input[consumed_bytes..])?
+            else {
                 break false;
             };
 
-            used += length;
+            consumed_bytes += length;
             self.begin(request, length);
         };
 
-        self.input.drain(..used);
+        self.input.drain(..consumed_bytes);
         if self.input.is_empty() {
             self.input.shrink_to(RETAINED_BUFFER_BYTES);
         }
 
-        Ok(more && !self.input.is_empty())
+        Ok(has_more && !self.input.is_empty())
     }
 
     fn begin(&mut self, StoreRequest { id, operation }: StoreRequest, request_bytes: usize) {
@@ -254,8 +256,8 @@ fn ended(error: io::Error) -> FrameError {
 
 /// Waits for one response and returns all that are ready; `None` if nothing is in flight.
 async fn next_completed(in_flight: &mut FuturesUnordered<InFlight>) -> Option<Vec<Ready>> {
-    let all = in_flight.len().max(1);
-    in_flight.ready_chunks(all).next().await
+    let batch_size = in_flight.len().max(1);
+    in_flight.ready_chunks(batch_size).next().await
 }
 
 fn uses_only_stream_keys(operation: &Operation) -> bool {
@@ -315,20 +317,20 @@ fn read_from_view(view: &View, operation: &Operation) -> Answer {
     match operation {
         Operation::Range { start, end, limit, .. } => {
             let max_entries = ENTRIES.min(*limit as usize);
-            let mut found = view.range(&start.0, &end.0).peekable();
+            let mut range_entries = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
             let mut bytes = 0;
 
             // At least one entry, or a paging client would never finish.
             while entries.len() < max_entries
-                && let Some(entry) =
-                    found.next_if(|entry| entries.is_empty() || bytes + size(entry) <= MAX_RESPONSE_BYTES)
+                && let Some(entry) = range_entries
+                    .next_if(|entry| entries.is_empty() || bytes + size(entry) <= MAX_RESPONSE_BYTES)
             {
                 bytes += size(entry);
                 entries.push(entry.clone());
             }
 
-            let more = found.next().is_some();
+            let more = range_entries.next().is_some();
             Answer::Entries { revision, entries, more }
         }
         Operation::Get { key, .. } => {

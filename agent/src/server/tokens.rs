@@ -46,7 +46,7 @@ pub async fn authenticate(
 
     let token = header.as_ref().and_then(bearer).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
     match tokens.verify(token).await {
-        Ok(verified) if verified.is_for(ISSUER) => Ok(verified.user.clone()),
+        Ok(verified_token) if verified_token.is_for(ISSUER) => Ok(verified_token.user.clone()),
         Err(error @ Rejection::Unconfirmed) => Err(ApiError::Unavailable(error.to_string())),
         _ => Err(ApiError::Unauthorized),
     }
@@ -68,12 +68,16 @@ pub fn is_in_subprotocol(headers: &HeaderMap) -> bool {
 }
 
 fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
-    let encoded = subprotocols(headers).find_map(|name| name.strip_prefix(SUBPROTOCOL))?;
-    let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let encoded_token = subprotocols(headers).find_map(|name| name.strip_prefix(SUBPROTOCOL))?;
+    let token = URL_SAFE_NO_PAD.decode(encoded_token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
 
-    let others: Vec<&str> = subprotocols(headers).filter(|name| !name.starts_with(SUBPROTOCOL)).collect();
-    match HeaderValue::from_str(&others.join(", ")).ok().filter(|others| !others.is_empty()) {
-        Some(others) => headers.insert(SEC_WEBSOCKET_PROTOCOL, others),
+    let other_protocols: Vec<&str> =
+        subprotocols(headers).filter(|name| !name.starts_with(SUBPROTOCOL)).collect();
+    match HeaderValue::from_str(&other_protocols.join(", "))
+        .ok()
+        .filter(|other_protocols| !other_protocols.is_empty())
+    {
+        Some(other_protocols) => headers.insert(SEC_WEBSOCKET_PROTOCOL, other_protocols),
         None => headers.remove(SEC_WEBSOCKET_PROTOCOL),
     };
     token
@@ -84,8 +88,8 @@ async fn read_object(
     validation: FieldValidation,
     request: Request<Incoming>,
 ) -> Result<(Object, Vec<String>), ApiError> {
-    let media = http::content_type(&request);
-    objects::decoded(kind, Document::from_body(&media, &http::body(request).await?)?, validation)
+    let media_type = http::content_type(&request);
+    objects::decoded(kind, Document::from_body(&media_type, &http::body(request).await?)?, validation)
 }
 
 /// Handles a TokenRequest, the `token` subresource of a service account.
@@ -126,7 +130,7 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
 
 fn token_spec(resource: &Resource, body: &Object) -> Result<TokenSpec, ApiError> {
     let target = resources::target(resource, resource.name.as_deref().unwrap_or_default());
-    let differs = |given: &str, path: &str| !given.is_empty() && given != path;
+    let differs = |body_value: &str, path_value: &str| !body_value.is_empty() && body_value != path_value;
     if differs(body.name(), target.name) || differs(body.namespace(), target.namespace) {
         let why = "the name and namespace of a TokenRequest must be those of its service account";
         return Err(ApiError::BadRequest(why.into()));
@@ -172,15 +176,15 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
         return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
     }
 
-    let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
+    let verification = tokens.verify(spec.token()).await.and_then(|verified_token| {
         let mut audiences = audiences_or_default(spec.audiences());
-        audiences.retain(|audience| verified.is_for(audience));
-        if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified, audiences)) }
+        audiences.retain(|audience| verified_token.is_for(audience));
+        if audiences.is_empty() { Err(Rejection::Audience) } else { Ok((verified_token, audiences)) }
     });
 
-    let status = match accepted {
-        Ok((verified, audiences)) => {
-            let user = verified.user.clone().with_group(AUTHENTICATED).info();
+    let status = match verification {
+        Ok((verified_token, audiences)) => {
+            let user = verified_token.user.clone().with_group(AUTHENTICATED).info();
             json!({"authenticated": true, "user": user, "audiences": audiences})
         }
         Err(error @ Rejection::Unconfirmed) => return Err(ApiError::Unavailable(error.to_string())),

@@ -46,12 +46,12 @@ struct Watch {
 
 /// Opens a watch.
 pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, query: &Query) -> Reply {
-    let from = query.number("resourceVersion")?;
-    let initial = query.is_true("sendInitialEvents");
-    let view = match from {
+    let requested_revision = query.number("resourceVersion")?;
+    let sends_initial_events = query.is_true("sendInitialEvents");
+    let view = match requested_revision {
         None => objects.view(Freshness::Linearizable).await?,
         Some(0) => objects.view(Freshness::Any).await?,
-        Some(revision) if initial => objects.view(Freshness::AtLeast(revision)).await?,
+        Some(revision) if sends_initial_events => objects.view(Freshness::AtLeast(revision)).await?,
         // A watch of the future waits for it.
         Some(_) => objects.store.view(),
     };
@@ -69,17 +69,21 @@ pub async fn handle(objects: &Objects, selection: Selection, accept: Accept, que
         objects: Some(objects.clone()),
     };
 
-    let start = if initial || matches!(from, None | Some(0)) { None } else { from.map(Revision) };
+    let start = if sends_initial_events || matches!(requested_revision, None | Some(0)) {
+        None
+    } else {
+        requested_revision.map(Revision)
+    };
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
     let out = EventSender { sender, deadline: deadline(timeout) };
 
-    let mut views = objects.store.subscribe().prefix(watch.selection.prefix());
+    let mut subscription = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
     if kind.is_custom() {
-        views = views.key(definitions::key(kind.group, kind.plural));
+        subscription = subscription.key(definitions::key(kind.group, kind.plural));
     }
 
-    spawn(run(views, watch, view.revision(), start, initial, out));
+    spawn(run(subscription, watch, view.revision(), start, sends_initial_events, out));
     Ok(http::stream("application/json", body.boxed()))
 }
 
@@ -105,32 +109,38 @@ impl EventSender {
 }
 
 async fn run(
-    mut views: Subscription,
+    mut subscription: Subscription,
     mut watch: Watch,
-    current: Revision,
+    current_revision: Revision,
     start: Option<Revision>,
-    initial: bool,
+    sends_initial_events: bool,
     mut out: EventSender,
 ) {
-    let mut seen = start.unwrap_or(current);
-    let listed = match start {
+    let mut seen_revision = start.unwrap_or(current_revision);
+    let list_result = match start {
         Some(_) => Ok(()),
-        None => watch.send_current(&mut views, current, initial, &mut out).await,
+        None => watch.send_current(&mut subscription, current_revision, sends_initial_events, &mut out).await,
     };
 
     // A client with an incomplete initial list must not resume from its revision.
-    let is_list_complete = listed.is_ok();
-    let ended = match listed {
-        Ok(()) => watch.follow(&mut views, &mut seen, &mut out).await,
+    let is_list_complete = list_result.is_ok();
+    let watch_result = match list_result {
+        Ok(()) => watch.follow(&mut subscription, &mut seen_revision, &mut out).await,
         error => error,
     };
 
-    if let Err(WatchEnd::Compacted(floor)) = ended {
-        let mut last =
-            if watch.bookmarks && is_list_complete { watch.bookmark(seen, false) } else { Vec::new() };
-        last.extend(event_line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
-        let _ = out.send(last).await;
-    } else if let Err(WatchEnd::Failed(error)) = ended {
+    if let Err(WatchEnd::Compacted(floor)) = watch_result {
+        let mut final_events = if watch.bookmarks && is_list_complete {
+            watch.bookmark(seen_revision, false)
+        } else {
+            Vec::new()
+        };
+        final_events.extend(event_line(
+            "ERROR",
+            ApiError::Expired { asked: seen_revision.0, floor: floor.0 }.to_status(),
+        ));
+        let _ = out.send(final_events).await;
+    } else if let Err(WatchEnd::Failed(error)) = watch_result {
         let _ = out.send(event_line("ERROR", error.to_status())).await;
     }
 }
@@ -184,25 +194,25 @@ impl Watch {
     /// Sends the objects at a revision, page by page.
     async fn send_current(
         &mut self,
-        views: &mut Subscription,
-        at: Revision,
-        initial: bool,
+        subscription: &mut Subscription,
+        list_revision: Revision,
+        sends_initial_events: bool,
         out: &mut EventSender,
     ) -> Result<(), WatchEnd> {
-        let mut from: Option<Vec<u8>> = None;
+        let mut start_key: Option<Vec<u8>> = None;
         loop {
-            let view = views.view();
-            let (added, next) = self.page(&view, at, from.as_deref())?;
+            let view = subscription.view();
+            let (additions, next_key) = self.page(&view, list_revision, start_key.as_deref())?;
             drop(view);
 
-            let mut chunk = self.events(added).await?;
-            if next.is_none() && initial {
-                chunk.extend(self.bookmark(at, true));
+            let mut chunk = self.events(additions).await?;
+            if next_key.is_none() && sends_initial_events {
+                chunk.extend(self.bookmark(list_revision, true));
             }
 
             out.send(chunk).await?;
-            match next {
-                Some(next) => from = Some(next),
+            match next_key {
+                Some(next_key) => start_key = Some(next_key),
                 None => return Ok(()),
             }
         }
@@ -211,19 +221,19 @@ impl Watch {
     /// Changes, as they come, for as long as the watch lasts.
     async fn follow(
         &mut self,
-        views: &mut Subscription,
-        seen: &mut Revision,
+        subscription: &mut Subscription,
+        seen_revision: &mut Revision,
         out: &mut EventSender,
     ) -> Result<(), WatchEnd> {
         // Bookmarks are sent on their own schedule, even if changes never stop.
         let mut bookmark = deadline(timing::BOOKMARK);
         loop {
-            let view = views.view();
+            let view = subscription.view();
             self.renew_keys(&view).await;
 
             let is_served = self.renew_model(&view).await;
-            let (changes, last) = self.changes_after(&view, *seen)?;
-            let is_caught_up = last >= view.revision();
+            let (changes, last_revision) = self.changes_after(&view, *seen_revision)?;
+            let is_caught_up = last_revision >= view.revision();
 
             // Holding the view while waiting for the client would pin all of its data.
             drop(view);
@@ -231,15 +241,16 @@ impl Watch {
             let chunk = self.events(changes).await?;
             let has_events = !chunk.is_empty();
             out.send(chunk).await?;
-            *seen = last;
+            *seen_revision = last_revision;
 
             if is_caught_up && !is_served {
                 return Ok(());
             }
 
+            // The next bookmark is due, or the watch has timed out.
             if deadline(Duration::ZERO) >= bookmark.min(out.deadline) {
                 if self.bookmarks {
-                    out.send(self.bookmark(*seen, false)).await?;
+                    out.send(self.bookmark(*seen_revision, false)).await?;
                 }
                 if bookmark >= out.deadline {
                     return Ok(());
@@ -253,7 +264,6 @@ impl Watch {
             }
 
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
-
             if has_events {
                 let pause = PACING.lock().sent(clock::millis());
                 if pause > 0 {
@@ -262,7 +272,7 @@ impl Watch {
             }
 
             tokio::select! {
-                changed = timeout_at(bookmark.min(out.deadline), views.changed()) => if let Ok(Err(_)) = changed {
+                changed = timeout_at(bookmark.min(out.deadline), subscription.changed()) => if let Ok(Err(_)) = changed {
                     return Ok(());
                 },
                 () = out.sender.closed() => return Err(WatchEnd::Disconnected),
@@ -273,9 +283,9 @@ impl Watch {
     async fn renew_keys(&mut self, view: &View) {
         if self.selection.opener.is_outdated(view)
             && let Some(objects) = &self.objects
-            && let Ok(newer) = objects.cipher(self.selection.model.kind).await
+            && let Ok(cipher) = objects.cipher(self.selection.model.kind).await
         {
-            self.selection.opener = newer;
+            self.selection.opener = cipher;
         }
     }
 
@@ -286,9 +296,9 @@ impl Watch {
             return true;
         }
 
-        let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
-        self.needs_column_definitions |= newer.columns() != self.selection.model.columns();
-        self.selection.model = newer;
+        let Ok(new_model) = objects.model(self.selection.model.kind).await else { return false };
+        self.needs_column_definitions |= new_model.columns() != self.selection.model.columns();
+        self.selection.model = new_model;
 
         true
     }
@@ -297,22 +307,26 @@ impl Watch {
     fn page(
         &self,
         view: &View,
-        at: Revision,
-        from: Option<&[u8]>,
+        list_revision: Revision,
+        start_key: Option<&[u8]>,
     ) -> Result<(Vec<Change>, Option<Vec<u8>>), Compacted> {
         let prefix = self.selection.prefix();
-        let mut added = Vec::new();
+        let mut additions = Vec::new();
         let mut bytes = 0;
-        for (scanned, entry) in view.prefix_at(prefix.as_bytes(), from, at)?.enumerate() {
+        for (scanned, entry) in view.prefix_at(prefix.as_bytes(), start_key, list_revision)?.enumerate() {
             if bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT {
-                return Ok((added, Some(entry.key().to_vec())));
+                return Ok((additions, Some(entry.key().to_vec())));
             }
 
             bytes += entry.value().len();
-            added.push(Change { revision: entry.mod_revision(), before: None, after: Some(entry.clone()) });
+            additions.push(Change {
+                revision: entry.mod_revision(),
+                before: None,
+                after: Some(entry.clone()),
+            });
         }
 
-        Ok((added, None))
+        Ok((additions, None))
     }
 
     /// A chunk of the changes after a revision, and its last revision. A revision's changes are never split.
@@ -320,13 +334,13 @@ impl Watch {
         let prefix = self.selection.prefix();
         let mut changes = Vec::new();
         let mut bytes = 0;
-        let mut last = after;
+        let mut last_revision = after;
         for (scanned, change) in view.changes(after)?.enumerate() {
-            if change.revision > last && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
-                return Ok((changes, last));
+            if change.revision > last_revision && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
+                return Ok((changes, last_revision));
             }
 
-            last = change.revision;
+            last_revision = change.revision;
             if change.key().starts_with(prefix.as_bytes()) {
                 bytes += size(change);
                 changes.push(change.clone());
@@ -371,6 +385,8 @@ impl Watch {
 
         let mut chunk = Vec::with_capacity(changes.iter().map(|change| size(change) + 64).sum());
         for change in changes {
+            // The outer `None` means that this entry must be decoded, and the inner one that it is absent or
+            // not selected.
             let [before, after] = [&change.before, &change.after]
                 .map(|entry| entry.as_ref().map_or(Some(None), |entry| self.selection.verbatim(entry)));
             if let Some((name, object)) = event([before?, after?]) {
@@ -401,10 +417,10 @@ impl Watch {
         tables::table(definitions, vec![model.row(&object, clock::agreed(), self.include)], metadata)
     }
 
-    fn bookmark(&self, revision: Revision, initial_end: bool) -> Vec<u8> {
+    fn bookmark(&self, revision: Revision, ends_initial_events: bool) -> Vec<u8> {
         let kind = self.selection.model.kind;
         let mut metadata = json!({"resourceVersion": revision.to_string()});
-        if initial_end {
+        if ends_initial_events {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         if self.accept.table {

@@ -42,10 +42,10 @@ impl Write {
             "Warn" => FieldValidation::Warn,
             "Strict" => FieldValidation::Strict,
             "Ignore" => FieldValidation::Ignore,
-            other => {
+            unknown_value => {
                 causes.push(Cause::not_supported(
                     "fieldValidation",
-                    other,
+                    unknown_value,
                     &["", "Ignore", "Strict", "Warn"],
                 ));
                 FieldValidation::Strict
@@ -85,10 +85,11 @@ pub async fn read_apply_body(request: Request<Incoming>) -> Result<Document, Api
 
 /// Whether a deletion or eviction is a dry run, by its query and its `DeleteOptions`.
 pub fn is_dry_deletion(query: &Query, options: &serde_json::Value) -> Result<bool, ApiError> {
-    let listed = options["dryRun"].as_array().into_iter().flatten().map(|value| value.as_str().unwrap_or(""));
+    let body_values =
+        options["dryRun"].as_array().into_iter().flatten().map(|value| value.as_str().unwrap_or(""));
     let mut causes = Vec::new();
     let dry_run =
-        is_dry_run(query.all("dryRun").filter(|value| !value.is_empty()).chain(listed), &mut causes);
+        is_dry_run(query.all("dryRun").filter(|value| !value.is_empty()).chain(body_values), &mut causes);
     check_causes("DeleteOptions", causes).map(|()| dry_run)
 }
 

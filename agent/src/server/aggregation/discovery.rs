@@ -53,13 +53,13 @@ pub(super) async fn fetch(
 }
 
 /// The item that has the same value at `pointer` as `new`, which is appended if there is none.
-fn find_or_append<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mut Value {
-    let index = groups.iter().position(|group| group.pointer(pointer) == new.pointer(pointer));
+fn find_or_append<'a>(items: &'a mut Vec<Value>, pointer: &str, new_item: Value) -> &'a mut Value {
+    let index = items.iter().position(|item| item.pointer(pointer) == new_item.pointer(pointer));
     let index = index.unwrap_or_else(|| {
-        groups.push(new);
-        groups.len() - 1
+        items.push(new_item);
+        items.len() - 1
     });
-    &mut groups[index]
+    &mut items[index]
 }
 
 /// Completes an `APIGroupList`.
@@ -98,10 +98,10 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
         calls.push(cached_resources(&objects.store, credential, service));
     }
 
-    let found = futures_util::future::join_all(calls).await;
+    let resource_lists = futures_util::future::join_all(calls).await;
     let Some(groups) = list["items"].as_array_mut() else { return list };
 
-    for (service, resources) in services.iter().zip(found) {
+    for (service, resources) in services.iter().zip(resource_lists) {
         let spec = APIService::of(service).spec();
         let version = match resources {
             Some(resources) => {
@@ -132,18 +132,19 @@ async fn cached_resources(store: &Store, credential: &Credential, service: &Obje
     let key = format!("{}/{}", service.name(), service.resource_version()?);
     let now = clock::millis();
 
+    // A server that is not available is not asked.
     let mut conditions = APIService::of(service).status().conditions();
     conditions.find(|condition| condition.type_() == "Available" && condition.status() == "True")?;
 
     cache().retain(|_, (since, _)| *since + CACHE_TTL_MS > now);
-    if let Some((_, cached)) = cache().get(&key) {
-        return cached.clone();
+    if let Some((_, cached_resources)) = cache().get(&key) {
+        return cached_resources.clone();
     }
 
-    let found =
+    let resources =
         fetch(store, credential, service, TIMEOUT).await.ok().map(|list| to_aggregated(service, &list));
-    cache().insert(key, (now, found.clone()));
-    found
+    cache().insert(key, (now, resources.clone()));
+    resources
 }
 
 /// Converts an `APIResourceList` to the aggregated form.
@@ -162,8 +163,8 @@ fn to_aggregated(service: &Object, list: &Value) -> Vec<Value> {
 
         let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
         let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
-        let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
-        let resource = find_or_append(&mut resources, "/resource", empty);
+        let new_resource = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
+        let resource = find_or_append(&mut resources, "/resource", new_resource);
         if subresource.is_empty() {
             resource["responseKind"] = kind;
             resource["singularResource"] = text("singularName", "").into();

@@ -27,14 +27,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Runs until the store stops.
 pub async fn run(objects: &Objects, credential: &Credential) {
     let key = keys::object(ConfigMap::KIND, NAMESPACE, NAME);
-    let namespace = keys::object(Namespace::KIND, "", NAMESPACE);
+    let namespace_key = keys::object(Namespace::KIND, "", NAMESPACE);
     let subscription = objects.store.subscribe().kinds(&[APIService::KIND]).prefix(MEMBERS).membership();
-    let mut changes = subscription.key(&key).key(&namespace);
+    let mut changes = subscription.key(&key).key(&namespace_key);
 
     loop {
         let view = changes.view();
         let mut waits = Vec::new();
-        if view.version() >= features::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
+        if view.version() >= features::EXTENSIONS && view.get(namespace_key.as_bytes()).is_some() {
             waits.push(publish_authentication(objects, &view, &key).await);
 
             let prefix = keys::prefix(APIService::KIND, None);
@@ -77,14 +77,14 @@ async fn publish_authentication(objects: &Objects, view: &View, key: &str) -> Op
         return None;
     }
 
-    let stored = view.get(key.as_bytes()).and_then(read_object);
-    let mut object = stored.unwrap_or_else(|| {
+    let stored_object = view.get(key.as_bytes()).and_then(read_object);
+    let mut object = stored_object.unwrap_or_else(|| {
         let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())});
         Object(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))
     });
+
     let mut edit = ConfigMap::edit(&mut object);
     edit.data().key("requestheader-client-ca-file").set(&objects.keys.cluster.identity.ca_certificate);
-
     for (field, values) in [
         ("allowed-names", json!(nodes)),
         ("username-headers", json!(["X-Remote-User"])),
@@ -121,19 +121,21 @@ async fn check_availability(
     let wait = APIService::of(&service).spec().service().exists().then_some(interval);
 
     let status = if is_available { "True" } else { "False" };
-    let old = APIService::of(&service)
+    let old_condition = APIService::of(&service)
         .status()
         .conditions()
         .find(|condition| condition.type_() == "Available" && condition.status() == status);
 
     // A failing server's message may differ each time.
-    if old.is_some_and(|old| old.reason() == reason) {
+    if old_condition.is_some_and(|old_condition| old_condition.reason() == reason) {
         return wait;
     }
 
-    let since = old
-        .map_or_else(|| duration::rfc3339(clock::agreed()), |old| old.last_transition_time().as_str().into());
-    let condition = json!({"type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message});
+    let transition_time = old_condition.map_or_else(
+        || duration::rfc3339(clock::agreed()),
+        |old_condition| old_condition.last_transition_time().as_str().into(),
+    );
+    let condition = json!({"type": "Available", "status": status, "lastTransitionTime": transition_time, "reason": reason, "message": message});
     APIService::edit(&mut service)
         .status()
         .conditions()

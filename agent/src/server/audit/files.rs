@@ -54,7 +54,8 @@ impl AuditLog {
         let directory = directory.to_path_buf();
         let backlogs = log.backlogs.clone();
         let thread = std::thread::Builder::new().name("audit".into());
-        let started = thread.spawn(move || {
+        let spawn_result = thread.spawn(move || {
+            // In the order of `backlogs`: the index is `is_denied`.
             let mut files =
                 ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), MAX_FILE_BYTES));
             while let Ok(first) = queue.recv() {
@@ -70,7 +71,7 @@ impl AuditLog {
             }
         });
 
-        if let Err(error) = started {
+        if let Err(error) = spawn_result {
             warn!(%error, "cannot start the audit log");
         }
 
@@ -84,16 +85,16 @@ impl AuditLog {
             return;
         }
 
-        let lost = backlog.lost.swap(0, Relaxed);
-        if lost > 0 {
-            event["annotations"][LOST_ANNOTATION] = json!(lost.to_string());
+        let lost_count = backlog.lost.swap(0, Relaxed);
+        if lost_count > 0 {
+            event["annotations"][LOST_ANNOTATION] = json!(lost_count.to_string());
         }
 
         let mut line = serde_json::to_string(&event).unwrap_or_default();
         line.push('\n');
         backlog.bytes.fetch_add(line.len(), Relaxed);
 
-        let _ = self.lines.send(Line { text: line, is_denied, entries: lost + 1 });
+        let _ = self.lines.send(Line { text: line, is_denied, entries: lost_count + 1 });
     }
 }
 
@@ -114,27 +115,27 @@ impl LogFile {
             return;
         }
 
-        let written = self.append(&text);
+        let append_result = self.append(&text);
         backlog.bytes.fetch_sub(text.len(), Relaxed);
 
-        if let Err(error) = &written {
+        if let Err(error) = &append_result {
             backlog.lost.fetch_add(lines.map(|line| line.entries).sum(), Relaxed);
             if !self.is_failing {
                 warn!(path = %self.path.display(), %error, "cannot write the audit log: entries are lost");
             }
         }
 
-        self.is_failing = written.is_err();
+        self.is_failing = append_result.is_err();
     }
 
     /// Opens the file for each batch, so that an operator may move or delete it at any time.
     fn append(&self, text: &str) -> io::Result<()> {
         if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
-            let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
+            let rotated_path = |number: u32| self.path.with_extension(format!("log.{number}"));
             for number in (1..MAX_ROTATED_FILES).rev() {
-                let _ = std::fs::rename(numbered(number), numbered(number + 1));
+                let _ = std::fs::rename(rotated_path(number), rotated_path(number + 1));
             }
-            std::fs::rename(&self.path, numbered(1))?;
+            std::fs::rename(&self.path, rotated_path(1))?;
         }
 
         let open = || File::options().append(true).create(true).mode(0o600).open(&self.path);
@@ -164,9 +165,9 @@ mod tests {
         }
 
         let read = |extension| std::fs::read_to_string(path.with_extension(extension)).ok();
-        let found = ["log", "log.1", "log.4", "log.5"].map(read);
+        let contents = ["log", "log.1", "log.4", "log.5"].map(read);
         assert_eq!(
-            found.each_ref().map(Option::as_deref),
+            contents.each_ref().map(Option::as_deref),
             [Some("22\n23\n"), Some("20\n21\n"), Some("14\n15\n"), None]
         );
     }
@@ -177,10 +178,10 @@ mod tests {
         let log = AuditLog { lines, backlogs: Arc::default() };
 
         let directory = tempfile::tempdir().unwrap();
-        let mut unwritable = LogFile::new(directory.path().join("a/b/audit.log"), 100);
+        let mut unwritable_file = LogFile::new(directory.path().join("a/b/audit.log"), 100);
         for _ in 0..2 {
             log.write(false, json!({}));
-            unwritable.write_batch([queue.recv().unwrap()].iter(), &log.backlogs[0]);
+            unwritable_file.write_batch([queue.recv().unwrap()].iter(), &log.backlogs[0]);
         }
 
         log.write(false, json!({}));

@@ -40,6 +40,7 @@ async fn open_session(
 /// The mode as Go's `fs.FileMode`.
 fn go_mode(mode: u32) -> u32 {
     let kind = mode & S_IFMT;
+    // Each flag, with its bit's position in Go.
     let bits = [
         (kind == S_IFDIR, 31),
         (kind == S_IFLNK, 27),
@@ -66,6 +67,7 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
                     ExecFrame::Stdout(bytes) => sender.send(bytes.into()).await,
                     // An archive that merely ends would pass for complete. An invalid header does not.
                     ExecFrame::Failed(why) => {
+                        // Padded to more than a tar block of 512 bytes.
                         let _ = sender.send(format!("{why:!<700}").into()).await;
                         return;
                     }
@@ -82,6 +84,7 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
         }
     });
 
+    // The modification time is in seconds and nanoseconds.
     let modified = jiff::Timestamp::new(stat.modified.0, stat.modified.1 as i32).unwrap_or_default();
     let stat = json!({
         "name": name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": modified.to_string(),

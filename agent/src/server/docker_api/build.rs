@@ -62,7 +62,7 @@ async fn unpack_context(call: &Call, request: Request<Incoming>) -> Outcome<temp
     let upload = Upload(uploads.join(clock::uuid()));
     receive(&upload.0, request).await?;
 
-    let unpacked = clock::blocking(move || {
+    let unpack_task = clock::blocking(move || {
         let directory = tempfile::tempdir_in(uploads)?;
         if ::images::build::unpack_context(File::open(&upload.0)?, directory.path())? {
             Ok(directory)
@@ -71,7 +71,7 @@ async fn unpack_context(call: &Call, request: Request<Incoming>) -> Outcome<temp
         }
     });
 
-    unpacked
+    unpack_task
         .await
         .unwrap_or_else(|error| Err(io::Error::other(error)))
         .map_err(|error| invalid(format!("invalid build context: {error}")))
@@ -86,7 +86,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     }
 
     images::check_platform(call)?;
-    let keys = images::keys(&images::json_header(&request, "x-registry-config"));
+    let credentials = images::keys(&images::json_header(&request, "x-registry-config"));
     let directory = unpack_context(call, request).await?;
 
     let name = call.parameter("dockerfile").unwrap_or("Dockerfile");
@@ -102,17 +102,23 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         ..BuildOptions::default()
     };
 
+    // Check the tags and pull the base images before the response begins.
     let tags: Vec<String> = call.query.all("t").filter(|tag| !tag.is_empty()).map(String::from).collect();
     for tag in &tags {
         builds::check_tag(tag)?;
     }
 
-    let recipe = StagePlan::of(&options)
+    let plan = StagePlan::of(&options)
         .map_err(|LineError { line, message: why }| invalid(format!("{name}:{line}: {why}")))?;
-    for (reference, _) in recipe.images {
+    for (reference, _) in plan.images {
         if call.is_set("pull") || find(&call.view().await?, &reference).is_none() {
-            let request =
-                PullRequest { reference, keys: keys.clone(), refresh: true, typed: true, namespace: None };
+            let request = PullRequest {
+                reference,
+                keys: credentials.clone(),
+                refresh: true,
+                typed: true,
+                namespace: None,
+            };
             call.server.images.pull(&request).await.map_err(|error| Failure(500, error.to_string()))?;
         }
     }
@@ -122,10 +128,10 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let network =
         call.parameter("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
 
-    let ignored = IGNORED_PARAMETERS
+    let ignored_parameters = IGNORED_PARAMETERS
         .into_iter()
         .filter(|name| call.is_set(name) && !matches!(call.parameter(name), Some("null" | "[]" | "-1")));
-    let mut warnings: Vec<Value> = ignored
+    let mut warnings: Vec<Value> = ignored_parameters
         .map(|name| json!({"stream": format!("Warning: {name} is not supported and has no effect\n")}))
         .collect();
     let is_quiet = call.is_set("q");
@@ -142,6 +148,7 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
 }
 
 pub(super) async fn prune(call: &Call) -> Outcome {
+    // No filter is supported: this only rejects them.
     call.filters(&[])?;
     builds::prune(&call.server.builder).await?;
     ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))

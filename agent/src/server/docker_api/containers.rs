@@ -26,14 +26,14 @@ pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
     let mut pods = call.containers(view);
     pods.sort_by(|a, b| b.text("/metadata/creationTimestamp").cmp(a.text("/metadata/creationTimestamp")));
 
-    let mut all = Vec::new();
+    let mut rows = Vec::new();
     for pod in pods {
         let (_, status) = state::state(&pod, &pod.0["status"]["containerStatuses"][0], clock::wall());
         let details = inspect(call, view, &pod).await;
-        all.push((engine::summary(&details, &status), details));
+        rows.push((engine::summary(&details, &status), details));
     }
 
-    all
+    rows
 }
 
 pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
@@ -41,13 +41,13 @@ pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
     let limit = call.parameter("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
     let include_stopped = call.is_set("all") || limit.is_some() || filters.has("status");
 
-    let all = summaries(call, &call.view().await?).await.into_iter();
-    let shown = all.filter(|(row, details)| {
+    let all_rows = summaries(call, &call.view().await?).await.into_iter();
+    let matching_rows = all_rows.filter(|(row, details)| {
         (include_stopped || !matches!(row["State"].as_str(), Some("exited" | "created")))
             && filters.matches(|field, value| engine::matches(details, field, value))
     });
 
-    Ok(shown.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
+    Ok(matching_rows.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
 }
 
 async fn usage(runtime: &Runtime, pod: &Object) -> runtime::Usage {
@@ -91,7 +91,7 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
     let pod = pod.clone();
     clock::spawn(async move {
         let (cpus, memory) = system::capacity();
-        let mut last = json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}});
+        let mut report = json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}});
         while call
             .containers(&call.server.cluster.store.view())
             .iter()
@@ -102,15 +102,15 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
 
             // Clients use only its difference between samples.
             let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
-            last = json!({
-                "id": containers::id(&pod.0), "name": format!("/{}", names::display_name(&pod.0)), "read": now.to_string(), "preread": last["read"],
+            report = json!({
+                "id": containers::id(&pod.0), "name": format!("/{}", names::display_name(&pod.0)), "read": now.to_string(), "preread": report["read"],
                 "cpu_stats": {"cpu_usage": {"total_usage": sample.cpu_ns}, "system_cpu_usage": elapsed, "online_cpus": cpus},
-                "precpu_stats": last["cpu_stats"], "pids_stats": {"current": sample.processes.len()},
+                "precpu_stats": report["cpu_stats"], "pids_stats": {"current": sample.processes.len()},
                 "memory_stats": {"usage": sample.memory_bytes, "limit": sample.memory_limit_bytes.unwrap_or(memory), "stats": {}},
             });
 
             if !std::mem::take(&mut skip_next)
-                && (sender.send(format!("{last}\n").into()).await.is_err() || !is_stream)
+                && (sender.send(format!("{report}\n").into()).await.is_err() || !is_stream)
             {
                 return;
             }

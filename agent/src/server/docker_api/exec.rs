@@ -70,10 +70,10 @@ impl Execs {
             .iter_mut()
             .find(|exec| exec.id == id)
             .ok_or_else(|| Failure(404, format!("No such exec instance: {id}")))?;
-        let before = exec.clone();
+        let previous_exec = exec.clone();
         exec.state = change(exec.state);
 
-        Ok(before)
+        Ok(previous_exec)
     }
 }
 
@@ -104,12 +104,11 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     check_running(pod)?;
 
     let id = containers::anonymous_name(clock::random_u64);
-
     let mut execs = call.sessions.execs.0.lock();
     if execs.len() >= MAX_FINISHED_EXECS
-        && let Some(oldest) = execs.iter().position(|exec| exec.state != State::Running)
+        && let Some(oldest_index) = execs.iter().position(|exec| exec.state != State::Running)
     {
-        execs.remove(oldest);
+        execs.remove(oldest_index);
     }
 
     execs.push_back(Exec {
@@ -127,9 +126,11 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let access = &call.server.access;
     let options = read_json(request).await?;
 
+    // An unchanged state makes this a lookup.
     let pod = call.container(&execs.update_state(id, |state| state)?.container).await?;
     check_running(&pod)?;
 
+    // Only the request that finds the command in the state `Created` may start it.
     let location = locate_container(&access.objects, NAMESPACE, pod.name(), None).await?;
     let Exec { config, state, .. } =
         execs.update_state(id, |state| if state == State::Created { State::Running } else { state })?;
@@ -137,6 +138,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         return Err(Failure(409, format!("exec {id} has already been started")));
     }
 
+    // Describe the session.
     let args = config.cmd.unwrap_or_default();
     let stdin = config.attach_stdin && upgrade.is_some();
     let tty = config.tty;

@@ -98,8 +98,8 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         ("POST", ["create"]) => pull(call, &request).await,
         ("POST", ["prune"]) => prune(call).await,
         ("POST", ["load"]) => {
-            let loaded = Object(response_json(transfers::load(images, None, request).await).await?);
-            let names = loaded
+            let loaded_images = Object(response_json(transfers::load(images, None, request).await).await?);
+            let names = loaded_images
                 .list("/items")
                 .iter()
                 .map(|item| image::familiar_name(item["spec"]["reference"].as_str().unwrap_or("")));
@@ -121,7 +121,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         }
         ("DELETE", [_, ..]) => {
             match docker::images::remove(objects, &rest.join("/"), call.is_set("force")).await {
-                Ok(removed) => ok(&removal_steps(&removed).into()),
+                Ok(removed_image) => ok(&removal_steps(&removed_image).into()),
                 Err(ApiError::BadRequest(why)) => Err(Failure(409, why)),
                 Err(error) => Err(failure(error)),
             }
@@ -142,11 +142,13 @@ async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
 }
 
 pub(super) fn check_platform(call: &Call) -> Outcome<()> {
-    let native = format!("linux/{}", api::ARCHITECTURE);
-    match call.parameter("platform").filter(|platform| *platform != "linux" && !platform.starts_with(&native))
+    let native_platform = format!("linux/{}", api::ARCHITECTURE);
+    match call
+        .parameter("platform")
+        .filter(|platform| *platform != "linux" && !platform.starts_with(&native_platform))
     {
-        Some(other) => Err(invalid(format!(
-            "platform {other} is not supported: this node is {native}, and skein does not emulate"
+        Some(requested_platform) => Err(invalid(format!(
+            "platform {requested_platform} is not supported: this node is {native_platform}, and skein does not emulate"
         ))),
         None => Ok(()),
     }
@@ -156,21 +158,21 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
     let server = credentials["serveraddress"].as_str().filter(|text| !text.is_empty()).unwrap_or("docker.io");
     let host = server.rsplit("://").next().and_then(|rest| rest.split('/').next()).unwrap_or(server);
     let registry = if host.ends_with(".docker.io") { "docker.io" } else { host };
-    let checked = transfers::login(
+
+    let login_check = transfers::login(
         &call.server.objects,
         &call.server.passwords,
         registry,
         keys(&json!({registry: credentials})),
     );
-
-    checked.await.map_err(|error| Failure(401, error.to_string()))?;
+    login_check.await.map_err(|error| Failure(401, error.to_string()))?;
     ok(&json!({"Status": "Login Succeeded", "IdentityToken": ""}))
 }
 
 /// Docker's report of a removal.
-fn removal_steps(removed: &RemovedImage) -> Vec<Value> {
-    let untagged = removed.untagged.iter().map(|name| json!({"Untagged": image::familiar_name(name)}));
-    let deleted = removed.deleted.iter().map(|id| json!({"Deleted": id}));
+fn removal_steps(removed_image: &RemovedImage) -> Vec<Value> {
+    let untagged = removed_image.untagged.iter().map(|name| json!({"Untagged": image::familiar_name(name)}));
+    let deleted = removed_image.deleted.iter().map(|id| json!({"Deleted": id}));
     untagged.chain(deleted).collect()
 }
 

@@ -75,13 +75,12 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
     let written = call.container_api().create(request, &options).await?;
 
     let pod = &written.object;
-    let prepared = wait_until(call, pod, |current, status| match status {
+    let preparation = wait_until(call, pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(why)),
         Status::Created if !is_prepared(current) => None,
         _ => Some(Ok(())),
     });
-
-    if let Some(Err(why)) = prepared.await? {
+    if let Some(Err(why)) = preparation.await? {
         remove(call, pod, true, true).await?;
         return Err(Failure(500, why));
     }
@@ -146,10 +145,10 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
             let _ = remove(call, pod, false, true).await;
             return Err(refusal);
         }
-        requested => requested?,
+        submit_result => submit_result?,
     };
 
-    let started = wait_until(call, &pod, |current, status| match status {
+    let start_outcome = wait_until(call, &pod, |current, status| match status {
         Status::Blocked(why) => Some(Err(Failure(500, why))),
         Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),
         Status::Waiting => None,
@@ -162,7 +161,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
         })),
     });
 
-    let Some(Err(failure)) = started.await? else { return Ok(()) };
+    let Some(Err(failure)) = start_outcome.await? else { return Ok(()) };
 
     // The reason matters more than a failed cleanup.
     if pod.annotation_is_true(REMOVE) {
@@ -207,7 +206,7 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         }
         (true, true) => match stop(call, pod, Action::Kill).await {
             Err(Failure(404, _)) => {}
-            stopped => stopped?,
+            stop_result => stop_result?,
         },
         _ => {}
     }
@@ -252,20 +251,22 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     let current =
         call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
     let current = current.filter(|current| current.uid() == pod.uid());
-    let (mut code, is_idle) = match status_of(&current.as_deref().unwrap_or(pod).0) {
-        Status::Ended(code) => (code.into(), true),
+    let (mut exit_code, is_idle) = match status_of(&current.as_deref().unwrap_or(pod).0) {
+        Status::Ended(exit_code) => (exit_code.into(), true),
         status => (0_i64, matches!(status, Status::Created | Status::Blocked(_))),
     };
-    let is_over = current.is_none() || (is_idle && condition == "not-running");
+    let is_condition_met = current.is_none() || (is_idle && condition == "not-running");
 
     let (sender, body) = http::chunks(1);
-
     clock::spawn(async move {
-        let ended = async {
+        let wait_for_end = async {
             while let Some(event) = events.next().await {
                 if event.action == "die" {
-                    code =
-                        event.attributes.get("exitCode").and_then(|code| code.parse().ok()).unwrap_or(code);
+                    exit_code = event
+                        .attributes
+                        .get("exitCode")
+                        .and_then(|exit_code| exit_code.parse().ok())
+                        .unwrap_or(exit_code);
                 }
 
                 if event.action == "destroy" || (event.action == "die" && condition != "removed") {
@@ -278,12 +279,12 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
 
         let error = tokio::select! {
             biased;
-            () = std::future::ready(()), if is_over => Value::Null,
-            error = ended => error,
+            () = std::future::ready(()), if is_condition_met => Value::Null,
+            error = wait_for_end => error,
             () = sender.closed() => return,
         };
 
-        let _ = sender.send(format!("{}\n", json!({"StatusCode": code, "Error": error})).into()).await;
+        let _ = sender.send(format!("{}\n", json!({"StatusCode": exit_code, "Error": error})).into()).await;
     });
 
     Ok(http::stream("application/json", body.boxed()))

@@ -52,11 +52,11 @@ pub async fn remount(server: Arc<ApiServer>) {
 
     let pods = guards::all(&view, Pod::KIND, None);
     for object in pods.iter().filter(|pod| Pod::of(pod).spec().node_name() == cluster.name()) {
-        let sockets = object
+        let socket_volumes = object
             .list("/spec/volumes")
             .iter()
             .filter(|volume| volume["hostPath"]["path"].as_str().is_some_and(is_socket));
-        let sockets: Vec<&str> = sockets.filter_map(|volume| volume["name"].as_str()).collect();
+        let socket_volumes: Vec<&str> = socket_volumes.filter_map(|volume| volume["name"].as_str()).collect();
         let spec = Pod::of(object).spec();
 
         for container in spec.containers().chain(spec.init_containers()) {
@@ -65,7 +65,7 @@ pub async fn remount(server: Arc<ApiServer>) {
                 continue;
             };
 
-            for mount in container.volume_mounts().filter(|mount| sockets.contains(&mount.name())) {
+            for mount in container.volume_mounts().filter(|mount| socket_volumes.contains(&mount.name())) {
                 if let Err(error) = server
                     .access
                     .runtime

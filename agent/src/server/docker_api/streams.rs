@@ -94,14 +94,14 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (HttpResp
         "application/vnd.docker.multiplexed-stream"
     };
 
-    let (keyboard, input) = mpsc::channel(QUEUE_LENGTH);
+    let (client_input, input) = mpsc::channel(QUEUE_LENGTH);
     let (output, body) = http::chunks(QUEUE_LENGTH);
     let client = Client { requested_streams: streams, input, output };
     let Some(upgrade) = upgrade else { return (http::stream(content_type, body.boxed()), client) };
 
     clock::spawn(async move {
         if let Ok(connection) = upgrade.await {
-            pump_connection(connection, keyboard, body).await;
+            pump_connection(connection, client_input, body).await;
         }
     });
 
@@ -123,12 +123,13 @@ async fn pump_connection(
     {
         // The end of the input may be a half-close, so it does not end the output.
         let mut reading = std::pin::pin!(maybe_done(read_input(&mut reader, input)));
-        let written = tokio::select! {
-            written = write_output(output, &mut writer) => written,
+        let write_result = tokio::select! {
+            write_result = write_output(output, &mut writer) => write_result,
             never = async { reading.as_mut().await; std::future::pending().await } => never,
         };
 
-        if written.is_err() {
+        // The client has disconnected: deliver the rest of its input.
+        if write_result.is_err() {
             reading.await;
         }
     }
@@ -179,7 +180,7 @@ pub(super) enum End {
 impl Streams {
     /// The bytes for a frame of output, if the client wants it.
     fn encode(self, frame: ExecFrame) -> Option<Bytes> {
-        let (number, bytes) = match frame {
+        let (stream_number, bytes) = match frame {
             ExecFrame::Stdout(bytes) if self.stdout => (1, bytes),
             ExecFrame::Stderr(bytes) if self.stderr => (2, bytes),
             ExecFrame::Failed(why) => (2, format!("{why}\n").into_bytes()),
@@ -189,7 +190,7 @@ impl Streams {
             return Some(bytes.into());
         }
 
-        let header = [[number, 0, 0, 0], (bytes.len() as u32).to_be_bytes()].concat();
+        let header = [[stream_number, 0, 0, 0], (bytes.len() as u32).to_be_bytes()].concat();
         Some([header, bytes].concat().into())
     }
 
@@ -243,10 +244,10 @@ impl Client {
     /// Relays input, output and the terminal's size.
     pub async fn relay(&mut self, session: Session, terminal: &Terminal, on_disconnect: OnDisconnect) -> End {
         let Session { input, output } = session;
-        let Client { requested_streams: streams, input: keyboard, output: sink } = self;
+        let Client { requested_streams: streams, input: client_input, output: sink } = self;
 
         let mut forward_input = std::pin::pin!(maybe_done(async {
-            while let Some(frame) = keyboard.recv().await {
+            while let Some(frame) = client_input.recv().await {
                 if streams.stdin {
                     let _ = input.send(frame).await;
                 }
@@ -337,7 +338,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
     }
 
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
-    let began = clock::wall();
+    let attach_time = clock::wall();
     let (response, mut client) = connect(upgrade(&mut request), requested_streams(call, pod));
 
     let call = call.clone();
@@ -362,27 +363,29 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             client.send_log(session).await;
         }
 
+        // Without `stream`, the client wants only the log.
         if !call.is_set("stream") {
             return;
         }
 
+        // Wait for the run. `true` means that it has started, `false` that it will not.
         let was_idle = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created | Status::Blocked(_));
         let request_before = containers::lifecycle::Request::of(&pod);
-        let started = lifecycle::wait_until(&call, &pod, |now, status| match status {
-            _ if was_idle && containers::lifecycle::Request::of(now) == request_before => None,
+        let start_outcome = lifecycle::wait_until(&call, &pod, |current_pod, status| match status {
+            _ if was_idle && containers::lifecycle::Request::of(current_pod) == request_before => None,
             Status::Blocked(_) | Status::Created => Some(false),
             Status::Waiting => None,
-            _ => is_current(now).then_some(true),
+            _ => is_current(current_pod).then_some(true),
         });
 
-        let started = tokio::select! {
-            started = started => Some(started),
+        let start_outcome = tokio::select! {
+            start_outcome = start_outcome => Some(start_outcome),
             () = client.abandoned() => None,
         };
 
-        if let Some(Ok(Some(true))) = started {
+        if let Some(Ok(Some(true))) = start_outcome {
             let mode = SessionMode::Attach { stdin: client.requested_streams.stdin };
-            let live = async {
+            let live_session = async {
                 sessions::begin(
                     access,
                     locate_container(&access.objects, NAMESPACE, pod.name(), None).await?,
@@ -392,9 +395,9 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             };
 
             // It may have exited already.
-            let session = match live.await {
-                Err(_) => log(Some(began)).await,
-                live => live,
+            let session = match live_session.await {
+                Err(_) => log(Some(attach_time)).await,
+                live_session => live_session,
             };
 
             if let Ok(session) = session {
@@ -406,7 +409,8 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         drop(terminal);
 
         // A client that left before the start must not end the hold of one that came after it.
-        let is_superseded = started.is_none() && call.sessions.terminals.is_attached(&containers::id(&pod.0));
+        let is_superseded =
+            start_outcome.is_none() && call.sessions.terminals.is_attached(&containers::id(&pod.0));
         if was_idle && !is_superseded {
             lifecycle::release(&call, &pod).await;
         }

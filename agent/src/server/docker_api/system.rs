@@ -26,13 +26,14 @@ fn kernel_release() -> String {
 /// The node's CPUs, and its memory in bytes.
 pub(super) fn capacity() -> (u64, u64) {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    // The file begins with `MemTotal: NUMBER kB`.
     let kilobytes: u64 = meminfo.split_whitespace().nth(1).and_then(|total| total.parse().ok()).unwrap_or(0);
     (std::thread::available_parallelism().map_or(1, |count| count.get() as u64), kilobytes << 10)
 }
 
 pub(super) fn version() -> Value {
-    let oldest = format!("1.{}", VERSIONS.start());
-    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
+    let oldest_version = format!("1.{}", VERSIONS.start());
+    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest_version, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel_release()});
     version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
     version["Version"] = json!(RELEASE);
     version["Platform"] = json!({"Name": "skein"});

@@ -60,12 +60,12 @@ impl<S: Unpin> Closable<S> {
     ) -> Poll<io::Result<T>> {
         let mut shared = self.shared.lock();
         let stream = shared.stream.as_mut().ok_or(io::ErrorKind::ConnectionAborted)?;
-        let polled = act(Pin::new(stream), context);
-        if polled.is_pending() {
+        let poll_result = act(Pin::new(stream), context);
+        if poll_result.is_pending() {
             shared.wakers[side] = Some(context.waker().clone());
         }
 
-        polled
+        poll_result
     }
 }
 
@@ -116,13 +116,14 @@ mod tests {
     #[tokio::test]
     async fn the_peer_and_both_blocked_directions_see_the_end() {
         let (mut peer, stream) = tokio::io::duplex(1);
-        let (end, ended) = oneshot::channel::<()>();
-        let (mut from, mut to) = tokio::io::split(Closable::until(stream, async { _ = ended.await }));
-        let reader = spawn(async move { from.read_u8().await });
-        let writer = spawn(async move { to.write_all(b"blocked").await });
+        let (close_trigger, close_signal) = oneshot::channel::<()>();
+        let (mut read_half, mut write_half) =
+            tokio::io::split(Closable::until(stream, async { _ = close_signal.await }));
+        let reader = spawn(async move { read_half.read_u8().await });
+        let writer = spawn(async move { write_half.write_all(b"blocked").await });
         assert_eq!(peer.read_u8().await.unwrap(), b'b');
 
-        drop(end);
+        drop(close_trigger);
         assert!(reader.await.unwrap().is_err() && writer.await.unwrap().is_err());
         assert!(peer.read_to_end(&mut Vec::new()).await.unwrap() <= 1);
     }

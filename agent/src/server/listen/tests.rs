@@ -58,11 +58,11 @@ fn member() -> (Authority, Credential) {
     (authority, credential)
 }
 
-fn administrator(authority: &Authority, signed: Timestamp) -> pki::Credential {
-    authority.sign_client("skein-admin", &["system:masters"], signed).unwrap()
+fn administrator(authority: &Authority, signed_at: Timestamp) -> pki::Credential {
+    authority.sign_client("skein-admin", &["system:masters"], signed_at).unwrap()
 }
 
-fn connector(authority: &Authority, presented: Option<&pki::Credential>) -> TlsConnector {
+fn connector(authority: &Authority, client_credential: Option<&pki::Credential>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
 
@@ -72,12 +72,15 @@ fn connector(authority: &Authority, presented: Option<&pki::Credential>) -> TlsC
         .unwrap()
         .with_root_certificates(roots);
 
-    let config = match presented {
+    let config = match client_credential {
         None => builder.with_no_client_auth(),
-        Some(presented) => {
-            let key = PrivateKeyDer::from_pem_slice(presented.key.as_bytes()).unwrap();
+        Some(client_credential) => {
+            let key = PrivateKeyDer::from_pem_slice(client_credential.key.as_bytes()).unwrap();
             builder
-                .with_client_auth_cert(vec![pki::certificate_der(&presented.certificate).unwrap()], key)
+                .with_client_auth_cert(
+                    vec![pki::certificate_der(&client_credential.certificate).unwrap()],
+                    key,
+                )
                 .unwrap()
         }
     };
@@ -135,8 +138,8 @@ async fn only_valid_cluster_certificates_authenticate() {
         (None, false),
     ];
 
-    for (presented, is_authenticated) in cases {
-        let connector = connector(&authority, presented);
+    for (client_credential, is_authenticated) in cases {
+        let connector = connector(&authority, client_credential);
         // The second connection resumes the first one's session, so TLS checks no certificate.
         for _ in 0..2 {
             let text = response_to(&connector, &acceptor, &certificates).await;
@@ -154,8 +157,8 @@ async fn only_valid_cluster_certificates_authenticate() {
 fn expired_certificate_stops_authenticating() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
-    let presented = administrator(&authority, days_ago(500));
-    let chain = [pki::certificate_der(&presented.certificate).unwrap()];
+    let client_credential = administrator(&authority, days_ago(500));
+    let chain = [pki::certificate_der(&client_credential.certificate).unwrap()];
     let identity = certificates.authenticate(&chain, days_ago(200));
     assert_eq!(identity.as_ref().map(|identity| identity.user.name.as_str()), Some("skein-admin"));
     assert_eq!(identity.unwrap().current_user(), None);
@@ -164,31 +167,32 @@ fn expired_certificate_stops_authenticating() {
 #[tokio::test]
 async fn connection_ends_on_expiry_or_revocation() {
     let (authority, _) = member();
-    let alone = crate::store::testing::alone("lapse").await;
+    let single_node = crate::store::testing::alone("lapse").await;
 
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
-    let connect = || certificates.authenticate(&chain, clock::wall()).unwrap().confirm(&alone.store);
-    let valid = connect().await.unwrap();
-    let mut expiring = connect().await.unwrap();
-    let mut lasting = std::pin::pin!(until_credential_lapses(Some(valid.clone()), alone.store.clone()));
-    expiring.not_after_s = clock::wall().as_second();
+    let connect = || certificates.authenticate(&chain, clock::wall()).unwrap().confirm(&single_node.store);
+    let valid_identity = connect().await.unwrap();
+    let mut expiring_identity = connect().await.unwrap();
+    let mut valid_connection_end =
+        std::pin::pin!(until_credential_lapses(Some(valid_identity.clone()), single_node.store.clone()));
+    expiring_identity.not_after_s = clock::wall().as_second();
 
     let limit = Duration::from_secs(10);
     tokio::select! {
-        () = &mut lasting => panic!("a valid certificate's connection ended"),
-        ended = tokio::time::timeout(limit, expiring.until_invalid(&alone.store)) => ended.unwrap(),
+        () = &mut valid_connection_end => panic!("a valid certificate's connection ended"),
+        ended = tokio::time::timeout(limit, expiring_identity.until_invalid(&single_node.store)) => ended.unwrap(),
     }
 
     assert!(
-        clock::wall().as_second() > expiring.not_after_s,
+        clock::wall().as_second() > expiring_identity.not_after_s,
         "a certificate is valid during its last second"
     );
-    assert!(valid.current_user().unwrap().is_admin());
+    assert!(valid_identity.current_user().unwrap().is_admin());
 
-    crate::access::credentials::revoke(&alone.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
-    tokio::time::timeout(limit, lasting).await.unwrap();
-    assert!(valid.current_user().is_none() && connect().await.is_none());
+    crate::access::credentials::revoke(&single_node.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
+    tokio::time::timeout(limit, valid_connection_end).await.unwrap();
+    assert!(valid_identity.current_user().is_none() && connect().await.is_none());
 }
 
 #[tokio::test]
@@ -196,16 +200,16 @@ async fn an_idle_unauthenticated_connection_is_closed() {
     let (authority, _) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
-    let authenticated = certificates.authenticate(&chain, clock::wall());
-    assert!(authenticated.is_some());
+    let admin_identity = certificates.authenticate(&chain, clock::wall());
+    assert!(admin_identity.is_some());
 
     let handler: Handler = Arc::new(|_, _| unreachable!("no request is sent"));
-    let short = Duration::from_millis(20);
-    for (identity, ends) in [(None, true), (authenticated, false)] {
+    let short_lifetime = Duration::from_millis(20);
+    for (identity, should_end) in [(None, true), (admin_identity, false)] {
         let (_silent, stream) = tokio::io::duplex(64);
-        let serving = serve_tls(stream, identity, handler.clone(), short, Session::default());
-        let waited = if ends { Duration::from_secs(10) } else { 10 * short };
-        assert_eq!(tokio::time::timeout(waited, serving).await.is_ok(), ends);
+        let serving = serve_tls(stream, identity, handler.clone(), short_lifetime, Session::default());
+        let wait_time = if should_end { Duration::from_secs(10) } else { 10 * short_lifetime };
+        assert_eq!(tokio::time::timeout(wait_time, serving).await.is_ok(), should_end);
     }
 }
 
@@ -219,15 +223,15 @@ async fn token_authentication_lifts_connection_limits() {
     client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
 
     let slot = Arc::new(());
-    let short = Duration::from_millis(20);
+    let short_lifetime = Duration::from_millis(20);
     let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
-    let mut serving = std::pin::pin!(serve_tls(stream, None, handler, short, session));
-    assert!(tokio::time::timeout(10 * short, &mut serving).await.is_err());
+    let mut serving = std::pin::pin!(serve_tls(stream, None, handler, short_lifetime, session));
+    assert!(tokio::time::timeout(10 * short_lifetime, &mut serving).await.is_err());
     assert_eq!(Arc::strong_count(&slot), 1);
 }
 
 /// The response to root when it announces a body of this size and sends `sent` bytes before reading.
-async fn post_body(announced: usize, sent: usize) -> String {
+async fn post_body(announced_bytes: usize, sent: usize) -> String {
     let (mut client_end, server_end) = tokio::io::duplex(1 << 16);
     let handler: Handler = Arc::new(|_, request| {
         Box::pin(async move {
@@ -239,19 +243,19 @@ async fn post_body(announced: usize, sent: usize) -> String {
     });
 
     let posting = async {
-        let head = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {announced}\r\n\r\n");
+        let head = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {announced_bytes}\r\n\r\n");
         client_end.write_all(head.as_bytes()).await.unwrap();
 
         let chunk = [b'x'; 1 << 16];
-        for at in (0..sent).step_by(chunk.len()) {
-            client_end.write_all(&chunk[..chunk.len().min(sent - at)]).await.unwrap();
+        for offset in (0..sent).step_by(chunk.len()) {
+            client_end.write_all(&chunk[..chunk.len().min(sent - offset)]).await.unwrap();
         }
 
         let mut text = vec![0; 1 << 12];
         let count = client_end.read(&mut text).await.unwrap();
         let status = String::from_utf8_lossy(&text[..count]).into_owned();
 
-        if sent < announced {
+        if sent < announced_bytes {
             assert_eq!(client_end.read(&mut text).await.unwrap(), 0, "the connection ends after {status}");
         }
 
@@ -269,13 +273,17 @@ async fn post_body(announced: usize, sent: usize) -> String {
 async fn oversized_and_stalled_bodies_are_rejected() {
     assert!(post_body(3 << 20, 3 << 20).await.starts_with("HTTP/1.1 200"));
     assert!(post_body(100 << 20, 100 << 20).await.starts_with("HTTP/1.1 413"));
-    let cut = post_body(1000, 10).await;
-    assert!(cut.starts_with("HTTP/1.1 400") && cut.contains("after 10 bytes, no data arrived"), "{cut}");
+    let stalled_response = post_body(1000, 10).await;
+    assert!(
+        stalled_response.starts_with("HTTP/1.1 400")
+            && stalled_response.contains("after 10 bytes, no data arrived"),
+        "{stalled_response}"
+    );
 }
 
 #[tokio::test]
 async fn idle_timeout_spares_a_quiet_watch() {
-    let idle = Duration::from_millis(50);
+    let idle_timeout = Duration::from_millis(50);
     let watch: Handler = Arc::new(|_, _| {
         let (sender, body) = http::chunks(1);
         std::mem::forget(sender);
@@ -283,17 +291,21 @@ async fn idle_timeout_spares_a_quiet_watch() {
     });
 
     let cases = [
-        ("", Some(idle), true),
+        ("", Some(idle_timeout), true),
         ("", None, false),
-        ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Some(idle), true),
-        ("GET / HTTP/1.1\r\nhost: x\r\n\r\n", Some(idle), false),
+        ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Some(idle_timeout), true),
+        ("GET / HTTP/1.1\r\nhost: x\r\n\r\n", Some(idle_timeout), false),
     ];
 
-    for (sent, limit, ends) in cases {
+    for (client_bytes, limit, should_end) in cases {
         let (mut client, stream) = tokio::io::duplex(1 << 16);
-        client.write_all(sent.as_bytes()).await.unwrap();
+        client.write_all(client_bytes.as_bytes()).await.unwrap();
         let serving =
             serve(stream, || None, watch.clone(), Session { idle_timeout: limit, ..Session::default() });
-        assert_eq!(tokio::time::timeout(10 * idle, serving).await.is_ok(), ends, "{sent}");
+        assert_eq!(
+            tokio::time::timeout(10 * idle_timeout, serving).await.is_ok(),
+            should_end,
+            "{client_bytes}"
+        );
     }
 }

@@ -115,7 +115,7 @@ impl Channels {
             }
         };
 
-        let (stream, _) = self.streams.iter().find(|(_, open)| **open == channel)?;
+        let (stream, _) = self.streams.iter().find(|(_, open_channel)| **open_channel == channel)?;
         Some((*stream, bytes.into()))
     }
 
@@ -162,29 +162,33 @@ mod tests {
         assert_eq!(channels.input_for(resize), Some(ExecFrame::Resize { width: 80, height: 24 }));
         assert_eq!(channels.input_for(Event::Ended(0)), Some(ExecFrame::StdinEnd));
 
-        for ignored in [data(4, "{\"Width\":-1}"), data(1, "x"), data(9, "x"), Event::Ended(4)] {
-            assert_eq!(channels.input_for(ignored), None);
+        for event in [data(4, "{\"Width\":-1}"), data(1, "x"), data(9, "x"), Event::Ended(4)] {
+            assert_eq!(channels.input_for(event), None);
         }
     }
 
     #[test]
     fn exit_is_a_status_from_version_four_on() {
-        let end = |exit_as_status, frame| {
+        let final_message = |exit_as_status, frame| {
             let (stream, bytes) = Channels::numbered(ALL.into(), exit_as_status).output_for(frame).unwrap();
             assert_eq!(stream, 3);
             String::from_utf8(bytes.into()).unwrap()
         };
-        assert_eq!(end(true, ExecFrame::Exit(0)), r#"{"metadata":{},"status":"Success"}"#);
+        assert_eq!(final_message(true, ExecFrame::Exit(0)), r#"{"metadata":{},"status":"Success"}"#);
 
-        let failure: serde_json::Value = serde_json::from_str(&end(true, ExecFrame::Exit(3))).unwrap();
+        let failure: serde_json::Value =
+            serde_json::from_str(&final_message(true, ExecFrame::Exit(3))).unwrap();
         assert_eq!(failure["reason"], "NonZeroExitCode");
         assert_eq!(failure["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));
 
-        let broken: serde_json::Value =
-            serde_json::from_str(&end(true, ExecFrame::Failed("gone".into()))).unwrap();
-        assert!(broken["status"] == "Failure" && broken["message"].as_str().unwrap().contains("gone"));
-        assert_eq!(end(false, ExecFrame::Exit(0)), "");
-        assert!(end(false, ExecFrame::Exit(3)).ends_with("exit code 3"));
+        let internal_error: serde_json::Value =
+            serde_json::from_str(&final_message(true, ExecFrame::Failed("gone".into()))).unwrap();
+        assert!(
+            internal_error["status"] == "Failure"
+                && internal_error["message"].as_str().unwrap().contains("gone")
+        );
+        assert_eq!(final_message(false, ExecFrame::Exit(0)), "");
+        assert!(final_message(false, ExecFrame::Exit(3)).ends_with("exit code 3"));
     }
 
     #[test]

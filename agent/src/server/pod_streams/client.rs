@@ -79,14 +79,18 @@ impl Negotiated {
             }
         };
 
-        let offered =
+        let offered_protocols =
             request.headers().get_all(protocol_header).iter().filter_map(|value| value.to_str().ok());
-        let offered: Vec<&str> = offered.flat_map(|value| value.split(',')).map(str::trim).collect();
-        let protocol = offered.iter().find_map(|name| supported.iter().find(|supported| *supported == name));
-        let Some(protocol) = protocol.or(offered.is_empty().then_some(&"")) else {
-            let offered = offered.join(", ");
+        let offered_protocols: Vec<&str> =
+            offered_protocols.flat_map(|value| value.split(',')).map(str::trim).collect();
+        let protocol =
+            offered_protocols.iter().find_map(|name| supported.iter().find(|supported| *supported == name));
+        let Some(protocol) = protocol.or(offered_protocols.is_empty().then_some(&"")) else {
+            let offered_protocols = offered_protocols.join(", ");
             let supported = supported.join(", ");
-            return Err(ApiError::BadRequest(format!("{offered} is not supported; use one of {supported}")));
+            return Err(ApiError::BadRequest(format!(
+                "{offered_protocols} is not supported; use one of {supported}"
+            )));
         };
 
         Ok(Negotiated { websocket_accept: accept, protocol })
@@ -138,10 +142,10 @@ impl Negotiated {
         }
 
         spawn(async move {
-            let Ok(upgraded) = upgrade.await.map(TokioIo::new) else { return };
+            let Ok(connection) = upgrade.await.map(TokioIo::new) else { return };
             spawn(session(client));
 
-            let (mut reader, mut writer) = tokio::io::split(upgraded);
+            let (mut reader, mut writer) = tokio::io::split(connection);
             match self.websocket_accept {
                 Some(_) => pump_websocket(&mut reader, &mut writer, from_client, to_client).await,
                 None => pump_bytes(&mut reader, &mut writer, from_client, to_client).await,
@@ -188,11 +192,11 @@ impl Client {
     }
 
     async fn receive(&mut self, bytes: Bytes) -> Option<()> {
-        let decoded = match &mut self.decoder {
+        let decode_result = match &mut self.decoder {
             Decoder::Channels { closes } => Ok(channel_message(bytes, *closes)),
             Decoder::Spdy(decoder) => decoder.feed(&bytes),
         };
-        match decoded {
+        match decode_result {
             Ok(events) => self.events.extend(events),
             Err(error) => {
                 debug!(%error, "client streams closed");

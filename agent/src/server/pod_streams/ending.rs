@@ -169,11 +169,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_writes_to_a_departed_client_still_gets_its_data() {
-        let (mut client, near) = duplex(1 << 20);
-        let (far, mut server) = duplex(1 << 10);
+        let (mut client, client_side) = duplex(1 << 20);
+        let (server_side, mut server) = duplex(1 << 10);
         client.write_all(&[7; 100_000]).await.unwrap();
         drop(client);
-        let splicing = spawn(splice(near, far, std::future::pending::<()>()));
+        let splicing = spawn(splice(client_side, server_side, std::future::pending::<()>()));
 
         server.write_all(&[1; 5_000]).await.unwrap();
         assert_eq!(server.read_to_end(&mut Vec::new()).await.unwrap(), 100_000);
@@ -184,10 +184,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_is_still_sending_gets_the_output_and_no_reset() {
-        let (mut client, mut ours) = UnixStream::pair().unwrap();
+        let (mut client, mut agent_end) = UnixStream::pair().unwrap();
         client.write_all(b"unread").await.unwrap();
-        ours.write_all(b"output").await.unwrap();
-        let (reader, writer) = ours.into_split();
+        agent_end.write_all(b"output").await.unwrap();
+        let (reader, writer) = agent_end.into_split();
         let closing = spawn(close(reader, writer));
 
         assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap(), 6);

@@ -66,6 +66,7 @@ pub(crate) async fn exec_or_attach(
     let negotiated = Negotiated::of(&request, &WEBSOCKET_PROTOCOLS, &SPDY_PROTOCOLS)?;
     let session = sessions::begin(access, location, mode).await?;
 
+    // What is left is a prefix such as `v4.`, or nothing for version 1. Resizing came with version 3.
     let version = negotiated.protocol.strip_suffix("channel.k8s.io").unwrap_or("");
     if tty && !matches!(version, "" | "v2.") {
         channels.push(Channel::Resize);
@@ -85,6 +86,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
     let Session { input, output } = session;
     let sender = client.sender();
 
+    // A SPDY client opens its streams first.
     while !channels.is_complete() {
         let Ok(Some(event)) = tokio::time::timeout(OPEN_TIMEOUT, client.next()).await else { return };
         if let Some(frame) = channels.input_for(event) {
@@ -92,7 +94,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
         }
     }
 
-    let opened = channels.clone();
+    let open_channels = channels.clone();
     let receiving = async {
         while let Some(event) = client.next().await {
             if let Some(frame) = channels.input_for(event) {
@@ -103,7 +105,7 @@ async fn relay(mut client: Client, mut channels: Channels, session: Session, is_
 
     let sending = async {
         tokio::select! {
-            () = send_output(output, &opened, &sender, is_attach) => OutputEnd::SessionOver,
+            () = send_output(output, &open_channels, &sender, is_attach) => OutputEnd::SessionOver,
             () = sender.closed() => OutputEnd::Closed,
         }
     };
@@ -118,22 +120,22 @@ async fn send_output(
     is_attach: bool,
 ) {
     // Some clients treat the first message as the start of the session.
-    if let Some(first) = channels.first_output() {
-        sender.send(first, b"").await;
+    if let Some(first_stream) = channels.first_output() {
+        sender.send(first_stream, b"").await;
     }
     tokio::time::sleep(FIRST_OUTPUT_DELAY).await;
 
-    let mut ended = false;
-    while !ended {
+    let mut has_ended = false;
+    while !has_ended {
         // Without a reported exit, clients would assume that the output is complete.
-        let lost = || ExecFrame::Failed("lost the connection to the container's node".into());
-        let frame = match output.recv().await.unwrap_or_else(lost) {
+        let connection_lost = || ExecFrame::Failed("lost the connection to the container's node".into());
+        let frame = match output.recv().await.unwrap_or_else(connection_lost) {
             // A container's exit is reported in its pod's status.
             ExecFrame::Exit(_) if is_attach => ExecFrame::Exit(0),
             frame => frame,
         };
 
-        ended = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
+        has_ended = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
         if let Some((stream, bytes)) = channels.output_for(frame) {
             sender.send(stream, &bytes).await;
         }

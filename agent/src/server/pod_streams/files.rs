@@ -46,10 +46,10 @@ pub(crate) async fn begin(
     let (pod, location) = locate_pod(&access.objects, namespace, name).await?;
     let location = ContainerLocation { container: choose_container(&pod, container)?, ..location };
 
-    let is_first =
+    let is_first_container =
         Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == location.container);
     if !pod.annotation_is_true(containers::CONTAINER)
-        || !is_first
+        || !is_first_container
         || !sessions::has_container_modes(access, &location)
     {
         return Err(ApiError::NoSuchPath);
@@ -57,7 +57,6 @@ pub(crate) async fn begin(
 
     let view = access.cluster.store.view();
     let level = pod_security::policy(&view, namespace).enforce.level;
-
     // A copy has the access of root in the container, which this level denies to `exec`.
     if level == Level::Restricted {
         return Err(ApiError::NoSuchPath);
@@ -68,11 +67,11 @@ pub(crate) async fn begin(
 
     if let FileAction::Write { allows_tmpfs, .. } = &mut action {
         // The kernel charges these pages to the agent.
-        let is_limited = Pod::of(&pod)
+        let has_memory_limit = Pod::of(&pod)
             .spec()
             .containers()
             .any(|container| container.resources().limits().quantity("memory").is_some());
-        *allows_tmpfs = !is_limited || level == Level::Privileged;
+        *allows_tmpfs = !has_memory_limit || level == Level::Privileged;
     }
 
     drop(view);
@@ -100,7 +99,7 @@ impl Transfer {
             .map_err(|_| "too many copies are in progress on the container's node: try again")?;
         let files = match access.runtime.running_files(uid, name).await {
             Err(FileSystemError::NotRunning) => stopped_files(access, uid).await?,
-            opened => opened.map_err(|error| error.to_string())?,
+            open_result => open_result.map_err(|error| error.to_string())?,
         };
 
         Ok(Transfer { files, path, action, _slot })
@@ -171,9 +170,9 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     let no_files = || FileSystemError::NoFiles.to_string();
     let pod_spec = access.runtime.pod(uid).await.ok_or_else(no_files)?.spec;
     let key = keys::object(Pod::KIND, &pod_spec.namespace, &pod_spec.name);
-    let stored = access.cluster.store.view().get(key.as_bytes()).and_then(read_object);
 
-    let pod = stored.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
+    let stored_pod = access.cluster.store.view().get(key.as_bytes()).and_then(read_object);
+    let pod = stored_pod.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
     let pod = claims::resolve(&access.objects, &access.runtime, &pod).await?;
     let spec = spec::stopped_container(&pod).map_err(|error| error.to_string())?;
 

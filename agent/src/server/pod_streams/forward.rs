@@ -147,6 +147,7 @@ impl Drop for Handle {
 async fn relay(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
     let sender = client.sender();
     let mut connections = BTreeMap::new();
+    // Over WebSocket, each port has a data channel and an error channel. Both begin with the port's number.
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
         let pair = StreamPair { port, data, error: data + 1 };
         for stream in [pair.data, pair.error] {
@@ -155,13 +156,14 @@ async fn relay(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
         connections.insert(pair.data, connect(pod.clone(), pair, sender.clone()));
     }
 
+    // A SPDY client names no ports in advance.
     if connections.is_empty() {
         return dispatch(client, pod, connections).await;
     }
 
-    let initial: Vec<_> = connections.values().map(|handle| handle.progress.clone()).collect();
+    let progress_handles: Vec<_> = connections.values().map(|handle| handle.progress.clone()).collect();
     let closing = async {
-        for progress in &initial {
+        for progress in &progress_handles {
             wait_until(progress, |progress| progress.has_output_ended).await;
         }
 
@@ -226,13 +228,13 @@ fn connect(pod: Arc<Pod>, pair: StreamPair, sender: ClientSender) -> Handle {
 
         let copying =
             async { tokio::join!(upload(input, write, &progress), download(read, pair, sender, &progress)) };
-        let expired = async {
+        let linger_expiry = async {
             wait_until(&progress, |progress| progress.is_abandoned && progress.has_input_ended).await;
             sleep(FORWARD_LINGER).await;
         };
         tokio::select! {
             _ = copying => {}
-            () = expired => {}
+            () = linger_expiry => {}
         }
     });
 
@@ -247,13 +249,13 @@ async fn upload(
 ) {
     loop {
         // Not every client closes its half of a stream that the pod has ended.
-        let idle = async {
+        let idle_expiry = async {
             wait_until(progress, |progress| progress.has_output_ended).await;
             sleep(FORWARD_LINGER).await;
         };
         let next = tokio::select! {
             next = input.recv() => next,
-            () = idle => None,
+            () = idle_expiry => None,
         };
 
         let Some(bytes) = next else { break };
@@ -303,25 +305,25 @@ mod tests {
     #[test]
     fn a_connection_is_an_error_stream_and_the_data_stream_after_it() {
         let mut unpaired = UnpairedStreams::default();
-        let mut opened = |stream, kind: &str, port: &str, id: &str| {
+        let mut open_stream = |stream, kind: &str, port: &str, id: &str| {
             let headers = [("streamtype", kind), ("port", port), ("requestid", id)];
             let headers = headers.map(|(name, value)| (name.to_string(), value.to_string())).into();
             unpaired.opened(stream, &headers)
         };
-        assert_eq!(opened(1, "error", "80", "0"), NewStream::Errors);
-        assert_eq!(opened(3, "error", "81", "1"), NewStream::Errors);
+        assert_eq!(open_stream(1, "error", "80", "0"), NewStream::Errors);
+        assert_eq!(open_stream(3, "error", "81", "1"), NewStream::Errors);
         assert_eq!(
-            opened(5, "data", "80", "0"),
+            open_stream(5, "data", "80", "0"),
             NewStream::Connection(StreamPair { port: 80, data: 5, error: 1 })
         );
-        assert_eq!(opened(7, "data", "80", "0"), NewStream::Invalid, "it has its data stream");
+        assert_eq!(open_stream(7, "data", "80", "0"), NewStream::Invalid, "it has its data stream");
 
         for (kind, port) in [("error", "0"), ("data", "70000"), ("stdin", "80")] {
-            assert_eq!(opened(9, kind, port, "1"), NewStream::Invalid);
+            assert_eq!(open_stream(9, kind, port, "1"), NewStream::Invalid);
         }
 
         assert_eq!(
-            opened(9, "data", "81", "1"),
+            open_stream(9, "data", "81", "1"),
             NewStream::Connection(StreamPair { port: 81, data: 9, error: 3 })
         );
     }

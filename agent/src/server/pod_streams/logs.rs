@@ -45,8 +45,10 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let location =
         ContainerLocation { container: choose_container(&pod, query.get("container"))?, ..location };
 
-    let is_websocket =
-        request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let is_websocket = request
+        .headers()
+        .get(UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
     let response = stream(access, location, Source::Live, &query).await?;
 
@@ -148,24 +150,27 @@ impl Lines {
     /// Consecutive lines of one stream share a frame.
     pub async fn send(mut self, output: mpsc::Sender<ExecFrame>) {
         let sending = async {
-            let mut next = self.lines.recv().await;
-            while let Some(first) = next {
-                let mut bytes = first.render(self.timestamps);
-                next = self.lines.try_recv().ok();
+            let mut next_line = self.lines.recv().await;
+            while let Some(first_line) = next_line {
+                let mut bytes = first_line.render(self.timestamps);
+                next_line = self.lines.try_recv().ok();
 
                 while let Some(line) =
-                    next.take_if(|line| line.stream == first.stream && bytes.len() < 32 << 10)
+                    next_line.take_if(|line| line.stream == first_line.stream && bytes.len() < 32 << 10)
                 {
                     bytes.extend(line.render(self.timestamps));
-                    next = self.lines.try_recv().ok();
+                    next_line = self.lines.try_recv().ok();
                 }
 
-                let frame =
-                    if first.stream == LogStream::Stderr { ExecFrame::Stderr } else { ExecFrame::Stdout };
+                let frame = if first_line.stream == LogStream::Stderr {
+                    ExecFrame::Stderr
+                } else {
+                    ExecFrame::Stdout
+                };
                 let _ = output.send(frame(bytes)).await;
 
-                if next.is_none() {
-                    next = self.lines.recv().await;
+                if next_line.is_none() {
+                    next_line = self.lines.recv().await;
                 }
             }
 
@@ -187,16 +192,16 @@ pub(super) async fn stream(
     query: &Query,
 ) -> Reply {
     let cluster = &access.cluster;
-    let selected = selection(query)?;
+    let log_selection = selection(query)?;
     let (sender, body) = http::chunks(16);
+    let mut remaining = log_selection.limit_bytes.unwrap_or(u64::MAX);
 
-    let mut remaining = selected.limit_bytes.unwrap_or(u64::MAX);
     if location.node == cluster.name() {
-        let mut lines = open_log(&access.runtime, source, &location.uid, &location.container, &selected)
+        let mut lines = open_log(&access.runtime, source, &location.uid, &location.container, &log_selection)
             .map_err(ApiError::BadRequest)?;
         spawn(async move {
             let sending = async {
-                while let Some(bytes) = next_lines(&mut lines, selected.timestamps).await {
+                while let Some(bytes) = next_lines(&mut lines, log_selection.timestamps).await {
                     let _ = sender.send(limit_chunk(&mut remaining, bytes.into())).await;
                 }
             };
@@ -210,14 +215,14 @@ pub(super) async fn stream(
         let member = node_of(&cluster.roster, &location)?;
         let ContainerLocation { uid, container, .. } = location;
         let request = match source {
-            Source::Live => wire::Request::Logs { uid, container, options: selected },
+            Source::Live => wire::Request::Logs { uid, container, options: log_selection },
             Source::Deleted { namespace_uid, name } => {
-                wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: selected }
+                wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: log_selection }
             }
         };
 
-        let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
-        let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        let open_result = cluster.mesh.open(member, Class::Bulk, &request).await;
+        let (_send, mut receive) = open_result.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         read_acceptance(&mut receive).await?;
 
         let abort = body.abort_handle();
@@ -245,14 +250,14 @@ fn parse_time(text: Option<&str>) -> Option<runtime::clock::Timestamp> {
     Some(runtime::clock::Timestamp::from_nanos(i64::try_from(nanos).unwrap_or(limit)))
 }
 
-fn log_options(selected: &LogSelection) -> LogOptions {
+fn log_options(log_selection: &LogSelection) -> LogOptions {
     LogOptions {
-        follow: selected.follow,
-        tail: selected.tail.and_then(|tail| usize::try_from(tail).ok()),
-        since: parse_time(selected.since.as_deref()),
-        previous: selected.previous,
-        timestamps: selected.timestamps,
-        limit_bytes: selected.limit_bytes,
+        follow: log_selection.follow,
+        tail: log_selection.tail.and_then(|tail| usize::try_from(tail).ok()),
+        since: parse_time(log_selection.since.as_deref()),
+        previous: log_selection.previous,
+        timestamps: log_selection.timestamps,
+        limit_bytes: log_selection.limit_bytes,
         ..LogOptions::default()
     }
 }
@@ -262,23 +267,23 @@ fn open_log(
     source: Source,
     uid: &str,
     container: &str,
-    selected: &LogSelection,
+    log_selection: &LogSelection,
 ) -> Result<LogReceiver, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container_id = ContainerName::new(container).map_err(|error| error.to_string())?;
-    let options = log_options(selected);
-    let opened = match source {
+    let options = log_options(log_selection);
+    let open_result = match source {
         Source::Live => runtime.logs(&uid, &container_id, options),
         Source::Deleted { namespace_uid, name } => {
-            let deleted = runtime
+            let deleted_pods = runtime
                 .deleted_pods(|pod| pod.uid == uid && pod.namespace_uid == namespace_uid && pod.name == name);
-            deleted
+            deleted_pods
                 .first()
                 .map_or(Err(LogError::NotKept), |pod| runtime.deleted_logs(pod, &container_id, options))
         }
     };
 
-    opened.map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
+    open_result.map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
 }
 
 async fn next_lines(lines: &mut LogReceiver, timestamps: bool) -> Option<Vec<u8>> {
@@ -299,10 +304,10 @@ pub async fn serve_log(
     source: Source,
     uid: &str,
     container: &str,
-    selected: LogSelection,
+    log_selection: LogSelection,
     mut send: SendStream,
 ) {
-    match open_log(runtime, source, uid, container, &selected) {
+    match open_log(runtime, source, uid, container, &log_selection) {
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;
         }
@@ -313,7 +318,7 @@ pub async fn serve_log(
 
             loop {
                 tokio::select! {
-                    bytes = next_lines(&mut lines, selected.timestamps) => match bytes {
+                    bytes = next_lines(&mut lines, log_selection.timestamps) => match bytes {
                         Some(bytes) => if send.write_all(&bytes).await.is_err() { return },
                         None => break,
                     },

@@ -34,14 +34,18 @@ pub fn channel_data(channel: u32, bytes: &[u8]) -> Bytes {
 }
 
 /// Decodes a message of `channel.k8s.io`. From version 5 on, clients can close channels.
-pub fn channel_message(mut message: Bytes, closes: bool) -> Vec<Event> {
+pub fn channel_message(mut message: Bytes, can_close_channels: bool) -> Vec<Event> {
     if message.is_empty() {
         return Vec::new();
     }
 
     let mut rest = message.split_off(1);
-    if closes && message[0] == CLOSE {
-        return rest.first().map(|closed| Event::Ended((*closed).into())).into_iter().collect();
+    if can_close_channels && message[0] == CLOSE {
+        return rest
+            .first()
+            .map(|closed_channel| Event::Ended((*closed_channel).into()))
+            .into_iter()
+            .collect();
     }
 
     let mut events = Vec::new();
@@ -59,7 +63,9 @@ mod tests {
 
     #[test]
     fn a_message_names_its_channel_and_version_five_closes_one() {
-        let decode = |message: &'static [u8], closes| channel_message(Bytes::from_static(message), closes);
+        let decode = |message: &'static [u8], can_close_channels| {
+            channel_message(Bytes::from_static(message), can_close_channels)
+        };
         assert_eq!(decode(b"\x00hello", false), [Event::Data { stream: 0, bytes: "hello".into() }]);
         assert_eq!(decode(b"\xff\x00", true), [Event::Ended(0)]);
         assert_eq!(decode(b"\xff\x00", false), [Event::Data { stream: 255, bytes: b"\0"[..].into() }]);

@@ -40,8 +40,8 @@ pub(crate) async fn dial(
     }
 
     let request = wire::Request::Dial { uid: location.uid.clone(), port };
-    let opened = cluster.mesh.open(node_of(&cluster.roster, location)?, Class::Bulk, &request).await;
-    let (write, mut read) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+    let open_result = cluster.mesh.open(node_of(&cluster.roster, location)?, Class::Bulk, &request).await;
+    let (write, mut read) = open_result.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     read_acceptance(&mut read).await?;
 
     Ok(Connection { read: Box::new(read), write: Box::new(write) })
@@ -49,8 +49,9 @@ pub(crate) async fn dial(
 
 async fn connect(runtime: &Runtime, uid: &str, port: u16) -> Result<TcpStream, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
-    let refused = |error: std::io::Error| format!("cannot connect to localhost:{port} in the pod: {error}");
-    runtime.dial(&uid, port).await.map_err(refused)
+    let describe_error =
+        |error: std::io::Error| format!("cannot connect to localhost:{port} in the pod: {error}");
+    runtime.dial(&uid, port).await.map_err(describe_error)
 }
 
 /// Serves a connection for another agent.
@@ -73,8 +74,8 @@ pub(crate) async fn serve(
         return;
     }
 
-    let stopped = send.stopped();
-    ending::splice(tokio::io::join(receive, &mut send), stream, stopped).await;
+    let client_gone = send.stopped();
+    ending::splice(tokio::io::join(receive, &mut send), stream, client_gone).await;
 
     let _ = send.finish();
     let _ = send.stopped().await;

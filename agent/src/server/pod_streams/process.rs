@@ -81,8 +81,8 @@ impl From<Attached> for Process {
     fn from(attached: Attached) -> Process {
         let Attached { stdin, stdout, stderr, terminal, end } = attached;
         let exit = Box::pin(async move {
-            let gone = || ExecFrame::Failed("the container no longer exists".into());
-            end.wait().await.map_or_else(gone, ExecFrame::Exit)
+            let container_gone = || ExecFrame::Failed("the container no longer exists".into());
+            end.wait().await.map_or_else(container_gone, ExecFrame::Exit)
         });
 
         Process {
@@ -111,7 +111,7 @@ impl Process {
             let _ = output.send(exit.clone().await).await;
         };
 
-        let abandoned = async {
+        let client_departure = async {
             feed(input, stdin, terminal.as_ref(), &output).await;
             output.closed().await;
 
@@ -125,7 +125,7 @@ impl Process {
 
         tokio::select! {
             () = sending => return,
-            () = abandoned => {}
+            () = client_departure => {}
         }
 
         if origin == Origin::Exec {
@@ -145,10 +145,10 @@ async fn feed(
 ) {
     while let Some(frame) = input.recv().await {
         match (frame, &mut stdin, terminal) {
-            (ExecFrame::Stdin(bytes), Some(open), _) => {
+            (ExecFrame::Stdin(bytes), Some(open_stdin), _) => {
                 let is_written = match terminal {
-                    Some(_) => write_to_terminal(open.pipe(), &bytes, output).await,
-                    None => open.pipe().write_all(&bytes).await.is_ok(),
+                    Some(_) => write_to_terminal(open_stdin.pipe(), &bytes, output).await,
+                    None => open_stdin.pipe().write_all(&bytes).await.is_ok(),
                 };
                 if !is_written {
                     stdin = None;
@@ -171,16 +171,16 @@ async fn write_to_terminal(
     output: &mpsc::Sender<ExecFrame>,
 ) -> bool {
     while !bytes.is_empty() {
-        let stalled = async {
+        let stall_timeout = async {
             output.closed().await;
             sleep(TERMINAL_STALL_TIMEOUT).await;
         };
-        let written = tokio::select! {
-            written = pipe.write(bytes) => written,
-            () = stalled => return false,
+        let write_result = tokio::select! {
+            write_result = pipe.write(bytes) => write_result,
+            () = stall_timeout => return false,
         };
 
-        let Ok(count @ 1..) = written else { return false };
+        let Ok(count @ 1..) = write_result else { return false };
         bytes = &bytes[count..];
     }
 
@@ -253,8 +253,8 @@ mod tests {
 
     #[tokio::test]
     async fn output_is_sent_although_the_pipe_stays_open() {
-        let (mut held, pipe) = tokio::io::duplex(64 << 10);
-        held.write_all(&[7; 50 << 10]).await.unwrap();
+        let (mut open_writer, pipe) = tokio::io::duplex(64 << 10);
+        open_writer.write_all(&[7; 50 << 10]).await.unwrap();
         let (output, frames) = mpsc::channel(1);
 
         let ((), length) = tokio::join!(pump_after_exit(pipe, output, Origin::Exec), count_bytes(frames));

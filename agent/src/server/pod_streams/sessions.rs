@@ -59,20 +59,22 @@ pub(crate) async fn begin(
     let (session, process_ends) = channels();
 
     if location.node == cluster.name() {
-        let started =
+        let local_session =
             start(access, &location.uid, &location.container, mode).await.map_err(ApiError::BadRequest)?;
-        spawn(started.run(process_ends));
+        spawn(local_session.run(process_ends));
         return Ok(session);
     }
 
     let member = node_of(&cluster.roster, &location)?;
     let ContainerLocation { uid, container, node } = location;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
-    let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
-    let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
+    let required_version = if is_detached { features::CONTAINERS } else { features::SESSIONS };
+    let may_retry = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
 
     let request = match mode {
-        mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },
+        mode if cluster.store.view().version() >= required_version => {
+            wire::Request::Session { uid, container, mode }
+        }
         SessionMode::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
         _ => {
             return Err(ApiError::Unavailable(format!(
@@ -81,14 +83,14 @@ pub(crate) async fn begin(
         }
     };
 
-    let mut tries_left = u8::from(may_repeat);
+    let mut tries_left = u8::from(may_retry);
     let (send, receive) = loop {
-        let opened = cluster.mesh.open(member, Class::Bulk, &request).await;
-        let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        let open_result = cluster.mesh.open(member, Class::Bulk, &request).await;
+        let (send, mut receive) = open_result.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         match read_acceptance(&mut receive).await {
             // The connection may have led to an agent that has since restarted.
             Err(ApiError::Unavailable(_)) if tries_left > 0 => tries_left -= 1,
-            checked => break checked.map(|()| (send, receive))?,
+            acceptance => break acceptance.map(|()| (send, receive))?,
         }
     };
 
@@ -109,7 +111,7 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
     let runtime = &access.runtime;
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container = ContainerName::new(container).map_err(|error| error.to_string())?;
-    let started = match mode {
+    let start_result = match mode {
         SessionMode::Exec { args, stdin, tty } => {
             let spec = ExecSpec { args, stdin, tty, ..ExecSpec::default() };
             runtime.exec(&uid, &container, spec).await.map(Process::from)
@@ -134,7 +136,7 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
         SessionMode::Attach { stdin } => runtime.attach(&uid, &container, stdin).await.map(Process::from),
     };
 
-    match started {
+    match start_result {
         Ok(process) => Ok(Started::Process(process)),
         Err(ExecError::CannotRun { code, message }) => Ok(Started::CannotRun { code, message }),
         Err(error) => Err(error.to_string()),
@@ -173,7 +175,7 @@ async fn relay(
 /// Runs until the peer has acknowledged all frames, or has stopped reading.
 async fn send_frames(mut frames: mpsc::Receiver<ExecFrame>, mut send: SendStream) {
     // Writing does not detect a peer that leaves while there is nothing to send.
-    let stopped = send.stopped();
+    let peer_stopped = send.stopped();
     let sending = async {
         while let Some(frame) = frames.recv().await {
             if wire::write_frame(&mut send, &frame).await.is_err() {
@@ -187,7 +189,7 @@ async fn send_frames(mut frames: mpsc::Receiver<ExecFrame>, mut send: SendStream
 
     tokio::select! {
         () = sending => {}
-        _ = stopped => {}
+        _ = peer_stopped => {}
     }
 }
 
@@ -215,8 +217,8 @@ pub(crate) async fn serve(
     mut send: SendStream,
     receive: RecvStream,
 ) {
-    let started = match start(access, uid, container, mode).await {
-        Ok(started) => started,
+    let local_session = match start(access, uid, container, mode).await {
+        Ok(local_session) => local_session,
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;
             let _ = send.finish();
@@ -228,6 +230,6 @@ pub(crate) async fn serve(
     }
 
     let (Session { input, output }, process_ends) = channels();
-    spawn(started.run(process_ends));
+    spawn(local_session.run(process_ends));
     relay(send, receive, output, input).await;
 }

@@ -70,18 +70,21 @@ impl Decoder {
                 }
             }
 
+            // A frame's header: 32 bits that depend on its type, 8 bits of flags, and 24 bits of length.
             let Some(head) = self.unread.first_chunk::<8>().copied() else { return Ok(events) };
             let [flags, length @ ..] = [head[4], head[5], head[6], head[7]];
             let length = length.into_iter().fold(0, |length, byte| length << 8 | usize::from(byte));
 
-            let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
-            if first >> 31 == 0 {
+            let first_word = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
+            // The top bit is clear in a data frame, and the rest is the stream's ID.
+            if first_word >> 31 == 0 {
                 self.unread.advance(8);
-                self.data = Some((first, length, flags & FIN != 0));
+                self.data = Some((first_word, length, flags & FIN != 0));
                 continue;
             }
 
-            if first >> 16 != u32::from(VERSION) {
+            // A control frame has the version in the upper half, and its type in the lower.
+            if first_word >> 16 != u32::from(VERSION) {
                 return Err(ProtocolError::Version);
             }
             if length > MAX_CONTROL_FRAME_BYTES {
@@ -93,7 +96,7 @@ impl Decoder {
 
             self.unread.advance(8);
             let body = self.unread.split_to(length).freeze();
-            self.handle_control(first as u16, flags, body, &mut events)?;
+            self.handle_control(first_word as u16, flags, body, &mut events)?;
         }
     }
 
@@ -108,31 +111,33 @@ impl Decoder {
             return Ok(());
         }
 
-        let number = body.try_get_u32().map_err(|_| ProtocolError::TooShort)?;
+        let id = body.try_get_u32().map_err(|_| ProtocolError::TooShort)?;
         match kind {
             SYN_STREAM => {
                 // The stream that it belongs to, its priority and its slot.
                 body.try_get_u32().and_then(|_| body.try_get_u16()).map_err(|_| ProtocolError::TooShort)?;
 
                 let headers = self.headers.read(&body)?;
-                if number % 2 == 0 || number <= self.last_stream || number >> 31 != 0 {
+                // A client's stream IDs are odd and increase.
+                if id % 2 == 0 || id <= self.last_stream || id >> 31 != 0 {
                     return Err(ProtocolError::Stream);
                 }
 
-                events.push(Event::Reply(self.reply(number)));
-                self.last_stream = number;
-                events.push(Event::Opened { stream: number, headers });
+                events.push(Event::Reply(self.reply(id)));
+                self.last_stream = id;
+                events.push(Event::Opened { stream: id, headers });
 
                 if flags & FIN != 0 {
-                    events.push(Event::Ended(number));
+                    events.push(Event::Ended(id));
                 }
             }
             // Their headers are unused, but must be decompressed, because all blocks form one compressed stream.
             SYN_REPLY | HEADERS => {
                 self.headers.read(&body)?;
             }
-            RST_STREAM => events.push(Event::Reset(number)),
-            _ if number % 2 == 1 => events.push(Event::Reply(control(PING, &number.to_be_bytes()))),
+            RST_STREAM => events.push(Event::Reset(id)),
+            // A ping with an odd ID is the client's, and is echoed.
+            _ if id % 2 == 1 => events.push(Event::Reply(control(PING, &id.to_be_bytes()))),
             _ => {}
         }
 
@@ -223,15 +228,16 @@ mod tests {
 
     #[test]
     fn bad_bytes_are_refused_with_a_reason() {
-        let refused = |bytes: &[u8]| Decoder::new().feed(bytes).unwrap_err();
-        assert_eq!(refused(b"\x80\x02\0\x06\0\0\0\x04"), ProtocolError::Version);
-        assert_eq!(refused(b"\x80\x03\0\x01\0\xff\xff\xff"), ProtocolError::TooLong);
-        assert_eq!(refused(&control(SYN_STREAM, &[0; 5])), ProtocolError::TooShort);
-        assert_eq!(refused(&control(SYN_STREAM, &[0; 30])), ProtocolError::Headers);
+        let error_for = |bytes: &[u8]| Decoder::new().feed(bytes).unwrap_err();
+        assert_eq!(error_for(b"\x80\x02\0\x06\0\0\0\x04"), ProtocolError::Version);
+        assert_eq!(error_for(b"\x80\x03\0\x01\0\xff\xff\xff"), ProtocolError::TooLong);
+        assert_eq!(error_for(&control(SYN_STREAM, &[0; 5])), ProtocolError::TooShort);
+        assert_eq!(error_for(&control(SYN_STREAM, &[0; 30])), ProtocolError::Headers);
 
         let mut decoder = Decoder::new();
         decoder.feed(SAMPLE_CLIENT).unwrap();
-        let again = control(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::NONE].concat());
-        assert_eq!(decoder.feed(&again), Err(ProtocolError::Stream));
+        let reused_stream_id =
+            control(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::NONE].concat());
+        assert_eq!(decoder.feed(&reused_stream_id), Err(ProtocolError::Stream));
     }
 }

@@ -23,6 +23,7 @@ impl LinkRewriter {
     pub fn rewrite(&mut self, chunk: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(chunk.len());
         for &byte in chunk {
+            // A `<` that begins no tag, as in `1 < 2`.
             let is_text = self.tag.len() == 1 && !byte.is_ascii_alphabetic() && byte != b'/';
             if is_text || self.tag.len() >= MAX_TAG_BYTES || (byte == b'<' && self.quote.is_none()) {
                 out.append(&mut self.tag);
@@ -58,8 +59,12 @@ impl LinkRewriter {
         let starts_with =
             |start: &[u8]| tag.get(..start.len()).is_some_and(|head| head.eq_ignore_ascii_case(start));
 
-        for (at, &byte) in tag.iter().enumerate() {
-            if byte == b'/' && !self.in_script && starts_link(&tag[..at]) && self.is_local(&tag[at..]) {
+        for (position, &byte) in tag.iter().enumerate() {
+            if byte == b'/'
+                && !self.in_script
+                && starts_link(&tag[..position])
+                && self.is_local(&tag[position..])
+            {
                 out.extend(self.prefix.as_bytes());
             }
             out.push(byte);
@@ -75,11 +80,12 @@ impl LinkRewriter {
 }
 
 /// Whether the text ends where the value of an attribute with a link begins.
-fn starts_link(before: &[u8]) -> bool {
-    let before = before.strip_suffix(b"\"").or(before.strip_suffix(b"'")).unwrap_or(before);
-    let Some(before) = before.trim_ascii_end().strip_suffix(b"=") else { return false };
-    let name = before.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next().unwrap_or_default();
-    ATTRIBUTES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+fn starts_link(preceding_text: &[u8]) -> bool {
+    let preceding_text =
+        preceding_text.strip_suffix(b"\"").or(preceding_text.strip_suffix(b"'")).unwrap_or(preceding_text);
+    let Some(preceding_text) = preceding_text.trim_ascii_end().strip_suffix(b"=") else { return false };
+    let name = preceding_text.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next().unwrap_or_default();
+    ATTRIBUTES.iter().any(|attribute| name.eq_ignore_ascii_case(attribute.as_bytes()))
 }
 
 #[cfg(test)]
@@ -93,9 +99,9 @@ mod tests {
             <script src='@/s'>if (a<b) x = '<a href=\"/t\">'</script><a href='/p/done' data-x=/v><form action='@/'><a href=";
         for size in [1, 2, 7, page.len()] {
             let mut links = LinkRewriter::new("/p".into());
-            let sent = page.replace('@', "");
+            let input = page.replace('@', "");
             let mut out: Vec<u8> =
-                sent.as_bytes().chunks(size).flat_map(|chunk| links.rewrite(chunk)).collect();
+                input.as_bytes().chunks(size).flat_map(|chunk| links.rewrite(chunk)).collect();
             out.extend(links.finish());
             assert_eq!(String::from_utf8(out).unwrap(), page.replace('@', "/p"), "{size}");
         }

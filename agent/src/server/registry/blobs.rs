@@ -60,15 +60,15 @@ fn created(repository: &str, digest: &Digest) -> crate::server::http::HttpRespon
 }
 
 impl RegistryRequest<'_> {
-    pub(super) async fn blobs(&self, call: Operation, request: Request<Incoming>) -> Outcome {
+    pub(super) async fn blobs(&self, operation: Operation, request: Request<Incoming>) -> Outcome {
         let uploads = &self.images.catalog.uploads;
-        match call {
+        match operation {
             Operation::Blob { verb: Verb::Delete, repository, digest } => self.delete(&repository, &digest),
             Operation::Blob { verb, repository, digest } => {
                 let range = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
                 self.serve_blob(verb, &repository, &digest, range).await
             }
-            Operation::BeginUpload { repository, digest: whole, mount } => {
+            Operation::BeginUpload { repository, digest: monolithic_digest, mount } => {
                 if let Some(mount) = mount
                     && self.mount(&repository, &mount).await
                 {
@@ -80,7 +80,7 @@ impl RegistryRequest<'_> {
                 let owner = user.map(|user| user.name.as_str());
                 uploads.begin(id.clone(), &repository, owner, clock::millis())?;
 
-                match whole {
+                match monolithic_digest {
                     Some(digest) => self.finish(&repository, &id, &digest, request).await,
                     None => Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, 0)),
                 }
@@ -126,7 +126,7 @@ impl RegistryRequest<'_> {
 
     fn delete(&self, repository: &str, digest: &Digest) -> Outcome {
         let images = self.images;
-        if images.catalog.query(&self.view, |shelf| shelf.blob(repository, digest).is_some()) {
+        if images.catalog.query(&self.view, |index| index.blob(repository, digest).is_some()) {
             let why = "the blob is in use by an image: it is deleted with the last image that uses it";
             return Err(DistributionError::Unsupported(why.into()));
         }
@@ -146,15 +146,15 @@ impl RegistryRequest<'_> {
         range: Option<&str>,
     ) -> Outcome {
         let images = self.images;
-        let missing = || DistributionError::NoBlob(*digest, repository.into());
-        let size = images.size_in(&self.view, repository, digest).ok_or_else(missing)?;
+        let not_found = || DistributionError::NoBlob(*digest, repository.into());
+        let size = images.size_in(&self.view, repository, digest).ok_or_else(not_found)?;
         let range = range.map(|range| byte_range(range, size)).transpose()?.flatten();
         let (first, last) = range.unwrap_or((0, size.saturating_sub(1)));
 
         let length = if size == 0 { 0 } else { last - first + 1 };
         let mut response = if verb == Verb::Head {
             if !images.is_held(digest).await {
-                return Err(missing());
+                return Err(not_found());
             }
             empty(StatusCode::OK)
         } else {
@@ -173,14 +173,14 @@ impl RegistryRequest<'_> {
             let digest = *digest;
             clock::spawn(async move {
                 let mut file = tokio::fs::File::from_std(file);
-                let actual = send_all_but_last(&mut file, first, length, &sender).await;
-                match actual {
+                let send_outcome = send_all_but_last(&mut file, first, length, &sender).await;
+                match send_outcome {
                     // Without the last chunk the client retries, and gets another node's copy.
-                    Some((actual, _)) if is_whole && actual != digest => {
+                    Some((actual_digest, _)) if is_whole && actual_digest != digest => {
                         let _ = clock::blocking(move || images_store.verify(&digest)).await;
                     }
-                    Some((_, last)) => {
-                        let _ = sender.send(last).await;
+                    Some((_, last_chunk)) => {
+                        let _ = sender.send(last_chunk).await;
                     }
                     None => {}
                 }
@@ -213,18 +213,18 @@ impl RegistryRequest<'_> {
         let uploads = &self.images.catalog.uploads;
         append(uploads, repository, id, request).await?;
 
-        let uploading = uploads.take(repository, id)?;
+        let active_upload = uploads.take(repository, id)?;
         uploads.forget(id);
 
         let expected = *digest;
-        let finished = clock::blocking(move || uploading.upload.finish(&expected)).await;
-        let size = finished.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
+        let finish_result = clock::blocking(move || active_upload.upload.finish(&expected)).await;
+        let size = finish_result.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
         let size = size.map_err(|error| match error {
             PutError::WrongDigest { digest, got } => {
                 DistributionError::DigestMismatch { expected: digest, got }
             }
             PutError::Store { source, .. } => disk_fault(&source),
-            other => DistributionError::Unavailable(other.to_string()),
+            other_error => DistributionError::Unavailable(other_error.to_string()),
         })?;
 
         uploads.link_blob(repository, *digest, size, clock::millis());
@@ -266,52 +266,52 @@ async fn append(
     id: &str,
     request: Request<Incoming>,
 ) -> Result<u64, DistributionError> {
-    let uploading = uploads.take(repository, id)?;
-    let size = uploading.upload.size();
+    let active_upload = uploads.take(repository, id)?;
+    let size = active_upload.upload.size();
     if let Some(range) = request.headers().get(CONTENT_RANGE)
         && let Err(fault) =
             check_chunk_range(range.to_str().unwrap_or(""), request.body().size_hint().exact(), size)
     {
-        uploads.put_back(uploading, clock::millis());
+        uploads.put_back(active_upload, clock::millis());
         super::drain(request).await;
         return Err(fault);
     }
 
-    let writing = clock::spawn(write_body(uploads.clone(), uploading, request.into_body()));
-    writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?
+    let write_task = clock::spawn(write_body(uploads.clone(), active_upload, request.into_body()));
+    write_task.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?
 }
 
 /// The next chunk is received while the previous one is written.
 async fn write_body(
     uploads: Arc<Uploads>,
-    uploading: ActiveUpload,
+    active_upload: ActiveUpload,
     mut body: Incoming,
 ) -> Result<u64, DistributionError> {
-    let id = uploading.id.clone();
-    let mut writing = clock::blocking(move || Ok(uploading));
-    let mut is_over = false;
+    let id = active_upload.id.clone();
+    let mut write_task = clock::blocking(move || Ok(active_upload));
+    let mut has_body_ended = false;
     let mut is_interrupted = false;
-    while !is_over {
+    while !has_body_ended {
         let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK_BYTES && !is_over {
+        while chunk.len() < CHUNK_BYTES && !has_body_ended {
             match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     if let Some(bytes) = frame.data_ref() {
                         chunk.extend_from_slice(bytes);
                     }
                 }
-                Ok(None) => is_over = true,
+                Ok(None) => has_body_ended = true,
                 Ok(Some(Err(_))) | Err(_) => {
-                    is_over = true;
+                    has_body_ended = true;
                     is_interrupted = true;
                 }
             }
         }
 
-        let written: Result<ActiveUpload, std::io::Error> =
-            writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
-        let mut uploading = match written {
-            Ok(uploading) => uploading,
+        let write_result: Result<ActiveUpload, std::io::Error> =
+            write_task.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
+        let mut active_upload = match write_result {
+            Ok(active_upload) => active_upload,
             Err(error) => {
                 // It is unknown how much was written, so the upload restarts. A client that is still sending gets the error.
                 uploads.forget(&id);
@@ -320,15 +320,15 @@ async fn write_body(
             }
         };
 
-        writing = clock::blocking(move || uploading.upload.write(&chunk).map(|()| uploading));
+        write_task = clock::blocking(move || active_upload.upload.write(&chunk).map(|()| active_upload));
     }
 
-    let written = writing.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
-    let uploading = written.map_err(|error| {
+    let write_result = write_task.await.map_err(|error| DistributionError::Unavailable(error.to_string()))?;
+    let active_upload = write_result.map_err(|error| {
         uploads.forget(&id);
         disk_fault(&error)
     })?;
-    let size = uploading.upload.size();
-    uploads.put_back(uploading, clock::millis());
+    let size = active_upload.upload.size();
+    uploads.put_back(active_upload, clock::millis());
     if is_interrupted { Err(DistributionError::SizeMismatch) } else { Ok(size) }
 }

@@ -22,17 +22,18 @@ use crate::store::{TransactionBuilder, shared_object};
 use crate::timing;
 
 fn service_key() -> String {
+    // The pair is the Service's namespace and name.
     keys::object(Service::KIND, SERVICE.0, SERVICE.1)
 }
 
 pub fn status(view: &View) -> ApiAddress {
     let Setting { address, names } = setting(view);
     let service = view.get(service_key().as_bytes()).and_then(shared_object);
-    let assigned = service
+    let assignment = service
         .as_deref()
         .and_then(balancer::assigned_address)
-        .filter(|(assigned, _)| Some(*assigned) == address);
-    ApiAddress { address, holder: assigned.map(|(_, holder)| holder.into()), names }
+        .filter(|(assignment, _)| Some(*assignment) == address);
+    ApiAddress { address, holder: assignment.map(|(_, holder)| holder.into()), names }
 }
 
 pub async fn get(cluster: &Cluster) -> Reply {
@@ -49,56 +50,57 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
         ));
     }
 
-    let new = apply_change(cluster, &view, change).map_err(ApiError::BadRequest)?;
+    let new_setting = apply_change(cluster, &view, change).map_err(ApiError::BadRequest)?;
     let write = TransactionBuilder::new()
         .expect_unchanged(KEY, view.get(KEY.as_bytes()))
-        .put(KEY, serde_json::to_vec(&new).unwrap_or_default());
+        .put(KEY, serde_json::to_vec(&new_setting).unwrap_or_default());
     cluster.store.transact(write.build(), None).await.map_err(write_error)?;
 
     let mut changes = cluster.store.subscribe().key(KEY).key(service_key());
-    let is_done =
-        |view: &View| setting(view) == new && status(view).holder.is_some() == new.address.is_some();
+    let is_done = |view: &View| {
+        setting(view) == new_setting && status(view).holder.is_some() == new_setting.address.is_some()
+    };
     let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.wait_for(is_done)).await;
 
     http::reply(200, &status(&cluster.store.view()))
 }
 
 fn apply_change(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Result<Setting, String> {
-    let mut new = setting(view);
+    let mut new_setting = setting(view);
     match change.address.as_deref() {
         None => {}
-        Some("off") => new.address = None,
+        Some("off") => new_setting.address = None,
         Some(text) => {
             let address = text.parse().map_err(|_| {
                 format!("{text:?} is not an IPv4 address or \"off\": add DNS names with 'skein cluster tls-san add'")
             })?;
             check_free(cluster, view, address)?;
-            new.address = Some(address);
+            new_setting.address = Some(address);
         }
     }
 
     for text in &change.remove_names {
         let name = parse_name(text)?;
-        let Some(index) = new.names.iter().position(|other| *other == name) else {
+        let Some(index) = new_setting.names.iter().position(|existing_name| *existing_name == name) else {
             return Err(format!("{name} is not an extra name: see 'skein cluster tls-san ls'"));
         };
-        new.names.remove(index);
+        new_setting.names.remove(index);
     }
 
     for text in &change.add_names {
-        new.names.push(parse_name(text)?);
+        new_setting.names.push(parse_name(text)?);
     }
 
-    new.names.sort();
-    new.names.dedup();
+    new_setting.names.sort();
+    new_setting.names.dedup();
 
-    if new.names.len() > MAX_NAMES {
+    if new_setting.names.len() > MAX_NAMES {
         return Err(format!(
             "a cluster can have at most {MAX_NAMES} extra names: remove some, or use a wildcard"
         ));
     }
 
-    Ok(new)
+    Ok(new_setting)
 }
 
 fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), String> {

@@ -53,13 +53,14 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
         check_tag(tag)?;
     }
 
+    // The inode tells whether the agent sees the same directory as the client.
     if std::fs::metadata(&options.context).ok().map(|context| context.ino()) != query.number("inode")? {
         let why = "the agent cannot access the build context at the same path: run the build on the agent's node, outside any container";
         return Err(ApiError::BadRequest(format!("{}: {why}", options.context)));
     }
 
-    let plan =
-        StagePlan::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused_args });
+    let plan = StagePlan::of(&options)
+        .map(|stage_plan| BuildPlan { images: stage_plan.images, unused: stage_plan.unused_args });
     http::reply(200, &outcome(plan))
 }
 
@@ -71,9 +72,9 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
     let (lines, body) = http::chunks(BUFFERED_LINES);
     let builder = builder.clone();
     clock::spawn(async move {
-        let built = builds::run(builder.clone(), request, lines.clone()).await;
-        let end = json!(outcome(built.map(|id| ImageId { id: id.to_string() })));
-        let _ = lines.send(format!("{end}\n").into()).await;
+        let build_result = builds::run(builder.clone(), request, lines.clone()).await;
+        let final_line = json!(outcome(build_result.map(|id| ImageId { id: id.to_string() })));
+        let _ = lines.send(format!("{final_line}\n").into()).await;
         let _ = clock::blocking(move || drop(context)).await;
     });
 

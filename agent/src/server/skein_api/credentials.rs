@@ -53,8 +53,9 @@ pub async fn for_root(server: &ApiServer, caller: &Caller) -> Reply {
     }
 
     let request = wire::Request::SignClient { user: ADMIN.into(), groups: vec![MASTERS.into()] };
-    let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
-    Ok(http::json(200, &kubeconfig(&server.cluster, &view, ADMIN, &signed)))
+    let signed_credential =
+        leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
+    Ok(http::json(200, &kubeconfig(&server.cluster, &view, ADMIN, &signed_credential)))
 }
 
 /// A kubeconfig for a user, or else for an administrator. The route has authorized impersonating the user.
@@ -100,17 +101,23 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
     let (name, user_uid, groups) = match user {
         None => (ADMIN, String::new(), vec![MASTERS.into()]),
         Some(name) => {
-            let missing = format!("user {name:?} not found: add it with 'skein user add {name}'");
-            (name, credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing))?, credential.groups)
+            let missing_user_message =
+                format!("user {name:?} not found: add it with 'skein user add {name}'");
+            (
+                name,
+                credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing_user_message))?,
+                credential.groups,
+            )
         }
     };
 
     let lifetime_s = credential.ttl_seconds.unwrap_or(YEAR_S);
     let request = wire::Request::SignCredential { user: name.into(), lifetime_s };
-    let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
-    let invalid = |error: pki::PkiError| ApiError::Internal(error.to_string());
-    let der = pki::certificate_der(&signed.certificate).map_err(invalid)?;
-    let (not_before, expires) = pki::validity(&der).map_err(invalid)?;
+    let signed_credential =
+        leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
+    let to_error = |error: pki::PkiError| ApiError::Internal(error.to_string());
+    let der = pki::certificate_der(&signed_credential.certificate).map_err(to_error)?;
+    let (not_before, expires) = pki::validity(&der).map_err(to_error)?;
 
     let certificate = Certificate { fingerprint: pki::fingerprint(&der), subject: User::default() };
     let info = CredentialInfo {
@@ -122,35 +129,37 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, credenti
         expires,
     };
 
-    let audited = json!({"id": info.id, "groups": info.groups, "expires": expires});
-    caller.notes().annotations.insert("skein.dev/credential".into(), audited.to_string());
+    let audit_details = json!({"id": info.id, "groups": info.groups, "expires": expires});
+    caller.notes().annotations.insert("skein.dev/credential".into(), audit_details.to_string());
 
     let plan = Record { info, user_uid }.store(&view);
     server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
-    Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed)))
+    Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed_credential)))
 }
 
-fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed: &Credential) -> Value {
+fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed_credential: &Credential) -> Value {
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let url = |member: &Member| {
         format!("https://{}", std::net::SocketAddr::new(member.address.ip(), member.api_port))
     };
 
-    let stable = control::api_service::setting(view).address;
-    let stable = stable.map(|address| format!("https://{address}:{}", api::api_address::PORT));
-    let mut others = roster::in_view(view);
-    others.retain(|member| stable.is_some() || member.name != cluster.name());
-    others.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
+    let stable_url = control::api_service::setting(view).address;
+    let stable_url = stable_url.map(|address| format!("https://{address}:{}", api::api_address::PORT));
+    let mut fallback_members = roster::in_view(view);
+    fallback_members.retain(|member| stable_url.is_some() || member.name != cluster.name());
+    // Voters come first.
+    fallback_members.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
 
-    let nodes = KubeconfigNodes { servers: others.iter().take(MAX_OTHER_SERVERS).map(url).collect() };
-    let server = stable.unwrap_or_else(|| url(&cluster.identity.member));
+    let nodes =
+        KubeconfigNodes { servers: fallback_members.iter().take(MAX_OTHER_SERVERS).map(url).collect() };
+    let server = stable_url.unwrap_or_else(|| url(&cluster.identity.member));
     json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
         "clusters": [{"name": "skein", "cluster": {
             "server": server, "certificate-authority-data": encode(&cluster.identity.ca_certificate),
             "extensions": [{"name": KUBECONFIG_EXTENSION, "extension": nodes}],
         }}],
-        "users": [{"name": user, "user": {"client-certificate-data": encode(&signed.certificate), "client-key-data": encode(&signed.key)}}],
+        "users": [{"name": user, "user": {"client-certificate-data": encode(&signed_credential.certificate), "client-key-data": encode(&signed_credential.key)}}],
         "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": user}}],
     })
 }

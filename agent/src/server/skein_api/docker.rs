@@ -51,8 +51,8 @@ pub async fn inspect_network(cx: Context<'_>, query: &Query) -> Reply {
 }
 
 pub async fn create_network(cx: Context<'_>, request: Value) -> Reply {
-    let created = networks::create(cx, request).await?;
-    Ok(http::with_warnings(http::json(201, &created.object.0), &created.warnings))
+    let written = networks::create(cx, request).await?;
+    Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
 }
 
 pub async fn remove_network(cx: Context<'_>, query: &Query) -> Reply {

@@ -36,16 +36,17 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
             ));
         }
 
-        let old = encryption::setting(&view);
-        let new = old.request(action, port).map_err(|refusal| ApiError::BadRequest(refusal.to_string()))?;
-        if new == old {
+        let old_setting = encryption::setting(&view);
+        let new_setting =
+            old_setting.request(action, port).map_err(|refusal| ApiError::BadRequest(refusal.to_string()))?;
+        if new_setting == old_setting {
             return status(cluster).await;
         }
-        if old.ports().is_empty() {
+        if old_setting.ports().is_empty() {
             check_port(port.unwrap_or(phases::DEFAULT_PORT), cluster.network().vxlan_port, &in_view(&view))?;
         }
 
-        match cluster.store.transact(encryption::replace_setting(&view, &new), None).await {
+        match cluster.store.transact(encryption::replace_setting(&view, &new_setting), None).await {
             Ok(_) => return status(cluster).await,
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),
@@ -55,17 +56,17 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     Err(ApiError::Unavailable("the setting was changed concurrently; try again".into()))
 }
 
-fn check_port(first: u16, vxlan_port: u16, members: &[Member]) -> Result<(), ApiError> {
-    let mut taken = members.iter().map(|member| member.address.port()).chain([vxlan_port]);
-    let why = match first {
+fn check_port(first_port: u16, vxlan_port: u16, members: &[Member]) -> Result<(), ApiError> {
+    let mut used_ports = members.iter().map(|member| member.address.port()).chain([vxlan_port]);
+    let why = match first_port {
         0 | u16::MAX => "WireGuard needs two consecutive ports between 1 and 65535",
-        _ if taken.any(|port| [first, first + 1].contains(&port)) => {
+        _ if used_ports.any(|port| [first_port, first_port + 1].contains(&port)) => {
             "the cluster already uses it or the next one"
         }
         _ => return Ok(()),
     };
 
-    Err(ApiError::BadRequest(format!("cannot use port {first}: {why}; choose another with --port")))
+    Err(ApiError::BadRequest(format!("cannot use port {first_port}: {why}; choose another with --port")))
 }
 
 /// After a node's removal, the members that do not confirm in time that they have deleted its key.
@@ -76,8 +77,11 @@ pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<Str
     }
 
     let checks = in_view(&view).into_iter().map(async |member| {
-        let follows = draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
-        tokio::time::timeout(timing::REQUEST_DEADLINE.get(), follows).await.is_err().then_some(member.name)
+        let confirmation = draining::wait_for_revision(cluster, fabric, member.node_id(), view.revision());
+        tokio::time::timeout(timing::REQUEST_DEADLINE.get(), confirmation)
+            .await
+            .is_err()
+            .then_some(member.name)
     });
 
     join_all(checks).await.into_iter().flatten().collect()

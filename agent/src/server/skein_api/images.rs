@@ -79,8 +79,8 @@ pub async fn load(images: &Images, name: Option<String>, request: Request<Incomi
         http::drain(body).await;
     };
 
-    let (loaded, ()) = tokio::join!(images.load(archive, name), feeding);
-    let items: Vec<Value> = loaded.map_err(image_error)?.into_iter().map(|image| image.0).collect();
+    let (load_result, ()) = tokio::join!(images.load(archive, name), feeding);
+    let items: Vec<Value> = load_result.map_err(image_error)?.into_iter().map(|image| image.0).collect();
     http::reply(201, &LoadedImages { items })
 }
 
@@ -130,18 +130,19 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     }
 
     let missing_credentials = || ApiError::BadRequest("a user name and a password are required".into());
-    let key = keys.first().ok_or_else(missing_credentials)?;
-    let checked = if registry == OWN_REGISTRY {
+    let credential = keys.first().ok_or_else(missing_credentials)?;
+    let login_result = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
         let view = newest_view(objects).await?;
-        let value = HeaderValue::from_str(&key.basic_authorization()).map_err(|_| missing_credentials())?;
+        let value =
+            HeaderValue::from_str(&credential.basic_authorization()).map_err(|_| missing_credentials())?;
         let user = passwords.authenticate(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
         user.map(drop).map_err(|_| RegistryError::InvalidCredentials { registry: registry.into() })
     } else {
-        Registry::check_login(registry, Path::new(CONFIG_DIRECTORY), key).await
+        Registry::check_login(registry, Path::new(CONFIG_DIRECTORY), credential).await
     };
 
-    checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+    login_result.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     Ok(http::json(200, &json!({"registry": registry})))
 }
 
@@ -155,14 +156,15 @@ pub async fn pull(
     let pull_request =
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
 
-    let existing = images::find(&images.cluster.store.view(), reference);
+    let existing_image = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let images = images.clone();
         let pull_request = pull_request.clone();
         async move {
             let image = images.pull(&pull_request).await.map_err(image_error)?;
-            let is_new =
-                existing.is_none_or(|existing| existing.text("/spec/digest") != image.text("/spec/digest"));
+            let is_new = existing_image.is_none_or(|existing_image| {
+                existing_image.text("/spec/digest") != image.text("/spec/digest")
+            });
             Ok(json!(PulledImage { image: image.0, is_new }))
         }
     };
@@ -180,15 +182,15 @@ pub async fn pull(
 }
 
 pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Credential>) -> Reply {
-    let mut found =
+    let mut records =
         images::resolve_argument(&newest_view(&images.objects).await?, name).map_err(image_error)?;
-    if found.len() > 1 {
-        let names: Vec<&str> = found.iter().map(|image| image.text("/spec/reference")).collect();
+    if records.len() > 1 {
+        let names: Vec<&str> = records.iter().map(|image| image.text("/spec/reference")).collect();
         let why = format!("image {name} has several names: push it by one of them ({})", names.join(", "));
         return Err(ApiError::BadRequest(why));
     }
 
-    let image = found.swap_remove(0);
+    let image = records.swap_remove(0);
     let reference = images::parse_name(image.text("/spec/reference")).map_err(image_error)?;
     if reference.digest().is_some() {
         let why = format!("{reference} is a digest, but pushing requires a name: add one with 'skein tag'");
@@ -197,13 +199,13 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Credential>) -> Re
 
     let progress = Arc::<Progress>::default();
     let images = images.clone();
-    let shared = progress.clone();
+    let push_progress = progress.clone();
     let pushing = async move {
-        let pushed = images.push(&image, &reference, &keys, &shared).await;
-        let pushed = pushed.map_err(image_error)?;
+        let push_result = images.push(&image, &reference, &keys, &push_progress).await;
+        let push_result = push_result.map_err(image_error)?;
         let tag = reference.tag().into();
-        let digest = pushed.digest.to_string();
-        Ok(json!(PushedImage { tag, digest, size: pushed.size, layers: shared.report() }))
+        let digest = push_result.digest.to_string();
+        Ok(json!(PushedImage { tag, digest, size: push_result.size, layers: push_progress.report() }))
     };
 
     Ok(with_progress_lines(pushing, move || std::future::ready(progress.report()).boxed()))
@@ -220,27 +222,27 @@ where
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
         let mut work = std::pin::pin!(work);
-        let mut last = Value::Null;
+        let mut last_progress = Value::Null;
         let line = |value: &Value| Bytes::from(format!("{value}\n"));
         let result = loop {
-            let current = tokio::select! {
+            let current_progress = tokio::select! {
                 result = &mut work => break result,
-                current = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => current,
+                current_progress = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => current_progress,
             };
 
-            let event = || json!(TransferEvent { layers: Some(current.clone()), error: None });
-            if current != last && sender.send(line(&event())).await.is_err() {
+            let event = || json!(TransferEvent { layers: Some(current_progress.clone()), error: None });
+            if current_progress != last_progress && sender.send(line(&event())).await.is_err() {
                 return;
             }
 
-            last = current;
+            last_progress = current_progress;
         };
 
-        let end = result
+        let final_line = result
             .unwrap_or_else(|error| json!(TransferEvent { layers: None, error: Some(error.to_status()) }));
 
         // The client may have disconnected.
-        let _ = sender.send(line(&end)).await;
+        let _ = sender.send(line(&final_line)).await;
     });
 
     http::stream("application/x-ndjson", body.boxed())
@@ -249,25 +251,25 @@ where
 /// An archive of images, by comma-separated names or IDs.
 pub async fn save(images: &Images, names: &str) -> Reply {
     let view = newest_view(&images.objects).await?;
-    let mut saved = BTreeMap::<Digest, Vec<String>>::new();
+    let mut images_to_save = BTreeMap::<Digest, Vec<String>>::new();
     for name in names.split(',') {
-        let found = images::resolve_argument(&view, name).map_err(image_error)?;
-        let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
-        let image_names = saved.entry(digest).or_default();
+        let records = images::resolve_argument(&view, name).map_err(image_error)?;
+        let digest = images.fetch_all(&records[0]).await.map_err(image_error)?;
+        let image_names = images_to_save.entry(digest).or_default();
 
         // By its id an image is saved without a name, as docker does.
         if images::find(&view, name).is_some() {
-            let full = found[0].text("/spec/reference").to_string();
-            if !full.contains('@') && !image_names.contains(&full) {
-                image_names.push(full);
+            let full_name = records[0].text("/spec/reference").to_string();
+            if !full_name.contains('@') && !image_names.contains(&full_name) {
+                image_names.push(full_name);
             }
         }
     }
 
-    let saved: Vec<ImageToSave> =
-        saved.into_iter().map(|(manifest, names)| ImageToSave { manifest, names }).collect();
+    let images_to_save: Vec<ImageToSave> =
+        images_to_save.into_iter().map(|(manifest, names)| ImageToSave { manifest, names }).collect();
     let store = images.store.clone();
-    let archive = clock::blocking(move || store.save(&saved)).await;
+    let archive = clock::blocking(move || store.save(&images_to_save)).await;
     let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
     let archive = archive.map_err(|error| ApiError::Internal(error.to_string()))?;
     let length = archive.length();
@@ -275,8 +277,8 @@ pub async fn save(images: &Images, names: &str) -> Reply {
     let store = images.store.clone();
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
-        let written = clock::blocking(move || archive.write(&store, ChunkWriter(sender)));
-        if let Ok(Err(error)) = written.await {
+        let write_task = clock::blocking(move || archive.write(&store, ChunkWriter(sender)));
+        if let Ok(Err(error)) = write_task.await {
             debug!(%error, "an image archive download was interrupted");
         }
     });
@@ -293,8 +295,8 @@ struct ChunkWriter(Sender<Bytes>);
 
 impl std::io::Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        sent.map(|()| bytes.len()).map_err(|_| std::io::ErrorKind::BrokenPipe.into())
+        let send_result = self.0.blocking_send(Bytes::copy_from_slice(bytes));
+        send_result.map(|()| bytes.len()).map_err(|_| std::io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> std::io::Result<()> {

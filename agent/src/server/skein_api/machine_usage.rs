@@ -28,6 +28,6 @@ pub async fn handle(cluster: &Cluster, name: &str) -> Reply {
 
 /// This node's usage, as JSON.
 pub fn local_usage() -> Vec<u8> {
-    let (used, _) = crate::monitor::usage::read_machine();
-    json!(ResourceUsage { cpu_ns: used.cpu_ns, memory_bytes: used.memory_bytes }).to_string().into_bytes()
+    let (usage, _) = crate::monitor::usage::read_machine();
+    json!(ResourceUsage { cpu_ns: usage.cpu_ns, memory_bytes: usage.memory_bytes }).to_string().into_bytes()
 }

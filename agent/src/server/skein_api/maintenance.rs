@@ -88,8 +88,8 @@ pub async fn download(cluster: &Cluster) -> Reply {
     clock::spawn(async move {
         for chunk in backup {
             // The backup pins its snapshot, whose memory grows with every later write.
-            let sent = tokio::time::timeout(timing::CLIENT_STALL, sender.send(chunk.into())).await;
-            if !matches!(sent, Ok(Ok(()))) {
+            let send_result = tokio::time::timeout(timing::CLIENT_STALL, sender.send(chunk.into())).await;
+            if !matches!(send_result, Ok(Ok(()))) {
                 return;
             }
         }
@@ -146,8 +146,8 @@ pub async fn unlock(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
         ));
     };
 
-    let unlocked = keeper::unlock(keyring, epoch, &key).await;
-    unlocked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+    let unlock_result = keeper::unlock(keyring, epoch, &key).await;
+    unlock_result.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     Ok(http::json(200, &json!({"unlocked": true})))
 }
 

@@ -49,9 +49,9 @@ pub async fn local_differences(store: &Store, fabric: &FabricHandle, revision: u
     }
 
     let mut differences = fabric.check().await;
-    let more = differences.split_off(differences.len().min(MAX_DIFFERENCES)).len();
-    if more > 0 {
-        differences.push(format!("and {more} more"));
+    let omitted_count = differences.split_off(differences.len().min(MAX_DIFFERENCES)).len();
+    if omitted_count > 0 {
+        differences.push(format!("and {omitted_count} more"));
     }
 
     differences

@@ -107,21 +107,22 @@ impl ContainerApi<'_> {
         let image =
             if can_inspect { Some(details(&self.server.images, &view, &reference).await?) } else { None };
         let config = image.as_ref().map_or(&Value::Null, |image| &image.config["config"]);
-        let mut new = self.translate(&view, request, config, options).await.map_err(ApiError::BadRequest)?;
+        let mut translation =
+            self.translate(&view, request, config, options).await.map_err(ApiError::BadRequest)?;
         if let Some(digest) = image.as_ref().and_then(|image| image.image["spec"]["digest"].as_str()) {
-            containers::pin(&mut new.pod, digest);
+            containers::pin(&mut translation.pod, digest);
         }
 
         // Before any volume is created.
-        container_claims::claim_name(&view, self.namespace, &new.pod)?;
+        container_claims::claim_name(&view, self.namespace, &translation.pod)?;
 
-        let written = self.store(&view, &new).await;
+        let written = self.store(&view, &translation).await;
         if written.as_ref().is_err_and(|error| !matches!(error, ApiError::OutcomeUnknown(_))) {
-            self.discard_anonymous_volumes(&new.pod).await;
+            self.discard_anonymous_volumes(&translation.pod).await;
         }
 
         let Written { object, warnings } = written?;
-        Ok(Written { object, warnings: [new.warnings, warnings].concat() })
+        Ok(Written { object, warnings: [translation.warnings, warnings].concat() })
     }
 
     /// A host path may be on a stalled disk. A first pass therefore only collects the paths that must exist, and a
@@ -133,21 +134,22 @@ impl ContainerApi<'_> {
         image: &Value,
         options: &Options<'_>,
     ) -> Result<Translation, String> {
-        let required = RefCell::new(Vec::new());
-        let new = self.translate_with(view, request.clone(), image, options, &|path| {
-            required.borrow_mut().push(path.to_string());
+        let required_paths = RefCell::new(Vec::new());
+        let translation = self.translate_with(view, request.clone(), image, options, &|path| {
+            required_paths.borrow_mut().push(path.to_string());
             false
         })?;
 
-        for path in required.into_inner() {
-            let resolved = query(Resolve(path.clone().into())).await;
-            if resolved
+        for path in required_paths.into_inner() {
+            let lookup_result = query(Resolve(path.clone().into())).await;
+            if lookup_result
                 .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
             {
-                return self.translate_with(view, request, image, options, &|other| other == path);
+                return self
+                    .translate_with(view, request, image, options, &|checked_path| checked_path == path);
             }
         }
-        Ok(new)
+        Ok(translation)
     }
 
     fn translate_with(
@@ -158,10 +160,12 @@ impl ContainerApi<'_> {
         options: &Options<'_>,
         is_missing: &dyn Fn(&str) -> bool,
     ) -> Result<Translation, String> {
-        let generated = create::generated_name(request["Image"].as_str().unwrap_or(""), clock::random_u64());
+        let generated_name =
+            create::generated_name(request["Image"].as_str().unwrap_or(""), clock::random_u64());
         let is_local = self.caller.user.local && options.node == Some(self.server.cluster.name());
+
         let context = create::Context {
-            name: options.name.map_or(generated.as_str(), |name| name.strip_prefix('/').unwrap_or(name)),
+            name: options.name.map_or(generated_name.as_str(), |name| name.strip_prefix('/').unwrap_or(name)),
             node: options.node,
             image,
             reschedule: options.reschedule,
@@ -171,14 +175,13 @@ impl ContainerApi<'_> {
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
-
-        let mut new = create::translate(request, &context)?;
+        let mut translation = create::translate(request, &context)?;
 
         // A container that mounts Docker's socket gets skein's, unless a `skein` command finds another daemon there.
         let has_daemon = || Path::new(DOCKERS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
-        let volumes = new.pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten();
+        let volumes = translation.pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten();
         for path in volumes.filter_map(|volume| volume.pointer_mut("/hostPath/path")) {
-            if DOCKERS.iter().any(|docker| path == docker)
+            if DOCKERS.iter().any(|socket_path| path == socket_path)
                 && is_local
                 && (options.is_from_socket || !has_daemon())
             {
@@ -186,36 +189,38 @@ impl ContainerApi<'_> {
             }
         }
 
-        if (new.needs_new_nodes || !options.start) && view.version() < features::CONTAINERS {
+        if (translation.needs_new_nodes || !options.start) && view.version() < features::CONTAINERS {
             return Err("these options need every node to run this release: finish the upgrade ('skein cluster status')".into());
         }
 
-        new.pod.0["spec"]["containers"][0]["imagePullPolicy"] =
+        translation.pod.0["spec"]["containers"][0]["imagePullPolicy"] =
             json!(match options.pull.unwrap_or("missing") {
                 "always" => "Always",
                 "missing" => "IfNotPresent",
                 "never" => "Never",
-                other => return Err(format!("invalid --pull {other:?}: use always, missing or never")),
+                unknown_policy =>
+                    return Err(format!("invalid --pull {unknown_policy:?}: use always, missing or never")),
             });
 
         if let Some(platform) = options.platform {
-            require_platform(view, &mut new.pod, platform)?;
+            require_platform(view, &mut translation.pod, platform)?;
         }
 
         if !options.start {
-            lifecycle::leave_unstarted(&mut new.pod);
+            lifecycle::leave_unstarted(&mut translation.pod);
         } else if options.attach {
-            new.pod.set_annotation(ATTACHED, "true");
+            translation.pod.set_annotation(ATTACHED, "true");
         }
 
-        Ok(new)
+        Ok(translation)
     }
 
     fn find_container(&self, view: &View, name_or_id: &str) -> Result<Object, String> {
         let pods = all(view, Pod::KIND, Some(self.namespace));
-        let found = lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
-        let found = found.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
-        found.ok_or_else(|| format!("no such container: {name_or_id}; 'skein ps -a' lists containers"))
+        let matching_pod =
+            lookup::find(pods.iter().map(|pod| &pod.0), name_or_id)?.map(|pod| Object(pod.clone()));
+        let matching_pod = matching_pod.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
+        matching_pod.ok_or_else(|| format!("no such container: {name_or_id}; 'skein ps -a' lists containers"))
     }
 
     /// The name of the network with this name or ID. A caller who may not list networks learns of none.
@@ -231,61 +236,69 @@ impl ContainerApi<'_> {
 
         let networks: Vec<Object> =
             all(view, Network::KIND, None).iter().map(|network_object| (**network_object).clone()).collect();
-        docker_compat::network::find(&networks, name_or_id).map(|found| found.name().into())
+        docker_compat::network::find(&networks, name_or_id)
+            .map(|matching_network| matching_network.name().into())
     }
 
-    async fn store(&self, view: &View, new: &Translation) -> Result<Written, ApiError> {
-        let scope = match Pod::of(&new.pod).spec().node_name() {
+    async fn store(&self, view: &View, translation: &Translation) -> Result<Written, ApiError> {
+        let scope = match Pod::of(&translation.pod).spec().node_name() {
             "" => Scope::Cluster,
             node => Scope::Node(node),
         };
-        for volume in &new.volumes {
+        for volume in &translation.volumes {
             volumes::ensure(Context { scope, ..self.context() }, view, volume).await?;
         }
 
-        if !new.volumes.is_empty() {
+        if !translation.volumes.is_empty() {
             // The check below reads this node's state, which must include the new claims.
             self.context().newest().await?;
         }
 
-        let translated_in = view;
-        let complete = |pod: &mut Object, view: &View| {
-            if let Some(removed) = self.removed_dependency(new, translated_in, view) {
+        let translation_view = view;
+        let complete_pod = |pod: &mut Object, view: &View| {
+            if let Some(dependency) = self.removed_dependency(translation, translation_view, view) {
                 return Err(state_conflict(format!(
-                    "{removed} was removed while the container was being created: try again"
+                    "{dependency} was removed while the container was being created: try again"
                 )));
             }
-            container_claims::claim(view, self.namespace, pod, &new.open_ports, clock::random_u64())
+            container_claims::claim(view, self.namespace, pod, &translation.open_ports, clock::random_u64())
         };
 
         let objects = self.context().writer(Pod::KIND);
-        let pod = new.pod.0.clone().into();
-        match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete).await {
+        let pod = translation.pod.0.clone().into();
+        match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete_pod).await
+        {
             Err(ApiError::AlreadyExists { .. }) => {
-                Err(container_claims::name_in_use(names::display_name(&new.pod.0)))
+                Err(container_claims::name_in_use(names::display_name(&translation.pod.0)))
             }
             written => written,
         }
     }
 
     /// Names a volume, network or image of a new container that has been removed between two views.
-    fn removed_dependency(&self, new: &Translation, before: &View, now: &View) -> Option<String> {
-        for volume in &new.volumes {
-            if !volumes::find(self.context(), now, &volume.name).is_ok_and(|claim| !claim.is_deleting()) {
+    fn removed_dependency(
+        &self,
+        translation: &Translation,
+        old_view: &View,
+        new_view: &View,
+    ) -> Option<String> {
+        for volume in &translation.volumes {
+            if !volumes::find(self.context(), new_view, &volume.name).is_ok_and(|claim| !claim.is_deleting())
+            {
                 return Some(format!("volume {}", volume.name));
             }
         }
 
-        for name in references::networks(Pod::KIND, &new.pod) {
-            if stored(before, Network::KIND, "", &name).is_some()
-                && stored(now, Network::KIND, "", &name).is_none()
+        for name in references::networks(Pod::KIND, &translation.pod) {
+            if stored(old_view, Network::KIND, "", &name).is_some()
+                && stored(new_view, Network::KIND, "", &name).is_none()
             {
                 return Some(format!("network {name}"));
             }
         }
 
-        let digest = containers::image(&new.pod)?;
-        holds::record(now, digest).is_none().then(|| format!("image {digest}"))
+        let digest = containers::image(&translation.pod)?;
+        holds::record(new_view, digest).is_none().then(|| format!("image {digest}"))
     }
 
     /// Deletes the volumes that this request has created for a container that was refused.
@@ -376,8 +389,8 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
 
     let node = stored(view, Node::KIND, "", Pod::of(pod).spec().node_name());
     match node.as_ref().and_then(|node| node.label(ARCHITECTURE_LABEL)) {
-        Some(actual) if actual != architecture => Err(format!(
-            "--platform {platform}: the node is linux/{actual}, and skein does not emulate; choose another with '--node any'"
+        Some(node_architecture) if node_architecture != architecture => Err(format!(
+            "--platform {platform}: the node is linux/{node_architecture}, and skein does not emulate; choose another with '--node any'"
         )),
         _ => {
             pod.set(&["spec", "nodeSelector", ARCHITECTURE_LABEL], json!(architecture));

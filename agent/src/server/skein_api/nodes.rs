@@ -34,16 +34,16 @@ pub async fn last_copies(images: &Images, name: &str) -> Reply {
 /// Connects to the member at an address that the member list lacks.
 pub async fn locate(cluster: &Cluster, address: &str) -> Reply {
     let with_own_port = |ip| std::net::SocketAddr::new(ip, cluster.identity.member.address.port());
-    let parsed = address.parse().or_else(|_| address.parse().map(with_own_port));
-    let parsed = parsed
+    let socket_address = address.parse().or_else(|_| address.parse().map(with_own_port));
+    let socket_address = socket_address
         .map_err(|_| ApiError::BadRequest(format!("invalid address \"{address}\": use IP or IP:PORT")))?;
-    let id = cluster.mesh.locate(parsed).await.map_err(|why| {
+    let id = cluster.mesh.locate(socket_address).await.map_err(|why| {
         if let Some(advice) = cluster.outdated_members_advice() {
-            return ApiError::BadRequest(format!("no known node was found at {parsed}; {advice}"));
+            return ApiError::BadRequest(format!("no known node was found at {socket_address}; {advice}"));
         }
 
         ApiError::BadRequest(format!(
-            "no other node of this cluster was found at {parsed} ({why}): check the address, and that its agent is running"
+            "no other node of this cluster was found at {socket_address} ({why}): check the address, and that its agent is running"
         ))
     })?;
 

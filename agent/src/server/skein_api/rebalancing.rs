@@ -75,11 +75,11 @@ async fn plan(cluster: &Cluster, view: View) -> Result<RebalancePlan, ApiError> 
     // A plan holds a copy of all objects, so only one is computed at a time.
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-    let turn = ONE_AT_A_TIME.lock().await;
+    let lock_guard = ONE_AT_A_TIME.lock().await;
     let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
     let network = *cluster.network();
     let plan = clock::blocking(move || {
-        let _turn = turn;
+        let _lock_guard = lock_guard;
         rebalance::plan(&view, now, network)
     });
 

@@ -28,9 +28,9 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         cluster.store.status().await.ok_or_else(|| ApiError::Internal("the store has stopped".into()))?;
     let view = cluster.store.view();
     let suspects = cluster.suspects();
-    let in_health = |expected| nodes_with_health(&view, |health| health == expected);
-    let dead = in_health(Health::Dead);
-    let agent_down = in_health(Health::AgentDown);
+    let nodes_in_state = |expected| nodes_with_health(&view, |health| health == expected);
+    let dead_nodes = nodes_in_state(Health::Dead);
+    let agent_down_nodes = nodes_in_state(Health::AgentDown);
 
     let roster = in_view(&view);
     let full_disk_nodes = cluster.store.full_disks();
@@ -40,9 +40,9 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     };
 
     let state_of = |member: &Member| {
-        if dead.contains(&member.name) {
+        if dead_nodes.contains(&member.name) {
             MemberState::Dead
-        } else if agent_down.contains(&member.name) {
+        } else if agent_down_nodes.contains(&member.name) {
             MemberState::AgentAway
         } else if suspects.contains(&member.node_id()) {
             MemberState::Suspected
@@ -82,12 +82,13 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
     });
 
-    let alive = roster.iter().filter(|member| state_of(member) == MemberState::Alive);
-    let alive: BTreeSet<_> = alive.map(Member::node_id).collect();
+    // Choose the advice, from the most specific problem to the most general.
+    let alive_nodes = roster.iter().filter(|member| state_of(member) == MemberState::Alive);
+    let alive_nodes: BTreeSet<_> = alive_nodes.map(Member::node_id).collect();
 
     let is_listed = |id| roster.iter().any(|member| member.node_id() == id);
     let voters = view.members().voters.iter().chain(&view.members().voters_outgoing).copied();
-    let gone = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
+    let lost_voters = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
     let advice = match replica.leader {
         None if lifecycle.is_removed() => Some(removal::ADVICE.to_string()),
         None if cluster.mesh.is_refused() => Some(survey::REMOVED.to_string()),
@@ -97,8 +98,8 @@ pub async fn handle(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         }
         leader => cluster
             .store
-            .disk_full_error_without(&gone)
-            .or_else(|| voters::advice::advice(&view, &alive, leader.is_some())),
+            .disk_full_error_without(&lost_voters)
+            .or_else(|| voters::advice::advice(&view, &alive_nodes, leader.is_some())),
     };
 
     let (applied_index, term) = view.applied();

@@ -69,11 +69,12 @@ fn without_shares(
 
         let mut is_named = false;
         for field in ["readers", "writers"] {
-            let before = record.list(&format!("/spec/{field}")).to_vec();
-            let after: Vec<&Value> = before.iter().filter(|other| *other != name).collect();
-            if after.len() < before.len() {
+            let old_names = record.list(&format!("/spec/{field}")).to_vec();
+            let new_names: Vec<&Value> =
+                old_names.iter().filter(|listed_name| *listed_name != name).collect();
+            if new_names.len() < old_names.len() {
                 is_named = true;
-                record.set(&["spec", field], json!(after));
+                record.set(&["spec", field], json!(new_names));
             }
         }
 
@@ -90,8 +91,8 @@ async fn hash_password(password: String) -> Result<String, ApiError> {
         return Err(ApiError::BadRequest("a password must be 1 to 1024 bytes long".into()));
     }
 
-    let hashed = clock::blocking(move || hash(&password)).await;
-    hashed.map_err(|error| ApiError::Internal(error.to_string()))?.map_err(ApiError::Internal)
+    let hash_result = clock::blocking(move || hash(&password)).await;
+    hash_result.map_err(|error| ApiError::Internal(error.to_string()))?.map_err(ApiError::Internal)
 }
 
 /// Changes a user's password.
@@ -102,8 +103,8 @@ pub async fn set_password(objects: &Objects, name: &str, request: Request<Incomi
     let key = keys::object(kind, "", name);
 
     let view = objects.view(Freshness::Linearizable).await?;
-    let missing = || ApiError::NotFound { resource: kind.resource(), name: name.into() };
-    let entry = view.get(key.as_bytes()).ok_or_else(missing)?;
+    let not_found = || ApiError::NotFound { resource: kind.resource(), name: name.into() };
+    let entry = view.get(key.as_bytes()).ok_or_else(not_found)?;
     let mut user = decode_object(entry)?.without_resource_version();
     user.set(&["spec", "passwordHash"], json!(hash));
 
@@ -128,10 +129,10 @@ pub async fn share(
     }
 
     let name = format!("{}/{repository}", api::reference::OWN_REGISTRY);
-    let parsed = api::reference::Reference::parse(&name)
+    let reference = api::reference::Reference::parse(&name)
         .map_err(|why| ApiError::BadRequest(format!("invalid repository name {repository:?}: {why}")))?;
-    if parsed.path() != repository {
-        let path = parsed.path();
+    if reference.path() != repository {
+        let path = reference.path();
         let why = format!(
             "{repository:?} names a single image, but only whole repositories can be shared: use {path}"
         );
@@ -140,25 +141,28 @@ pub async fn share(
 
     let view = objects.view(Freshness::Linearizable).await?;
     let is_user = |name: &&String| view.get(keys::object(typed::User::KIND, "", name).as_bytes()).is_some();
-    let named = sharing.readers.iter().chain(&sharing.writers);
-    if let Some(unknown) = named.clone().find(|name| !is_user(name)) {
+    let named_users = sharing.readers.iter().chain(&sharing.writers);
+    if let Some(unknown_user) = named_users.clone().find(|name| !is_user(name)) {
         return Err(ApiError::BadRequest(format!(
-            "user {unknown:?} not found: list the users with 'skein user ls'"
+            "user {unknown_user:?} not found: list the users with 'skein user ls'"
         )));
     }
 
     let kind = Repository::KIND;
     let key = keys::object(kind, "", &record_name(repository));
-    let before = view.get(key.as_bytes());
+    let old_entry = view.get(key.as_bytes());
 
-    let mut record = match before {
+    let mut record = match old_entry {
         Some(entry) => decode_object(entry)?.without_resource_version(),
         None => new_object(kind, &record_name(repository), &json!({})),
     };
-    for (field, new) in [("readers", &sharing.readers), ("writers", &sharing.writers)] {
-        let before = record.list(&format!("/spec/{field}")).iter().filter_map(|name| name.as_str());
-        let before = before.filter(|name| !named.clone().chain(&sharing.without).any(|other| other == name));
-        let mut names: Vec<String> = before.map(String::from).chain(new.iter().cloned()).collect();
+    // A user who is named in the request loses any earlier role.
+    for (field, added_names) in [("readers", &sharing.readers), ("writers", &sharing.writers)] {
+        let kept_names = record.list(&format!("/spec/{field}")).iter().filter_map(|name| name.as_str());
+        let kept_names = kept_names
+            .filter(|name| !named_users.clone().chain(&sharing.without).any(|named_user| named_user == name));
+        let mut names: Vec<String> =
+            kept_names.map(String::from).chain(added_names.iter().cloned()).collect();
         names.sort();
         names.dedup();
         record.set(&["spec", field], json!(names));
@@ -168,7 +172,7 @@ pub async fn share(
         record.set(&["spec", "public"], json!(public));
     }
 
-    let plan = TransactionBuilder::new().expect_unchanged(&key, before).put(&key, record.to_vec());
+    let plan = TransactionBuilder::new().expect_unchanged(&key, old_entry).put(&key, record.to_vec());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
     Ok(http::json(200, &record.0["spec"]))
 }

@@ -95,9 +95,9 @@ impl Encode for KeylessEntry {
 impl<C> Decode<C> for KeylessEntry {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<KeylessEntry, DecodeError> {
         let value = Value::decode(decoder)?;
-        let create = Revision::decode(decoder)?;
-        let modified = Revision::decode(decoder)?;
-        Ok(KeylessEntry(Entry::new(&[], &value.0, create, modified)))
+        let create_revision = Revision::decode(decoder)?;
+        let mod_revision = Revision::decode(decoder)?;
+        Ok(KeylessEntry(Entry::new(&[], &value.0, create_revision, mod_revision)))
     }
 }
 
@@ -135,12 +135,12 @@ mod tests {
         let mut bytes = Vec::new();
         put_frame(&request, &mut bytes);
 
-        let whole = bytes.len();
+        let frame_length = bytes.len();
         bytes.extend_from_slice(&[0, 0]);
-        assert_eq!(take_frame::<StoreRequest>(&bytes).unwrap(), Some((request, whole)));
+        assert_eq!(take_frame::<StoreRequest>(&bytes).unwrap(), Some((request, frame_length)));
 
-        for cut in 0..whole {
-            assert_eq!(take_frame::<StoreRequest>(&bytes[..cut]).unwrap(), None);
+        for prefix_length in 0..frame_length {
+            assert_eq!(take_frame::<StoreRequest>(&bytes[..prefix_length]).unwrap(), None);
         }
 
         assert!(take_frame::<StoreRequest>(&[0, 0, 0, 2, 0xff, 0xff]).is_err());

@@ -86,7 +86,7 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
         connection.ready.push_back(Ready { id, request_bytes: 10, completion });
     }
 
-    let mut answered = 0;
+    let mut response_count = 0;
     while connection.encode() {
         let bytes = std::mem::take(&mut connection.output);
         assert!(
@@ -97,14 +97,14 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
 
         let mut rest = &bytes[..];
         while let Some((reply, length)) = protocol::take_frame::<Reply>(rest).unwrap() {
-            assert_eq!(reply.id, answered);
+            assert_eq!(reply.id, response_count);
             assert!(matches!(reply.answer, Answer::Entries { entries, .. } if entries.len() == 4));
-            answered += 1;
+            response_count += 1;
             rest = &rest[length..];
         }
     }
 
-    assert_eq!((answered, connection.request_bytes), (100, 0));
+    assert_eq!((response_count, connection.request_bytes), (100, 0));
 
     // The same over the wire: the maximum number of requests, from a client that reads late.
     client.send(&vec![range(); 50]).await;
@@ -155,15 +155,15 @@ async fn a_client_that_reads_nothing_is_disconnected() {
     connection.stall_timeout = Duration::from_millis(50);
     connection.output = vec![7; 3 << 10];
 
-    let reads = async {
+    let read_once = async {
         // A slow client stays connected as long as it reads something.
         let mut bytes = [0; 1 << 10];
         client_end.read_exact(&mut bytes).await.unwrap();
         client_end
     };
 
-    let (sent, _here) = tokio::join!(connection.send(), reads);
-    assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    let (send_result, _client_end) = tokio::join!(connection.send(), read_once);
+    assert_eq!(send_result.unwrap_err().kind(), io::ErrorKind::TimedOut);
     assert_eq!(connection.sending.position(), 2 << 10);
 }
 
@@ -176,17 +176,17 @@ async fn a_client_that_reads_too_slowly_is_disconnected() {
     connection.min_read_rate = 1e6;
     connection.output = vec![7; 3 << 10];
 
-    let trickles = async {
+    let slow_reader = async {
         while client_end.read_u8().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
 
-    let sent = tokio::select! {
-        sent = connection.send() => sent,
-        () = trickles => unreachable!("the connection is open"),
+    let send_result = tokio::select! {
+        send_result = connection.send() => send_result,
+        () = slow_reader => unreachable!("the connection is open"),
     };
-    assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    assert_eq!(send_result.unwrap_err().kind(), io::ErrorKind::TimedOut);
     assert!(connection.sending.has_remaining());
 }
 

@@ -44,17 +44,17 @@ fn watch_all(kind: &'static Kind) -> Watch {
 async fn a_watch_without_events_ends_when_its_client_goes() {
     let view = crate::testing::view(&[]);
     let dispatcher = Dispatcher::new(&view);
-    let (_newer, views) = watch::channel(view.clone());
+    let (_view_sender, views) = watch::channel(view.clone());
     let views = dispatcher.subscriptions(views).subscribe();
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
     let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(3_600)) };
     let kind = Kind::by_name("ConfigMap").unwrap();
-    let running = spawn(run(views, watch_all(kind), view.revision(), Some(view.revision()), false, out));
+    let watch_task = spawn(run(views, watch_all(kind), view.revision(), Some(view.revision()), false, out));
 
     tokio::task::yield_now().await;
     drop(body);
     assert!(
-        timeout_at(deadline(std::time::Duration::from_secs(10)), running).await.is_ok(),
+        timeout_at(deadline(std::time::Duration::from_secs(10)), watch_task).await.is_ok(),
         "the watch is still running"
     );
 }
@@ -70,25 +70,33 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
 
     let maps: Vec<_> = (0..400).map(map).collect();
     let [before, after] = crate::testing::views_across_compaction(&maps);
-    for initial in [true, false] {
+    for sends_initial_events in [true, false] {
         let watch = watch_all(kind);
         let dispatcher = Dispatcher::new(&before);
-        let (newer, views) = watch::channel(before.clone());
+        let (view_sender, views) = watch::channel(before.clone());
         let views = dispatcher.subscriptions(views).subscribe();
         let (sender, body) = http::chunks(QUEUED_CHUNKS);
         let out = EventSender { sender, deadline: deadline(std::time::Duration::from_secs(60)) };
-        let mut running = std::pin::pin!(run(views, watch, before.revision(), None, initial, out));
+        let mut watch_future =
+            std::pin::pin!(run(views, watch, before.revision(), None, sends_initial_events, out));
 
         // Some pages are produced, but not read.
-        assert!(timeout_at(deadline(std::time::Duration::from_millis(20)), running.as_mut()).await.is_err());
-
-        newer.send_replace(after.clone());
-        let (events, ()) = tokio::join!(remaining_events(body), running);
-        let (last, added) = events.split_last().unwrap();
-        assert_eq!((&last["type"], &last["object"]["code"]), (&json!("ERROR"), &json!(410)), "{last}");
-        assert!(!added.is_empty() && added.len() < maps.len(), "{} of {}", added.len(), maps.len());
         assert!(
-            added.iter().all(|event| event["type"] == "ADDED"),
+            timeout_at(deadline(std::time::Duration::from_millis(20)), watch_future.as_mut()).await.is_err()
+        );
+
+        view_sender.send_replace(after.clone());
+        let (events, ()) = tokio::join!(remaining_events(body), watch_future);
+        let (last, earlier_events) = events.split_last().unwrap();
+        assert_eq!((&last["type"], &last["object"]["code"]), (&json!("ERROR"), &json!(410)), "{last}");
+        assert!(
+            !earlier_events.is_empty() && earlier_events.len() < maps.len(),
+            "{} of {}",
+            earlier_events.len(),
+            maps.len()
+        );
+        assert!(
+            earlier_events.iter().all(|event| event["type"] == "ADDED"),
             "a bookmark would claim that the list is complete"
         );
     }

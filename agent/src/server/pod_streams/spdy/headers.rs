@@ -68,12 +68,12 @@ impl Headers {
     fn inflate_block(&mut self, mut compressed: &[u8]) -> Result<Vec<u8>, ProtocolError> {
         let mut block = Vec::new();
         loop {
-            let more = inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
-            let (status, read, written) =
-                decompress(&mut self.inflate, compressed, &mut self.window, self.position, more);
-            block.extend_from_slice(&self.window[self.position..self.position + written]);
-            self.position = (self.position + written) % self.window.len();
-            compressed = &compressed[read..];
+            let flags = inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
+            let (status, bytes_read, bytes_written) =
+                decompress(&mut self.inflate, compressed, &mut self.window, self.position, flags);
+            block.extend_from_slice(&self.window[self.position..self.position + bytes_written]);
+            self.position = (self.position + bytes_written) % self.window.len();
+            compressed = &compressed[bytes_read..];
 
             match status {
                 _ if block.len() > MAX_BLOCK_BYTES => return Err(ProtocolError::TooLong),
@@ -109,6 +109,7 @@ mod tests {
 
     #[test]
     fn dictionary_has_the_protocols_checksum() {
+        // Adler-32.
         let mut a = 1u32;
         let mut b = 0u32;
         for byte in dictionary() {

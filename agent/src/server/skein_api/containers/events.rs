@@ -65,6 +65,7 @@ pub struct Selection {
 /// One client's position in the events.
 pub struct Reader {
     history: watch::Receiver<History>,
+    /// The next event's index, counted from the first that was ever recorded.
     next: usize,
     selection: Selection,
 }
@@ -77,10 +78,10 @@ impl ContainerEvents {
 
         let mut changes = store.subscribe().kinds(&[Pod::KIND]);
         let prefix = keys::prefix(Pod::KIND, None);
-        let mut seen = changes.view().revision();
+        let mut seen_revision = changes.view().revision();
         while changes.changed().await.is_ok() {
             let view = changes.view();
-            for change in view.changes(seen).into_iter().flatten() {
+            for change in view.changes(seen_revision).into_iter().flatten() {
                 if change.key().starts_with(prefix.as_bytes()) {
                     let before = change.before.as_ref().and_then(shared_object);
                     let after = change.after.as_ref().and_then(shared_object);
@@ -88,7 +89,7 @@ impl ContainerEvents {
                 }
             }
 
-            seen = view.revision();
+            seen_revision = view.revision();
         }
     }
 

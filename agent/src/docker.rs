@@ -85,8 +85,8 @@ impl Context<'_> {
             Ok(()) => deletion.await,
             Err(denial) => Err(denial),
         };
-        if let Some(recorded) = self.caller.notes().deletions.last_mut() {
-            recorded.code = Some(result.as_ref().map_or_else(|error| error.code_and_reason().0, |_| 200));
+        if let Some(record) = self.caller.notes().deletions.last_mut() {
+            record.code = Some(result.as_ref().map_or_else(|error| error.code_and_reason().0, |_| 200));
         }
         result
     }
@@ -111,7 +111,7 @@ impl<T> Pruned<T> {
     /// Adds the result of one removal, and returns whether the prune continues.
     fn record(&mut self, result: Result<T, ApiError>) -> bool {
         match result {
-            Ok(removed) => self.removed.push(removed),
+            Ok(item) => self.removed.push(item),
             Err(error) if is_gone_or_needed(&error) => {}
             Err(error) => {
                 self.failure =

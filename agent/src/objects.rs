@@ -173,16 +173,16 @@ impl Objects {
 
     /// A stored object as a client sees it.
     pub async fn present(&self, kind: &'static Kind, entry: &Entry) -> Result<Object, ApiError> {
-        let stored = self.cipher(kind).await?.read(entry)?;
-        self.model(kind).await?.present(stored).await
+        let stored_object = self.cipher(kind).await?.read(entry)?;
+        self.model(kind).await?.present(stored_object).await
     }
 }
 
 fn check_identity(kind: &Kind, namespace: &str, name: Option<&str>, object: &Object) -> Result<(), ApiError> {
-    let given = object.namespace();
-    if kind.namespaced && !given.is_empty() && given != namespace {
+    let object_namespace = object.namespace();
+    if kind.namespaced && !object_namespace.is_empty() && object_namespace != namespace {
         return Err(ApiError::BadRequest(format!(
-            "the namespace of the provided object does not match the namespace sent on the request ({given} and {namespace})"
+            "the namespace of the provided object does not match the namespace sent on the request ({object_namespace} and {namespace})"
         )));
     }
 

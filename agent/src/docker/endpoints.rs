@@ -30,7 +30,7 @@ pub async fn connect(
 
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
-    let changed = change(objects, pod, |object| {
+    let changed_pod = change(objects, pod, |object| {
         // The write is repeated if the network is removed before it commits.
         network_name(&objects.store.view(), &network).map_err(|error| error.to_string())?;
 
@@ -42,22 +42,22 @@ pub async fn connect(
         }
         docker_compat::network::connect(object, &default_network, endpoint.clone())
     });
-
-    let changed = changed.await?;
-    let old_failure = Report::of(&changed).and_then(|report| report.failure);
+    let changed_pod = changed_pod.await?;
+    let old_failure = Report::of(&changed_pod).and_then(|report| report.failure);
     let is_settled = |report: &Report| {
         report.in_network(&network).is_some() || report.failure.is_some() && report.failure != old_failure
     };
-    let report = wait_for_report(objects, pod, &changed, is_settled).await?;
+    let report = wait_for_report(objects, pod, &changed_pod, is_settled).await?;
     let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != old_failure.as_ref())
     else {
         return Ok(warnings);
     };
 
-    let undone =
+    // The node could not connect the container, so the change is reverted.
+    let reverted_pod =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
             .await?;
-    wait_for_report(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
+    wait_for_report(objects, pod, &reverted_pod, |report| report.failure.as_ref() != Some(&why)).await?;
 
     Err(ApiError::BadRequest(why))
 }
@@ -67,11 +67,13 @@ pub async fn disconnect(objects: &Objects, pod: Target<'_>, name_or_id: &str) ->
     // A pod can name a network that does not exist.
     let network = network_name(&view, name_or_id).unwrap_or_else(|_| name_or_id.into());
     let default_network = networks::of_namespace(&view, pod.namespace);
-    let changed =
+    let changed_pod =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &default_network, &network))
             .await?;
 
-    wait_for_report(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
+    wait_for_report(objects, pod, &changed_pod, |report| report.in_network(&network).is_none())
+        .await
+        .map(drop)
 }
 
 fn network_name(view: &View, name_or_id: &str) -> Result<String, ApiError> {
@@ -88,11 +90,11 @@ async fn change(
     pod: Target<'_>,
     edit: impl Fn(&mut Object) -> Result<(), String>,
 ) -> Result<Object, ApiError> {
-    let make = |old: &Object| {
+    let build_pod = |old: &Object| {
         let mut new = old.clone();
         edit(&mut new).map(|()| new).map_err(ApiError::BadRequest)
     };
-    objects.change(pod, WriteOptions::default(), make).await
+    objects.change(pod, WriteOptions::default(), build_pod).await
 }
 
 fn is_attached(pod: &Object) -> bool {

@@ -39,8 +39,8 @@ pub struct PrunedImages {
 
 /// The record of an image, by name or ID.
 pub fn find_one(view: &View, name: &str) -> Result<Object, ApiError> {
-    let mut found = images::resolve_argument(view, name).map_err(image_error)?;
-    Ok(found.swap_remove(0))
+    let mut records = images::resolve_argument(view, name).map_err(image_error)?;
+    Ok(records.swap_remove(0))
 }
 
 /// The image's record, all its names, its manifest and its configuration.
@@ -56,9 +56,9 @@ pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDe
     let digest = images::parse_digest(&digest).map_err(image_error)?;
     let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
     let [manifest] = read(digest).await?;
-    let parsed =
+    let parsed_manifest =
         Manifest::parse(&digest, &manifest).map_err(|error| ApiError::Internal(error.to_string()))?;
-    let [config] = read(parsed.config.digest).await?;
+    let [config] = read(parsed_manifest.config.digest).await?;
     let [manifest, config] =
         [manifest, config].map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default());
 
@@ -101,12 +101,12 @@ pub async fn tag(objects: &Objects, from: &str, name: &str) -> Result<Object, Ap
 
 fn plan_tag(view: &View, from: &str, name: &str) -> Result<(TransactionBuilder, Object), ApiError> {
     let source = find_one(view, from)?;
-    let (key, tagged) = images::copies::with_name(&source, name);
+    let (key, tagged_record) = images::copies::with_name(&source, name);
 
     // Nodes may delete the blobs as soon as the source is removed.
-    let plan = expect_unchanged(TransactionBuilder::new(), view, &source).put(&key, tagged.to_vec());
+    let plan = expect_unchanged(TransactionBuilder::new(), view, &source).put(&key, tagged_record.to_vec());
     let plan = references::mark(plan, view, &[Reference::Image(digest_of(&source).into())]);
-    Ok((plan, tagged))
+    Ok((plan, tagged_record))
 }
 
 /// Removes a name, or with `force` all names of the image whose ID is given. The last name of a container's image is
@@ -145,17 +145,20 @@ fn plan_removal(
         plan = expect_unchanged(plan, view, record).delete(&Target::of(Image::KIND, record).key());
     }
 
-    let mut removed = RemovedImage { removed: name.into(), untagged, deleted: None };
-    if let Some(remaining) =
-        all_names.iter().find(|other| records.iter().all(|record| record.name() != other.name()))
+    let mut removal = RemovedImage { removed: name.into(), untagged, deleted: None };
+    // If another name remains, it keeps the image, provided that it is not removed concurrently.
+    if let Some(remaining_record) = all_names
+        .iter()
+        .find(|other_record| records.iter().all(|record| record.name() != other_record.name()))
     {
-        return Ok((expect_unchanged(plan, view, remaining), removed));
+        return Ok((expect_unchanged(plan, view, remaining_record), removal));
     }
 
+    // This removes the image's last name.
     match holds::containers(view).iter().find(|pod| containers::image(pod) == Some(digest)) {
-        None => removed.deleted = Some(digest.into()),
+        None => removal.deleted = Some(digest.into()),
         Some(user) => {
-            let has_tag = removed.untagged.iter().any(|name| !name.contains('@'));
+            let has_tag = removal.untagged.iter().any(|name| !name.contains('@'));
             if !force || !has_tag {
                 return Err(in_use(name, user, has_tag));
             }
@@ -164,7 +167,7 @@ fn plan_removal(
             plan = plan.put(&key, record.to_vec());
         }
     }
-    Ok((plan, removed))
+    Ok((plan, removal))
 }
 
 fn in_use(image: &str, pod: &Object, has_tag: bool) -> String {
@@ -185,12 +188,12 @@ struct Unused {
 
 impl Unused {
     fn in_view(view: &View) -> Unused {
-        let mut used = BTreeSet::new();
+        let mut used_images = BTreeSet::new();
         for user in references::possible_users(view, None) {
-            image::add_used(&user, &mut used);
+            image::add_used(&user, &mut used_images);
         }
 
-        let records = image::unused(&records(view), &used).into_iter().cloned().map(Object).collect();
+        let records = image::unused(&records(view), &used_images).into_iter().cloned().map(Object).collect();
         Unused { view: view.clone(), records }
     }
 
@@ -213,9 +216,9 @@ impl Unused {
             return Err(state_conflict(format!("image {name} was replaced or taken into use")));
         }
 
-        let (plan, removed) =
+        let (plan, removal) =
             plan_removal(view, name, std::slice::from_ref(candidate), false).map_err(state_conflict)?;
-        Ok((references::expect_no_new_users(plan, &self.view, &references::to_image(candidate)), removed))
+        Ok((references::expect_no_new_users(plan, &self.view, &references::to_image(candidate)), removal))
     }
 
     async fn remove(&mut self, objects: &Objects, candidate: &Object) -> Result<RemovedImage, ApiError> {
@@ -241,8 +244,8 @@ pub async fn prune(
     include_tagged: bool,
 ) -> Result<PrunedImages, ApiError> {
     let view = cx.newest().await?;
-    let mut unused = Unused::in_view(&view);
-    let mut candidates = unused.records.clone();
+    let mut unused_images = Unused::in_view(&view);
+    let mut candidates = unused_images.records.clone();
     candidates.retain(|record| include_tagged || image::is_dangling(&record.0));
 
     let mut pruned = Pruned::default();
@@ -252,7 +255,7 @@ pub async fn prune(
         }
 
         let target = Target::of(Image::KIND, candidate);
-        if !pruned.record(cx.authorized_deletion(target, unused.remove(cx.objects, candidate)).await) {
+        if !pruned.record(cx.authorized_deletion(target, unused_images.remove(cx.objects, candidate)).await) {
             break;
         }
     }

@@ -27,8 +27,9 @@ fn all_cloned(view: &View, kind: &Kind) -> Vec<Object> {
 /// The network with this name or ID.
 pub fn find(view: &View, name_or_id: &str) -> Result<Object, ApiError> {
     let networks = all_cloned(view, Network::KIND);
-    let found = docker_compat::network::find(&networks, name_or_id).cloned();
-    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
+    let lookup_result = docker_compat::network::find(&networks, name_or_id).cloned();
+    lookup_result
+        .map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: name_or_id.into() })
 }
 
 fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
@@ -53,6 +54,7 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
             "label" => has_label(&labels::of(&network.0), value),
             "id" => api::containers::id(&network.0).starts_with(value),
             "driver" => matches!(value, "bridge" | "overlay"),
+            // The filter `type`.
             _ => (value == "builtin") == (network.name() == DEFAULT),
         })
     });
@@ -72,8 +74,8 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError
     }
 
     let objects = cx.writer(Network::KIND);
-    let created = objects.create(Network::KIND, "", network.0.into(), WriteOptions::default()).await?;
-    Ok(Written { object: created.object, warnings })
+    let written = objects.create(Network::KIND, "", network.0.into(), WriteOptions::default()).await?;
+    Ok(Written { object: written.object, warnings })
 }
 
 /// Removes a network that nothing uses, and returns its name.

@@ -58,15 +58,17 @@ pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, Api
 
 /// A claim in Docker's form. Its node and path are shown only to those who may read its PersistentVolume.
 fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
-    let bound =
+    let bound_volume =
         stored(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name());
-    let Some(bound) = bound.filter(|bound| cx.may("get", PersistentVolume::KIND, bound.name())) else {
+    let Some(bound_volume) =
+        bound_volume.filter(|bound_volume| cx.may("get", PersistentVolume::KIND, bound_volume.name()))
+    else {
         return docker_compat::inspect::volume(&claim.0, &Value::Null);
     };
 
-    let mut volume = docker_compat::inspect::volume(&claim.0, &bound.0);
-    if let Some(node) = bound.annotation(MOVING_TO) {
-        volume["Status"] = json!({"MovingTo": node, "Phase": bound.annotation(MOVE_PHASE)});
+    let mut volume = docker_compat::inspect::volume(&claim.0, &bound_volume.0);
+    if let Some(node) = bound_volume.annotation(MOVING_TO) {
+        volume["Status"] = json!({"MovingTo": node, "Phase": bound_volume.annotation(MOVE_PHASE)});
     }
     volume
 }
@@ -97,7 +99,7 @@ fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -
             "label!" => !has_label(&labels::of(&claim.0), value),
             "dangling" => is_dangling(claim, users) == matches!(value, "true" | "1"),
             "driver" => value == "local",
-            // The Engine API sends the option `all` as a filter.
+            // The Engine API sends the option "all" as a filter.
             _ => true,
         })
     };
@@ -140,10 +142,10 @@ pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError>
 
     let view = cx.newest().await?;
     // The response tells whether the existing volume has these options.
-    if let Ok(existing) = find(cx, &view, &volume.name)
+    if let Ok(existing_claim) = find(cx, &view, &volume.name)
         && !volume.options.is_empty()
     {
-        cx.require("get", Target::of(CLAIM, &existing)).await?;
+        cx.require("get", Target::of(CLAIM, &existing_claim)).await?;
     }
 
     ensure(cx, &view, &volume).await?;
@@ -156,10 +158,10 @@ fn pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (S
 
 /// Creates a volume unless it exists. An existing one must have the same options, and not be on another node.
 pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Result<(), ApiError> {
-    if let Ok(existing) = find(cx, view, &volume.name) {
-        let is_gone = existing.is_deleting() && wait_until_gone(cx, &existing).await;
+    if let Ok(existing_claim) = find(cx, view, &volume.name) {
+        let is_gone = existing_claim.is_deleting() && wait_until_gone(cx, &existing_claim).await;
         if !is_gone {
-            return check_usable(cx, view, &existing, volume);
+            return check_usable(cx, view, &existing_claim, volume);
         }
     }
 
@@ -168,10 +170,10 @@ pub async fn ensure(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Res
     match cx.writer(CLAIM).create(CLAIM, cx.namespace, claim.0.into(), WriteOptions::default()).await {
         Err(ApiError::AlreadyExists { .. }) => {
             let view = cx.newest().await?;
-            let existing = find(cx, &view, &volume.name)?;
-            check_usable(cx, &view, &existing, volume)
+            let existing_claim = find(cx, &view, &volume.name)?;
+            check_usable(cx, &view, &existing_claim, volume)
         }
-        created => created.map(drop),
+        create_result => create_result.map(drop),
     }
 }
 
@@ -189,16 +191,16 @@ fn check_usable(
     cx: Context<'_>,
     view: &View,
     claim: &Object,
-    wanted: &VolumeRequest,
+    request: &VolumeRequest,
 ) -> Result<(), ApiError> {
-    let name = &wanted.name;
+    let name = &request.name;
     if claim.is_deleting() {
         return Err(state_conflict(format!(
             "volume {name} is being removed: remove the containers and pods that still use it, or choose another name"
         )));
     }
 
-    api::nfs::check_existing(name, &claim.0, &wanted.options).map_err(ApiError::BadRequest)?;
+    api::nfs::check_existing(name, &claim.0, &request.options).map_err(ApiError::BadRequest)?;
 
     match foreign_node(cx, view, claim) {
         Some(node) => Err(ApiError::BadRequest(format!(
@@ -226,7 +228,7 @@ pub async fn remove_anonymous(cx: Context<'_>, pod: &Object) -> Result<(), ApiEr
     for name in containers::anonymous_claims(pod) {
         match remove(cx, name).await {
             Err(error) if is_gone_or_needed(&error) => {}
-            removed => removed?,
+            remove_result => remove_result?,
         }
     }
 

@@ -44,10 +44,10 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
 pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object) {
     let kind = model.kind;
     if part == Part::Status {
-        let mut kept = old.clone();
-        copy_status(new, &mut kept);
-        super::rules::take_annotations(kind, old, new, &mut kept);
-        *new = kept;
+        let mut merged_object = old.clone();
+        copy_status(new, &mut merged_object);
+        super::rules::take_annotations(kind, old, new, &mut merged_object);
+        *new = merged_object;
 
         if kind.is_custom() {
             model.default(new);
@@ -116,12 +116,13 @@ mod tests {
     #[test]
     fn omitting_a_default_does_not_increment_the_generation() {
         let kind = Kind::by_name("Deployment").unwrap();
-        let with = |strategy| Object(json!({"metadata": {"generation": 1}, "spec": {"strategy": strategy}}));
-        let mut old = with(json!({"rollingUpdate": {"maxSurge": 1}}));
+        let deployment_with =
+            |strategy| Object(json!({"metadata": {"generation": 1}, "spec": {"strategy": strategy}}));
+        let mut old = deployment_with(json!({"rollingUpdate": {"maxSurge": 1}}));
         Model::builtin(kind).default(&mut old);
 
         for (surge, generation) in [(1, 1), (2, 2)] {
-            let mut new = with(json!({"rollingUpdate": {"maxSurge": surge}}));
+            let mut new = deployment_with(json!({"rollingUpdate": {"maxSurge": surge}}));
             prepare_update(&Model::builtin(kind), Part::Main, &old, &mut new);
             assert_eq!((new.generation(), new == old), (generation, surge == 1));
         }

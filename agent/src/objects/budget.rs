@@ -44,15 +44,18 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
 
     let name = budget.name();
     let status = PodDisruptionBudget::of(&budget).status();
-    let healthy = status.current_healthy();
-    let needed = status.desired_healthy();
-    let allowed = status.disruptions_allowed();
+    let healthy_count = status.current_healthy();
+    let needed_count = status.desired_healthy();
+    let allowed_disruptions = status.disruptions_allowed();
 
     let mut conditions = Pod::of(pod).status().conditions();
     let is_ready = conditions
         .any(|condition| condition.type_() == "Ready" && condition.status() == ConditionStatus::True);
     let policy = PodDisruptionBudget::of(&budget).spec().unhealthy_pod_eviction_policy();
-    if !is_ready && (policy == UnhealthyPodEvictionPolicy::AlwaysAllow || (healthy >= needed && needed > 0)) {
+    if !is_ready
+        && (policy == UnhealthyPodEvictionPolicy::AlwaysAllow
+            || (healthy_count >= needed_count && needed_count > 0))
+    {
         return Ok(None);
     }
 
@@ -61,13 +64,14 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
         return Err(ApiError::Disruption(why));
     }
 
-    if allowed == 0 {
-        let why =
-            format!("The disruption budget {name} needs {needed} healthy pods and has {healthy} currently");
+    if allowed_disruptions == 0 {
+        let why = format!(
+            "The disruption budget {name} needs {needed_count} healthy pods and has {healthy_count} currently"
+        );
         return Err(ApiError::Disruption(why));
     }
 
-    PodDisruptionBudget::edit(&mut budget).status().disruptions_allowed().set(allowed - 1);
+    PodDisruptionBudget::edit(&mut budget).status().disruptions_allowed().set(allowed_disruptions - 1);
     Ok(Some(budget))
 }
 
@@ -98,31 +102,34 @@ mod tests {
 
     #[test]
     fn evictions_cannot_exceed_the_budget() {
-        let running = pod("Running", "True");
-        let spent = check_eviction(
+        let running_pod = pod("Running", "True");
+        let spent_budget = check_eviction(
             vec![budget("other", 0, 0, Value::Null), budget("a", 1, 3, Value::Null)],
-            &running,
+            &running_pod,
         );
-        let spent = spent.unwrap().unwrap();
-        assert_eq!(spent.int("/status/disruptionsAllowed"), 0);
+        let spent_budget = spent_budget.unwrap().unwrap();
+        assert_eq!(spent_budget.int("/status/disruptionsAllowed"), 0);
 
-        let error = check_eviction(vec![spent], &running).unwrap_err();
+        let error = check_eviction(vec![spent_budget], &running_pod).unwrap_err();
         assert_eq!(error.code_and_reason(), (429, "TooManyRequests"));
 
         let cause = &error.to_status()["details"]["causes"][0];
         assert_eq!(cause["message"], "The disruption budget b needs 2 healthy pods and has 3 currently");
 
-        let mut changed = budget("a", 1, 3, Value::Null);
-        changed.set(&["metadata", "generation"], json!(2));
-        assert!(check_eviction(vec![changed], &running).is_err(), "its status is for an older spec");
+        let mut changed_budget = budget("a", 1, 3, Value::Null);
+        changed_budget.set(&["metadata", "generation"], json!(2));
+        assert!(
+            check_eviction(vec![changed_budget], &running_pod).is_err(),
+            "its status is for an older spec"
+        );
 
-        let two = vec![budget("a", 1, 3, Value::Null), budget("a", 1, 3, Value::Null)];
-        assert_eq!(check_eviction(two, &running).unwrap_err().code_and_reason().0, 500);
+        let two_budgets = vec![budget("a", 1, 3, Value::Null), budget("a", 1, 3, Value::Null)];
+        assert_eq!(check_eviction(two_budgets, &running_pod).unwrap_err().code_and_reason().0, 500);
     }
 
     #[test]
     fn an_unready_pod_can_be_evicted_if_enough_others_are_healthy_or_the_policy_allows_it() {
-        for (pod, healthy, policy, allowed) in [
+        for (pod, healthy, policy, is_allowed) in [
             (pod("Running", "False"), 2, Value::Null, true),
             (pod("Running", "False"), 1, Value::Null, false),
             (pod("Running", "False"), 1, json!("AlwaysAllow"), true),
@@ -132,7 +139,7 @@ mod tests {
         ] {
             assert_eq!(
                 check_eviction(vec![budget("a", 0, healthy, policy)], &pod).is_ok(),
-                allowed,
+                is_allowed,
                 "{pod:?} {healthy}"
             );
         }

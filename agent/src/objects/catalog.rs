@@ -49,7 +49,7 @@ impl Catalog {
         let entry = view.get(definitions::key(group, plural).as_bytes())?;
         // `a.b` in the group `c` has the same key as `a` in `b.c`.
         self.of(view, entry)
-            .filter(|found| CustomResourceDefinition::of(&found.summary).spec().group() == group)
+            .filter(|definition| CustomResourceDefinition::of(&definition.summary).spec().group() == group)
     }
 
     pub fn all(&self, view: &View) -> Vec<Arc<Definition>> {
@@ -59,34 +59,38 @@ impl Catalog {
 
     /// The kind that a path names. An established definition replaces the built-in kind with the same resource.
     pub fn resolve(&self, view: &View, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-        let found = definitions::may_define(group, plural).then(|| self.get(view, group, plural)).flatten();
-        match found.filter(|found| status::is_true(&found.summary, status::ESTABLISHED)) {
-            Some(found) => found.kinds.iter().copied().find(|kind| kind.version == version),
+        let definition =
+            definitions::may_define(group, plural).then(|| self.get(view, group, plural)).flatten();
+        match definition.filter(|definition| status::is_true(&definition.summary, status::ESTABLISHED)) {
+            Some(definition) => definition.kinds.iter().copied().find(|kind| kind.version == version),
             None => Kind::by_path(group, version, plural),
         }
     }
 
     fn of(&self, view: &View, entry: &Entry) -> Option<Arc<Definition>> {
         let lock = || self.0.lock();
-        if let Some(known) =
-            lock().get(entry.key()).filter(|known| known.entry.mod_revision() == entry.mod_revision())
+        if let Some(cached_definition) = lock()
+            .get(entry.key())
+            .filter(|cached_definition| cached_definition.entry.mod_revision() == entry.mod_revision())
         {
-            return Some(known.clone());
+            return Some(cached_definition.clone());
         }
 
         let summary = summary::of_definition(entry.value())?;
         let kinds = definitions::served(&summary);
-        let parsed = Arc::new(Definition { entry: entry.clone(), summary, kinds, compiled: OnceCell::new() });
-        let mut known = lock();
+        let new_definition =
+            Arc::new(Definition { entry: entry.clone(), summary, kinds, compiled: OnceCell::new() });
+        let mut cache = lock();
 
         // Forgets deleted and replaced definitions, but not those that are newer than this view.
-        known.retain(|key, definition| {
+        cache.retain(|key, definition| {
             let revision = definition.entry.mod_revision();
-            revision > view.revision() || view.get(key).is_some_and(|now| now.mod_revision() == revision)
+            revision > view.revision()
+                || view.get(key).is_some_and(|current_entry| current_entry.mod_revision() == revision)
         });
-        known.entry(entry.key().to_vec()).or_insert_with(|| parsed.clone());
+        cache.entry(entry.key().to_vec()).or_insert_with(|| new_definition.clone());
 
-        Some(parsed)
+        Some(new_definition)
     }
 }
 
@@ -116,6 +120,6 @@ pub async fn compute<T: Send + 'static>(
     static JOBS: Semaphore = Semaphore::const_new(CONCURRENT_JOBS);
     // The job keeps its permit even if the client disconnects.
     let permit = JOBS.acquire().await;
-    let done = crate::clock::blocking(move || (work(), permit).0).await;
-    done.map_err(|error| ApiError::Internal(error.to_string()))?
+    let job_result = crate::clock::blocking(move || (work(), permit).0).await;
+    job_result.map_err(|error| ApiError::Internal(error.to_string()))?
 }

@@ -32,9 +32,9 @@ impl Objects {
         check_identity(target.kind, target.namespace, Some(target.name), &object)?;
         model.check_is_conditional(&object)?;
 
-        let written = self.change(target, options, |_| Ok(object.clone())).await?;
-        warnings.extend(unsupported_fields::of_dropped_change(target.kind, &object.0, &written.0));
-        Ok(Written { object: written, warnings })
+        let written_object = self.change(target, options, |_| Ok(object.clone())).await?;
+        warnings.extend(unsupported_fields::of_dropped_change(target.kind, &object.0, &written_object.0));
+        Ok(Written { object: written_object, warnings })
     }
 
     pub async fn patch(
@@ -51,15 +51,17 @@ impl Objects {
                 let mut document = patch.with_value(current.0.clone());
                 patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
 
-                let decoded = model.decode(document, options.field_validation);
-                let (object, found) = decoded.map_err(|error| error.of_patched(target.kind, target.name))?;
-                warnings = found;
+                let decode_result = model.decode(document, options.field_validation);
+                let (object, decode_warnings) =
+                    decode_result.map_err(|error| error.of_patched(target.kind, target.name))?;
+                warnings = decode_warnings;
 
                 // A list of operations does not have the object's shape.
                 if patch.value.is_array() {
-                    let [known, all] = [current, &object]
+                    let [old_warnings, new_warnings] = [current, &object]
                         .map(|version| unsupported_fields::warnings(target.kind.type_name, &version.0));
-                    warnings.extend(all.into_iter().filter(|warning| !known.contains(warning)));
+                    warnings
+                        .extend(new_warnings.into_iter().filter(|warning| !old_warnings.contains(warning)));
                 }
 
                 if options.part == Part::Main {
@@ -82,20 +84,22 @@ impl Objects {
         Ok(Written { object, warnings })
     }
 
-    /// Reads the object, computes the new one with `make`, then admits, validates and writes it. Retries
+    /// Reads the object, computes the new one with `build_object`, then admits, validates and writes it. Retries
     /// after a conflict, unless the new object requires a specific revision.
     pub async fn change(
         &self,
         target: Target<'_>,
         options: WriteOptions,
-        mut make: impl FnMut(&Object) -> Result<Object, ApiError>,
+        mut build_object: impl FnMut(&Object) -> Result<Object, ApiError>,
     ) -> Result<Object, ApiError> {
         let model = self.model(target.kind).await?;
         let rules = Rules::of(target.kind);
-        let opener = self.cipher(target.kind).await?;
-        let hooks = self.admission(&model, Operation::Update, target.namespace, options);
-        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        let cipher = self.cipher(target.kind).await?;
+        let webhooks = self.admission(&model, Operation::Update, target.namespace, options);
+        let mut attempts = Attempts::default().starting_at(webhooks.first_attempt().await?);
         while let Some(attempt) = attempts.next().await {
+            // Attempt 0 uses the local state, which may be stale, so its failures are retried instead of
+            // reported.
             let view = self.view_for_attempt(attempt).await?;
             let Some(entry) = view.get(target.key().as_bytes()) else {
                 if attempt == 0 {
@@ -104,15 +108,15 @@ impl Objects {
                 return Err(target.not_found());
             };
 
-            let old = model.present(opener.read(entry)?).await?;
+            let old = model.present(cipher.read(entry)?).await?;
             // A rejection must not rest on a stale view: a patch's test or a rule may pass on the newest state.
-            let requested = match make(&old) {
+            let requested_object = match build_object(&old) {
                 Err(_) if attempt == 0 => continue,
-                made => made?,
+                build_result => build_result?,
             };
 
-            if let Some(wanted) = requested.resource_version()
-                && old.resource_version() != Some(wanted)
+            if let Some(required_version) = requested_object.resource_version()
+                && old.resource_version() != Some(required_version)
             {
                 if attempt == 0 {
                     continue;
@@ -121,7 +125,7 @@ impl Objects {
             }
 
             // The client read an earlier object of this name, which has been deleted.
-            if !requested.uid().is_empty() && requested.uid() != old.uid() {
+            if !requested_object.uid().is_empty() && requested_object.uid() != old.uid() {
                 if attempt == 0 {
                     continue;
                 }
@@ -129,41 +133,42 @@ impl Objects {
                 let why = format!(
                     "the object's uid is {}, not {}: it was deleted and recreated",
                     old.uid(),
-                    requested.uid()
+                    requested_object.uid()
                 );
 
                 return Err(target.conflict_because(&why));
             }
 
-            let mut new = requested;
+            // Admission: mutate, restore the server's fields, allocate and validate.
+            let mut new = requested_object;
             self.track(&model, options, Some(&old), &mut new);
-            hooks.mutate(&view, Some(&old), &mut new).await?;
+            webhooks.mutate(&view, Some(&old), &mut new).await?;
 
             let owners = managed::replace(&mut new.0, None);
             admission::prepare_update(&model, options.part, &old, &mut new);
             managed::replace(&mut new.0, owners);
 
-            let allocated = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
+            let allocation = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
             let write =
                 Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
-            let admitted = async {
-                let checked = allocated?;
+            let admission_result = async {
+                let checked_plan = allocation?;
                 model.validate(Some(&old), &new, options.part).await?;
-                self.check(&hooks, write, checked).await
+                self.check(&webhooks, write, checked_plan).await
             };
 
-            let checked = match admitted.await {
+            let checked_plan = match admission_result.await {
                 Err(_) if attempt == 0 => continue,
-                admitted => admitted?,
+                admission_result => admission_result?,
             };
             managed::discard_time_changes(&old, &mut new);
 
             let new = new.without_resource_version();
-            let stored = model.stored(&new).await?;
+            let stored_form = model.stored(&new).await?;
 
             // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
             let is_unchanged = if target.kind.is_custom() {
-                stored.to_vec() == entry.value()
+                stored_form.to_vec() == entry.value()
             } else {
                 new == old.clone().without_resource_version()
             };
@@ -176,16 +181,17 @@ impl Objects {
                 return Ok(new.with_resource_version(entry.mod_revision().0));
             }
 
+            // Removing the last finalizer of a terminating object completes its deletion.
             let is_finished =
                 new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
-            let plan = checked.expect_revision(&target.key(), entry.mod_revision().0);
+            let plan = checked_plan.expect_revision(&target.key(), entry.mod_revision().0);
             let plan = if is_finished {
                 delete::release(target, &new, plan)
             } else {
-                plan.put(&target.key(), commit::encode(&opener, &stored, options)?)
+                plan.put(&target.key(), commit::encode(&cipher, &stored_form, options)?)
             };
 
-            match hooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
+            match webhooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
                 Ok(revision) => {
                     return Ok(new.with_resource_version(revision.unwrap_or(entry.mod_revision()).0));
                 }

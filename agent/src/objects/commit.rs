@@ -10,12 +10,12 @@ use super::{Freshness, Objects, WriteOptions};
 use crate::store::TransactError;
 
 /// The stored form of an object. One that fits only without its managed fields loses them, unless it is applied.
-pub(super) fn encode(opener: &Cipher, object: &Object, options: WriteOptions) -> Result<Vec<u8>, ApiError> {
-    let mut bytes = opener.seal(object);
+pub(super) fn encode(cipher: &Cipher, object: &Object, options: WriteOptions) -> Result<Vec<u8>, ApiError> {
+    let mut bytes = cipher.seal(object);
     if bytes.len() > VALUE_BYTES && !options.is_apply {
-        let mut untracked = object.clone();
-        managed::replace(&mut untracked.0, None);
-        bytes = opener.seal(&untracked);
+        let mut untracked_object = object.clone();
+        managed::replace(&mut untracked_object.0, None);
+        bytes = cipher.seal(&untracked_object);
     }
 
     if bytes.len() > VALUE_BYTES { Err(ApiError::TooLarge { limit: VALUE_BYTES }) } else { Ok(bytes) }
@@ -33,7 +33,7 @@ impl Objects {
         for (index, Compare { key, expect }) in (0..).zip(transaction.compares) {
             let entry = view.get(&key.0);
             let actual = entry.map(|entry| entry.mod_revision());
-            let holds = match expect {
+            let is_satisfied = match expect {
                 Expect::Absent => entry.is_none(),
                 Expect::Present => entry.is_some(),
                 Expect::ModRevision(revision) => actual == Some(revision),
@@ -42,7 +42,7 @@ impl Objects {
                 }
             };
 
-            if !holds {
+            if !is_satisfied {
                 return Err(TransactError::CompareFailed { index, key, actual });
             }
         }

@@ -52,9 +52,12 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
     let name = names::display_name(&pod.0);
     let mut locks = Locks::default();
 
-    let is_rival = |other: &Object| names::display_name(&other.0) == name && other.uid() != pod.uid();
-    if let Some(other) = all(view, Pod::KIND, Some(namespace)).iter().find(|other| is_rival(other)) {
-        let nodes = [other, pod].map(|pod| Pod::of(pod).spec().node_name());
+    let is_rival =
+        |other_pod: &Object| names::display_name(&other_pod.0) == name && other_pod.uid() != pod.uid();
+    if let Some(other_pod) =
+        all(view, Pod::KIND, Some(namespace)).iter().find(|other_pod| is_rival(other_pod))
+    {
+        let nodes = [other_pod, pod].map(|pod| Pod::of(pod).spec().node_name());
         if !nodes.contains(&"") && nodes[0] != nodes[1] {
             let message = format!(
                 "the name {name:?} is in use on node {}, and all nodes share names: choose another name, or in Compose another project name",
@@ -84,7 +87,7 @@ pub fn claim(
     view: &View,
     namespace: &str,
     pod: &mut Object,
-    open: &OpenPorts,
+    open_ports: &OpenPorts,
     random: u64,
 ) -> Result<Locks, ApiError> {
     let mut locks = claim_name(view, namespace, pod)?;
@@ -95,18 +98,19 @@ pub fn claim(
         pod.set_annotation(NAME, &display_name);
 
         if let Some(name) = pod.metadata_mut().get_mut("name") {
+            // With the suffix, the name stays within 253 characters.
             *name = format!("{prefix:.247}{}", api::names::suffix(random, 5)).into();
         }
     }
 
-    if !open.is_empty() {
+    if !open_ports.is_empty() {
         let node = Pod::of(pod).spec().node_name();
         let pods = all(view, Pod::KIND, None);
-        let may_meet = |other: &str| node.is_empty() || other.is_empty() || other == node;
-        let neighbours = pods.iter().filter(|other| may_meet(Pod::of(other).spec().node_name()));
-        let taken = neighbours.flat_map(|other| ports::of_host(other)).collect();
-        let chosen = open.allocate(pod, taken, random).map_err(ApiError::BadRequest)?;
-        locks.0.extend(chosen.into_iter().map(|port| port % LOCKS));
+        let may_share_node = |other: &str| node.is_empty() || other.is_empty() || other == node;
+        let neighbours = pods.iter().filter(|other| may_share_node(Pod::of(other).spec().node_name()));
+        let used_ports = neighbours.flat_map(|other| ports::of_host(other)).collect();
+        let chosen_ports = open_ports.allocate(pod, used_ports, random).map_err(ApiError::BadRequest)?;
+        locks.0.extend(chosen_ports.into_iter().map(|port| port % LOCKS));
     }
 
     Ok(locks)

@@ -102,13 +102,13 @@ pub async fn submit(
 /// The error describes the state that rules the action out.
 fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
     let is_running = lifecycle::status(pod).state().running().exists();
-    let is_wanted = is_running && containers::stop_grace_seconds(pod).is_none();
+    let is_running_and_not_stopping = is_running && containers::stop_grace_seconds(pod).is_none();
     let id = lifecycle::status(pod).container_id().to_string();
+    let is_paused = is_running_and_not_stopping && pod.annotation(PAUSE) == Some(&id);
 
-    let is_paused = is_wanted && pod.annotation(PAUSE) == Some(&id);
     match action {
         Action::Start { .. } if is_paused => return Err("is paused: resume it with 'skein unpause'"),
-        Action::Start { .. } if is_wanted => {}
+        Action::Start { .. } if is_running_and_not_stopping => {}
         Action::Start { attached } => {
             begin_run(pod, None);
             set_or_remove_annotation(pod, ATTACHED, attached.then_some(true));
@@ -122,7 +122,7 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
         Action::Kill => stop(pod, Some(0), "kill", Signal::SIGKILL as i32),
         Action::Signal(_) | Action::Pause if !is_running => return Err("is not running"),
         Action::Signal(signal) => Request::record(pod, "kill", signal),
-        Action::Pause if !is_wanted => return Err("is stopping"),
+        Action::Pause if !is_running_and_not_stopping => return Err("is stopping"),
         Action::Pause if is_paused => return Err("is already paused"),
         Action::Unpause if !is_paused => return Err("is not paused"),
         Action::Pause | Action::Unpause => {}
@@ -140,21 +140,21 @@ fn set_or_remove_annotation(pod: &mut Object, name: &str, value: Option<impl ToS
 }
 
 fn stop(pod: &mut Object, seconds: Option<u64>, verb: &str, signal: i32) {
-    let default = Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0).unsigned_abs();
-    set_or_remove_annotation(pod, STOPPED, Some(seconds.unwrap_or(default)));
+    let default_seconds = Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0).unsigned_abs();
+    set_or_remove_annotation(pod, STOPPED, Some(seconds.unwrap_or(default_seconds)));
     Request::record(pod, verb, signal);
 }
 
 fn begin_run(pod: &mut Object, seconds: Option<u64>) {
     let status = lifecycle::status(pod);
-    let next = if status.container_id().is_empty() { 0 } else { status.restart_count() + 1 };
+    let next_run = if status.container_id().is_empty() { 0 } else { status.restart_count() + 1 };
 
     for name in [STOPPED, ATTACHED, UNSTARTED] {
         set_or_remove_annotation(pod, name, None::<bool>);
     }
 
     set_or_remove_annotation(pod, GRACE, seconds);
-    set_or_remove_annotation(pod, RUN, Some(next));
+    set_or_remove_annotation(pod, RUN, Some(next_run));
 
     if matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed) {
         Pod::edit(pod).status().phase().set(PodPhase::Pending);
@@ -165,16 +165,16 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
 
 /// The signal that an event names for a stop. Only the node knows that of the image.
 fn stop_signal(pod: &Object) -> i32 {
-    let configured = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
-    configured.unwrap_or(Signal::SIGTERM as i32)
+    let configured_signal = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
+    configured_signal.unwrap_or(Signal::SIGTERM as i32)
 }
 
 /// `HUP`, `SIGHUP` or `1`.
 pub fn signal(text: &str) -> Result<i32, ApiError> {
     let name = text.to_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    let known = text.parse().ok().filter(|number| (1..=64).contains(number));
-    known.or_else(|| name.parse::<Signal>().ok().map(|signal| signal as i32)).ok_or_else(|| {
+    let signal_number = text.parse().ok().filter(|number| (1..=64).contains(number));
+    signal_number.or_else(|| name.parse::<Signal>().ok().map(|signal| signal as i32)).ok_or_else(|| {
         ApiError::BadRequest(format!("invalid signal {text:?}: use a name such as HUP, TERM or KILL"))
     })
 }
@@ -196,38 +196,40 @@ mod tests {
 
     #[test]
     fn a_container_is_stopped_and_started_through_its_pod() {
-        let mut ended = pod("Failed", "terminated");
-        apply(&mut ended, Action::Stop { seconds: None }).unwrap();
-        assert_eq!(containers::stop_grace_seconds(&ended), Some(7));
+        let mut ended_pod = pod("Failed", "terminated");
+        apply(&mut ended_pod, Action::Stop { seconds: None }).unwrap();
+        assert_eq!(containers::stop_grace_seconds(&ended_pod), Some(7));
 
-        apply(&mut ended, Action::Kill).unwrap();
-        assert_eq!(containers::stop_grace_seconds(&ended), Some(0));
+        apply(&mut ended_pod, Action::Kill).unwrap();
+        assert_eq!(containers::stop_grace_seconds(&ended_pod), Some(0));
 
-        apply(&mut ended, START).unwrap();
+        apply(&mut ended_pod, START).unwrap();
         let state = (
-            containers::stop_grace_seconds(&ended),
-            containers::current_run(&ended),
-            ended.text("/status/phase"),
+            containers::stop_grace_seconds(&ended_pod),
+            containers::current_run(&ended_pod),
+            ended_pod.text("/status/phase"),
         );
         assert_eq!(state, (None, 3, "Pending"));
 
-        let mut running = pod("Running", "running");
-        apply(&mut running, START).unwrap();
-        assert_eq!(containers::current_run(&running), 0, "it runs already");
+        let mut running_pod = pod("Running", "running");
+        apply(&mut running_pod, START).unwrap();
+        assert_eq!(containers::current_run(&running_pod), 0, "it runs already");
     }
 
     #[test]
     fn only_a_running_container_is_paused_and_a_stop_or_signal_resumes_it() {
         assert_eq!(apply(&mut pod("Failed", "terminated"), Action::Pause), Err("is not running"));
 
-        for ending in [Action::Unpause, Action::Kill, Action::Signal(1), Action::Restart { seconds: None }] {
+        for resuming_action in
+            [Action::Unpause, Action::Kill, Action::Signal(1), Action::Restart { seconds: None }]
+        {
             let mut pod = pod("Running", "running");
             assert_eq!(apply(&mut pod, Action::Unpause), Err("is not paused"));
 
             apply(&mut pod, Action::Pause).unwrap();
             assert!([Action::Pause, START].iter().all(|action| apply(&mut pod, *action).is_err()));
 
-            apply(&mut pod, ending).unwrap();
+            apply(&mut pod, resuming_action).unwrap();
             assert_eq!(pod.annotation(PAUSE), None);
         }
     }

@@ -47,19 +47,20 @@ impl Objects {
             "" => object.meta().generate_name().to_string(),
             _ => String::new(),
         };
-        let opener = self.cipher(kind).await?;
-        let hooks = self.admission(&model, Operation::Create, namespace, options);
+        let cipher = self.cipher(kind).await?;
+        let webhooks = self.admission(&model, Operation::Create, namespace, options);
 
-        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        let mut attempts = Attempts::default().starting_at(webhooks.first_attempt().await?);
         while let Some(attempt) = attempts.next().await {
             if object.name().is_empty() && !name_prefix.is_empty() {
                 object.edit_meta().name().set(&api::names::generate(&name_prefix, clock::random_u64()));
             }
 
+            // Admission: complete, mutate, allocate and validate.
             let view = self.view_with_namespace(kind, namespace).await?;
             let mut new = object.clone();
             let locks = complete(&mut new, &view)?;
-            hooks.mutate(&view, None, &mut new).await?;
+            webhooks.mutate(&view, None, &mut new).await?;
             admission::prepare_create(kind, namespace, &mut new, clock::agreed(), &clock::uuid());
             model.default(&mut new);
 
@@ -69,7 +70,7 @@ impl Objects {
                     self.view(Freshness::Linearizable).await?;
                     continue;
                 }
-                allocated => allocated?,
+                allocation => allocation?,
             };
 
             model.validate(None, &new, Part::Main).await?;
@@ -78,7 +79,7 @@ impl Objects {
             }
 
             let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
-            let checked = match self.check(&hooks, write, allocations).await {
+            let checked_plan = match self.check(&webhooks, write, allocations).await {
                 // A rejection must not rest on a stale view.
                 Err(_) if attempt == 0 => {
                     self.view(Freshness::Linearizable).await?;
@@ -87,25 +88,27 @@ impl Objects {
                 result => result?,
             };
 
-            let locked = model.expect_open(&view, locks.take(&view, checked))?;
-            let stored = commit::encode(&opener, &*model.stored(&new).await?, options)?;
+            // Build the transaction.
+            let locked_plan = model.expect_open(&view, locks.take(&view, checked_plan))?;
+            let stored_bytes = commit::encode(&cipher, &*model.stored(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
 
-            let mut plan = locked.expect_absent(&key).put(&key, stored);
+            let mut plan = locked_plan.expect_absent(&key).put(&key, stored_bytes);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
                 let key = keys::object(namespace::kind(), "", namespace);
-                let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
-                plan = plan.expect_revision(&key, seen);
+                let namespace_revision = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
+                plan = plan.expect_revision(&key, namespace_revision);
             }
 
-            match hooks.commit((&view, attempt), plan, None, Some(&new)).await? {
+            match webhooks.commit((&view, attempt), plan, None, Some(&new)).await? {
                 Ok(None) => return Ok(Written { object: new, warnings }),
                 Ok(Some(revision)) => {
                     return Ok(Written { object: new.with_resource_version(revision.0), warnings });
                 }
-                Err(TransactError::CompareFailed { key: failed, .. })
-                    if failed.0.as_ref() == key.as_bytes() =>
+                // The name is taken. A generated one is replaced in the next attempt.
+                Err(TransactError::CompareFailed { key: failed_key, .. })
+                    if failed_key.0.as_ref() == key.as_bytes() =>
                 {
                     if name_prefix.is_empty() {
                         return Err(ApiError::AlreadyExists {
@@ -131,12 +134,12 @@ impl Objects {
 
     /// A view in which objects can be created in the namespace. The local view may lag behind another node's.
     async fn view_with_namespace(&self, kind: &Kind, namespace: &str) -> Result<View, ApiError> {
-        let local = self.store.view();
-        if !kind.namespaced || namespace::check_open(&local, namespace, kind).is_ok() {
-            return Ok(local);
+        let local_view = self.store.view();
+        if !kind.namespaced || namespace::check_open(&local_view, namespace, kind).is_ok() {
+            return Ok(local_view);
         }
 
-        let newest = self.view(Freshness::Linearizable).await?;
-        namespace::check_open(&newest, namespace, kind).map(|()| newest)
+        let newest_view = self.view(Freshness::Linearizable).await?;
+        namespace::check_open(&newest_view, namespace, kind).map(|()| newest_view)
     }
 }

@@ -20,23 +20,26 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     status::record_storage_version(new);
 
     let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
-    let name = CustomResourceDefinition::of(new).spec().group();
-    let suffix = format!(".{name}");
+    let group_name = CustomResourceDefinition::of(new).spec().group();
+    let suffix = format!(".{group_name}");
     let entries =
         view.prefix(prefix.as_bytes(), None).filter(|entry| entry.key().ends_with(suffix.as_bytes()));
-    let others: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
-    let group: Vec<&Object> =
-        others.iter().filter(|other| CustomResourceDefinition::of(other).spec().group() == name).collect();
-    status::accept_names(new, &group, &duration::rfc3339(clock::agreed()));
+    let summaries: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
+    let group_definitions: Vec<&Object> = summaries
+        .iter()
+        .filter(|other| CustomResourceDefinition::of(other).spec().group() == group_name)
+        .collect();
+    status::accept_names(new, &group_definitions, &duration::rfc3339(clock::agreed()));
 }
 
 pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
     let spec = CustomResourceDefinition::of(definition).spec();
     let group = spec.group();
     let plural = spec.names().plural();
-    let built_in = api::kinds::Registry::builtin().by_plural(group, plural).filter(|_| group == CERT_MANAGER);
+    let builtin_kind =
+        api::kinds::Registry::builtin().by_plural(group, plural).filter(|_| group == CERT_MANAGER);
     let is_new = view.get(definitions::key(group, plural).as_bytes()).is_none();
-    let in_use = built_in
+    let replaced_kind = builtin_kind
         .filter(|kind| is_new && view.prefix(keys::prefix(kind, None).as_bytes(), None).next().is_some());
 
     let warning = |kind: &api::Kind| {
@@ -44,5 +47,5 @@ pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
     };
     let alternative = api::alternatives::warning(group, spec.names().kind());
 
-    in_use.map(warning).into_iter().chain(alternative).collect()
+    replaced_kind.map(warning).into_iter().chain(alternative).collect()
 }

@@ -62,7 +62,7 @@ pub enum Verdict {
 
 /// Decides how to delete one object.
 pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timestamp) -> Verdict {
-    let mut kept = object.clone();
+    let mut terminating_object = object.clone();
     let finalizer = match options
         .propagation
         .as_deref()
@@ -74,36 +74,36 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
     };
 
     if let Some(name) = finalizer
-        && !kept.finalizers().contains(&name)
+        && !terminating_object.finalizers().contains(&name)
     {
-        kept.edit_meta().finalizers().push(name);
+        terminating_object.edit_meta().finalizers().push(name);
     }
 
     let rules = Rules::of(kind);
     let grace = (rules.grace)(object, options);
-    let earlier = kept.meta().deletion_grace_period_seconds();
-    if !kept.is_deleting() || earlier.is_some_and(|earlier| grace < earlier) {
-        if !kept.is_deleting() && kind.counts_generation {
-            kept.edit_meta().generation().set(object.generation() + 1);
+    let earlier_grace = terminating_object.meta().deletion_grace_period_seconds();
+    if !terminating_object.is_deleting() || earlier_grace.is_some_and(|earlier_grace| grace < earlier_grace) {
+        if !terminating_object.is_deleting() && kind.counts_generation {
+            terminating_object.edit_meta().generation().set(object.generation() + 1);
         }
 
-        let end = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
-        kept.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
-        kept.edit_meta().deletion_grace_period_seconds().set(grace);
+        let deadline = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
+        terminating_object.edit_meta().deletion_timestamp().set(&duration::rfc3339(deadline));
+        terminating_object.edit_meta().deletion_grace_period_seconds().set(grace);
     }
 
-    if kept.finalizers().is_empty() && !(rules.outlives_finalizers)(&kept) {
+    if terminating_object.finalizers().is_empty() && !(rules.outlives_finalizers)(&terminating_object) {
         return Verdict::Remove;
     }
 
-    (rules.on_terminating)(&mut kept, options, now);
-    Verdict::Keep(kept)
+    (rules.on_terminating)(&mut terminating_object, options, now);
+    Verdict::Keep(terminating_object)
 }
 
 /// Adds the operations that remove an object and its allocations.
 pub fn release(target: Target<'_>, object: &Object, plan: TransactionBuilder) -> TransactionBuilder {
-    let held = (Rules::of(target.kind).allocations)(object);
-    held.iter().fold(plan.delete(&target.key()), |plan, key| plan.delete(key))
+    let allocation_keys = (Rules::of(target.kind).allocations)(object);
+    allocation_keys.iter().fold(plan.delete(&target.key()), |plan, key| plan.delete(key))
 }
 
 impl Objects {
@@ -123,9 +123,11 @@ impl Objects {
         check_deletable(target)?;
         let model = self.model(target.kind).await?;
         let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
-        let hooks = self.admission(&model, Operation::Delete, target.namespace, write);
-        let mut attempts = Attempts::default().starting_at(hooks.first_attempt().await?);
+        let webhooks = self.admission(&model, Operation::Delete, target.namespace, write);
+        let mut attempts = Attempts::default().starting_at(webhooks.first_attempt().await?);
         while let Some(attempt) = attempts.next().await {
+            // Attempt 0 uses the local state, which may be stale, so its failures are retried instead of
+            // reported.
             let view = self.view_for_attempt(attempt).await?;
             let Some(entry) = view.get(target.key().as_bytes()) else {
                 if attempt == 0 {
@@ -140,40 +142,43 @@ impl Objects {
                 .and_then(|()| check(&object, &view))
             {
                 Err(_) if attempt == 0 => continue,
-                met => met?,
+                check_result => check_result?,
             }
 
             // Webhooks have seen an eviction as the creation of a subresource.
             if !options.evicts {
-                hooks.check_deletion(&view, &object).await?;
+                webhooks.check_deletion(&view, &object).await?;
             }
 
-            let spent = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
-            let spent = match spent {
+            let spent_budget = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
+            let spent_budget = match spent_budget {
                 Err(_) if attempt == 0 => continue,
-                spent => spent?,
+                spent_budget => spent_budget?,
             };
+
             let verdict =
                 decide(target.kind, &object.clone().without_resource_version(), options, clock::agreed());
-
-            let done = deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
+            let success_status =
+                deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
-            let plan = spent.into_iter().fold(plan, budget::write);
+            let plan = spent_budget.into_iter().fold(plan, budget::write);
             let plan = references::expect_no_new_users(
                 plan,
                 &view,
                 &(Rules::of(target.kind).referred_to_as)(&object),
             );
 
-            let (plan, answer) = match verdict {
+            let (plan, remaining_object) = match verdict {
                 Verdict::Remove => {
                     let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
                     (release(target, &object, plan), None)
                 }
-                Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
+                Verdict::Keep(terminating_object) => {
+                    (plan.put(&target.key(), terminating_object.to_vec()), Some(terminating_object))
+                }
             };
 
-            match hooks.commit((&view, attempt), plan, Some(&object), None).await? {
+            match webhooks.commit((&view, attempt), plan, Some(&object), None).await? {
                 Ok(revision) => {
                     if revision.is_some() && target.kind == Pod::KIND {
                         let verb = if options.evicts { "evicting" } else { "deleting" };
@@ -181,8 +186,11 @@ impl Objects {
                     }
 
                     let revision = revision.unwrap_or(entry.mod_revision());
-                    let Some(kept) = answer else { return Ok(done) };
-                    return Ok(self.decrypted(target, kept.with_resource_version(revision.0)).await?.0);
+                    let Some(terminating_object) = remaining_object else { return Ok(success_status) };
+                    return Ok(self
+                        .decrypted(target, terminating_object.with_resource_version(revision.0))
+                        .await?
+                        .0);
                 }
                 Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => return Err(write_error(error)),
@@ -192,9 +200,9 @@ impl Objects {
         Err(if options.evicts { budget::contended() } else { target.conflict() })
     }
 
-    async fn decrypted(&self, target: Target<'_>, stored: Object) -> Result<Object, ApiError> {
-        let stored = self.cipher(target.kind).await?.open(stored)?;
-        self.model(target.kind).await?.present(stored).await
+    async fn decrypted(&self, target: Target<'_>, stored_object: Object) -> Result<Object, ApiError> {
+        let stored_object = self.cipher(target.kind).await?.open(stored_object)?;
+        self.model(target.kind).await?.present(stored_object).await
     }
 }
 
@@ -208,15 +216,15 @@ fn check_deletable(target: Target<'_>) -> Result<(), ApiError> {
 }
 
 fn check_unused(target: Target<'_>, object: &Object, view: &View) -> Result<(), ApiError> {
-    let named = match (Rules::of(target.kind).users)(object, view).as_slice() {
+    let user_list = match (Rules::of(target.kind).users)(object, view).as_slice() {
         [] => return Ok(()),
-        [only] => only.clone(),
-        [only, more @ ..] => format!("{only} and {} more", more.len()),
+        [first_user] => first_user.clone(),
+        [first_user, other_users @ ..] => format!("{first_user} and {} more", other_users.len()),
     };
 
     let Target { kind, name, .. } = target;
     Err(ApiError::Forbidden(format!(
-        "{} {name} is in use by {named}: delete the objects that use it first",
+        "{} {name} is in use by {user_list}: delete the objects that use it first",
         kind.singular
     )))
 }
@@ -235,8 +243,8 @@ fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOpti
         return Err(conflict(&why));
     }
 
-    if let Some(wanted) = &options.resource_version
-        && Some(wanted.as_str()) != object.resource_version()
+    if let Some(required_version) = &options.resource_version
+        && Some(required_version.as_str()) != object.resource_version()
     {
         return Err(conflict("Precondition failed: the object has a different resourceVersion"));
     }
@@ -262,12 +270,13 @@ mod tests {
     #[test]
     fn an_unscheduled_pod_is_removed_immediately_and_a_running_one_after_its_grace_period() {
         assert_eq!(verdict(&pod("", "Pending"), DeleteOptions::default()), Verdict::Remove);
-        let Verdict::Keep(kept) = verdict(&pod("a", "Running"), DeleteOptions::default()) else {
+        let Verdict::Keep(terminating_object) = verdict(&pod("a", "Running"), DeleteOptions::default())
+        else {
             unreachable!()
         };
 
-        assert_eq!(kept.text("/metadata/deletionTimestamp"), "1970-01-01T00:02:10Z");
-        assert_eq!(kept.generation(), 2);
+        assert_eq!(terminating_object.text("/metadata/deletionTimestamp"), "1970-01-01T00:02:10Z");
+        assert_eq!(terminating_object.generation(), 2);
     }
 
     #[test]
@@ -290,11 +299,17 @@ mod tests {
 
         let evicts = DeleteOptions { evicts: true, ..DeleteOptions::default() };
         for (options, reason) in [(DeleteOptions::default(), None), (evicts, Some("EvictionByEvictionAPI"))] {
-            let Verdict::Keep(kept) = verdict(&running, options.clone()) else { unreachable!() };
-            let conditions = kept.list("/status/conditions");
+            let Verdict::Keep(terminating_object) = verdict(&running, options.clone()) else {
+                unreachable!()
+            };
+            let conditions = terminating_object.list("/status/conditions");
             assert_eq!(conditions[0]["type"], "Ready");
             assert_eq!(conditions.get(1).and_then(|condition| condition["reason"].as_str()), reason);
-            assert_eq!(verdict(&kept, options), Verdict::Keep(kept), "a second deletion changes nothing");
+            assert_eq!(
+                verdict(&terminating_object, options),
+                Verdict::Keep(terminating_object),
+                "a second deletion changes nothing"
+            );
         }
     }
 
@@ -311,9 +326,9 @@ mod tests {
         ] {
             let mut pod = pod("a", phase);
             pod.set(&["metadata", "finalizers"], json!([control::job_tracking::FINALIZER]));
-            let Verdict::Keep(kept) = verdict(&pod, options) else { unreachable!() };
-            assert_eq!(kept.annotation("skein.dev/interrupted"), mark, "{phase}");
-            assert_eq!(kept.list("/status/conditions").len(), conditions, "{phase}");
+            let Verdict::Keep(terminating_object) = verdict(&pod, options) else { unreachable!() };
+            assert_eq!(terminating_object.annotation("skein.dev/interrupted"), mark, "{phase}");
+            assert_eq!(terminating_object.list("/status/conditions").len(), conditions, "{phase}");
         }
     }
 
@@ -338,13 +353,13 @@ mod tests {
     fn foreground_waits_for_dependents() {
         let object = Object(json!({"metadata": {"name": "d"}}));
         let options = DeleteOptions { propagation: Some("Foreground".into()), ..DeleteOptions::default() };
-        let Verdict::Keep(kept) =
+        let Verdict::Keep(terminating_object) =
             decide(Kind::by_name("Deployment").unwrap(), &object, &options, Timestamp::UNIX_EPOCH)
         else {
             unreachable!()
         };
 
-        assert_eq!(kept.finalizers(), ["foregroundDeletion"]);
-        assert!(kept.is_deleting());
+        assert_eq!(terminating_object.finalizers(), ["foregroundDeletion"]);
+        assert!(terminating_object.is_deleting());
     }
 }

@@ -49,8 +49,8 @@ pub fn service_warnings(service: &Object, namespace: &str) -> Vec<String> {
 /// Warns about annotations that look like a misspelled DNS setting.
 pub fn namespace_warnings(namespace: &Object) -> Vec<String> {
     let keys = namespace.meta().annotations().iter().map(|(key, _)| key);
-    let unknown = keys.filter(|key| key.starts_with("skein.dev/dns") && !dns::SETTINGS.contains(key));
-    unknown
+    let unknown_keys = keys.filter(|key| key.starts_with("skein.dev/dns") && !dns::SETTINGS.contains(key));
+    unknown_keys
         .map(|key| format!("{key} has no effect: the DNS settings are {}", dns::SETTINGS.join(" and ")))
         .collect()
 }

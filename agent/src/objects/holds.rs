@@ -26,7 +26,8 @@ pub fn all(view: &View) -> impl Iterator<Item = Object> {
 fn mentioning(view: &View, kind: &Kind, text: &str) -> Vec<Object> {
     let prefix = keys::prefix(kind, None);
     let entries = view.prefix(prefix.as_bytes(), None);
-    let entries = entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(text)));
+    let entries = entries
+        .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|stored_text| stored_text.contains(text)));
     entries.filter_map(read_unversioned).collect()
 }
 
@@ -39,11 +40,11 @@ pub fn containers(view: &View) -> Vec<Object> {
 
 /// The record of the image with this manifest digest, under any name; its hold if no name is left.
 pub fn record(view: &View, digest: &str) -> Option<Object> {
-    let named = mentioning(view, Image::KIND, digest).into_iter().find(|image| {
+    let named_record = mentioning(view, Image::KIND, digest).into_iter().find(|image| {
         let spec = Image::of(image).spec();
         spec.digest() == digest || spec.platforms().any(|platform| platform.digest() == digest)
     });
-    named.or_else(|| read_unversioned(view.get(key(digest).as_bytes())?))
+    named_record.or_else(|| read_unversioned(view.get(key(digest).as_bytes())?))
 }
 
 /// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.

@@ -30,10 +30,10 @@ pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let record = read_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?)?;
 
     // The hash in a name is short enough for someone to craft a reference with the same name.
-    let recorded = forms(Image::of(&record).spec().reference());
-    let wanted = forms(reference);
+    let recorded_forms = forms(Image::of(&record).spec().reference());
+    let requested_forms = forms(reference);
 
-    recorded.iter().any(|form| wanted.contains(form)).then_some(record)
+    recorded_forms.iter().any(|form| requested_forms.contains(form)).then_some(record)
 }
 
 /// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the
@@ -43,10 +43,10 @@ pub fn object_names(reference: &str) -> [String; 2] {
 }
 
 fn forms(reference: &str) -> [String; 2] {
-    let lenient = lenient_form(reference);
-    let full =
-        Reference::parse(reference).map_or_else(|_| lenient.clone(), |reference| reference.to_string());
-    [full, lenient]
+    let lenient_name = lenient_form(reference);
+    let full_name =
+        Reference::parse(reference).map_or_else(|_| lenient_name.clone(), |reference| reference.to_string());
+    [full_name, lenient_name]
 }
 
 fn lenient_form(reference: &str) -> String {
@@ -60,24 +60,26 @@ fn lenient_form(reference: &str) -> String {
         None => ("docker.io".into(), format!("library/{name}")),
     };
 
-    let last = rest.rsplit('/').next().unwrap_or("");
+    let last_segment = rest.rsplit('/').next().unwrap_or("");
     match digest {
         Some(digest) => format!("{host}/{rest}@{digest}"),
-        None if last.contains(':') => format!("{host}/{rest}"),
+        None if last_segment.contains(':') => format!("{host}/{rest}"),
         None => format!("{host}/{rest}:latest"),
     }
 }
 
-fn object_name(full: &str) -> String {
-    let short =
-        full.strip_prefix("docker.io/library/").or_else(|| full.strip_prefix("docker.io/")).unwrap_or(full);
-    let plain: String = short
+fn object_name(full_name: &str) -> String {
+    let short_name = full_name
+        .strip_prefix("docker.io/library/")
+        .or_else(|| full_name.strip_prefix("docker.io/"))
+        .unwrap_or(full_name);
+    let readable_part: String = short_name
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
         .take(60)
         .collect();
 
-    format!("{plain}-{}", crate::identity::pki::hex(&Sha256::digest(full.as_bytes())[..4]))
+    format!("{readable_part}-{}", crate::identity::pki::hex(&Sha256::digest(full_name.as_bytes())[..4]))
 }
 
 /// Whether this is the digest of the image, of its index, or of its manifest for another architecture.
@@ -102,10 +104,10 @@ mod tests {
     #[test]
     fn a_record_of_another_reference_under_the_same_name_is_not_found() {
         let key = keys::object(Image::KIND, "", &object_names("app:1")[0]);
-        let found = ["docker.io/library/app:1", "docker.io/eve/app:1"].map(|reference| {
+        let is_found = ["docker.io/library/app:1", "docker.io/eve/app:1"].map(|reference| {
             let record = serde_json::json!({"spec": {"reference": reference}}).to_string();
             by_name(&crate::testing::view(&[(key.clone(), record.into_bytes())]), "app:1").is_some()
         });
-        assert_eq!(found, [true, false]);
+        assert_eq!(is_found, [true, false]);
     }
 }

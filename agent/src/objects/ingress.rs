@@ -70,13 +70,13 @@ pub fn change_class(
 
 fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
     let classes = all(view, IngressClass::KIND, None);
-    let before = borrowed(&classes);
-    let mut after: Vec<&Object> =
-        before.iter().copied().filter(|other| other.name() != class).chain(new).collect();
-    after.sort_by_key(|other| other.name());
+    let old_classes = borrowed(&classes);
+    let mut new_classes: Vec<&Object> =
+        old_classes.iter().copied().filter(|other| other.name() != class).chain(new).collect();
+    new_classes.sort_by_key(|other| other.name());
 
     let ingresses = all(view, Ingress::KIND, None);
-    ingress_hosts::withhold(&borrowed(&ingresses), &before, &after, |namespace, name| {
+    ingress_hosts::withhold(&borrowed(&ingresses), &old_classes, &new_classes, |namespace, name| {
         let service =
             view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
         service.is_some_and(|service| ingress_hosts::leaves_namespace(&service))
@@ -85,13 +85,14 @@ fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
 
 /// Warns about the Ingresses that are not served with this class, whether or not it is stored yet.
 pub fn class_warnings(class: &Object, view: &View) -> Vec<String> {
-    let stored = all(view, Ingress::KIND, None);
-    let planned = to_withhold(class.name(), Some(class), view);
-    let served =
-        borrowed(&stored).into_iter().filter(|candidate| ingress::is_ours(candidate, std::iter::once(class)));
+    let stored_ingresses = all(view, Ingress::KIND, None);
+    let newly_withheld = to_withhold(class.name(), Some(class), view);
+    let served_ingresses = borrowed(&stored_ingresses)
+        .into_iter()
+        .filter(|candidate| ingress::is_ours(candidate, std::iter::once(class)));
 
-    let withheld = planned.iter().chain(served).filter_map(ingress_hosts::withheld_message);
-    withheld.take(MAX_WARNINGS).chain(takeover_warnings(class, view)).collect()
+    let messages = newly_withheld.iter().chain(served_ingresses).filter_map(ingress_hosts::withheld_message);
+    messages.take(MAX_WARNINGS).chain(takeover_warnings(class, view)).collect()
 }
 
 /// Marks an Ingress that newly asks for Traefik while Traefik is not installed. An update keeps the mark.
@@ -116,25 +117,27 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
 
 /// Warns about the Ingresses that a class takes away from the built-in proxy.
 fn takeover_warnings(class: &Object, view: &View) -> Vec<String> {
-    let stored = all(view, IngressClass::KIND, None);
+    let stored_classes = all(view, IngressClass::KIND, None);
     // The change may already be stored.
-    let others = stored.iter().map(|other| &**other).filter(|other| other.name() != class.name());
-    let mut with: Vec<&Object> = others.clone().chain([class]).collect();
-    with.sort_by_key(|other| other.name());
+    let other_classes =
+        stored_classes.iter().map(|other| &**other).filter(|other| other.name() != class.name());
+    let mut new_classes: Vec<&Object> = other_classes.clone().chain([class]).collect();
+    new_classes.sort_by_key(|other| other.name());
 
-    let mut lost = all(view, Ingress::KIND, None);
-    lost.retain(|candidate| {
-        ingress::is_ours(candidate, others.clone()) && !ingress::is_ours(candidate, with.iter().copied())
+    let mut lost_ingresses = all(view, Ingress::KIND, None);
+    lost_ingresses.retain(|candidate| {
+        ingress::is_ours(candidate, other_classes.clone())
+            && !ingress::is_ours(candidate, new_classes.iter().copied())
     });
 
-    Vec::from_iter(lost.first().map(|first| {
+    Vec::from_iter(lost_ingresses.first().map(|example| {
         format!(
             "IngressClass {} takes {} Ingress(es) away from skein's proxy, such as {}/{}: set 'ingressClassName: skein' \
              on those that skein should serve",
             class.name(),
-            lost.len(),
-            first.namespace(),
-            first.name()
+            lost_ingresses.len(),
+            example.namespace(),
+            example.name()
         )
     }))
 }

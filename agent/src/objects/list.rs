@@ -93,15 +93,18 @@ impl PageReader {
     ) -> Result<PageReader, ApiError> {
         let prefix = selection.prefix();
         let from = start.unwrap_or_else(|| prefix.clone()).into_bytes();
-        let left = if limit == 0 { usize::MAX } else { limit };
-        let reading = PageReader { view, selection, prefix, revision, from: Some(from), remaining: left };
-        drop(reading.entries(b"")?);
-        Ok(reading)
+        let max_objects = if limit == 0 { usize::MAX } else { limit };
+        let reader =
+            PageReader { view, selection, prefix, revision, from: Some(from), remaining: max_objects };
+        // Only checks that the revision is still in the history.
+        drop(reader.entries(b"")?);
+        Ok(reader)
     }
 
     fn entries<'a>(&'a self, from: &'a [u8]) -> Result<impl Iterator<Item = &'a Entry>, ApiError> {
         let revision = Revision(self.revision);
-        let expired = |gone: Compacted| ApiError::Expired { asked: self.revision, floor: gone.floor.0 };
+        let expired =
+            |compacted: Compacted| ApiError::Expired { asked: self.revision, floor: compacted.floor.0 };
         self.view.prefix_at(self.prefix.as_bytes(), Some(from), revision).map_err(expired)
     }
 
@@ -133,6 +136,7 @@ impl PageReader {
             out.push(b',');
 
             match selection.verbatim(entry) {
+                // `true` writes it as a list item.
                 Some(Some(text)) => text.write(entry.mod_revision().0, true, out),
                 Some(None) => {}
                 None => out.extend(
@@ -156,13 +160,13 @@ impl PageReader {
 
     /// The whole page.
     pub async fn rest(&mut self) -> Result<Vec<Object>, ApiError> {
-        let mut all = Vec::new();
+        let mut page = Vec::new();
         loop {
             let (objects, has_more) = self.next().await?;
-            all.extend(objects);
+            page.extend(objects);
 
             if !has_more {
-                return Ok(all);
+                return Ok(page);
             }
             tokio::task::yield_now().await;
         }
@@ -176,10 +180,10 @@ impl PageReader {
         let Some(from) = self.from.take() else { return Ok(0) };
         let mut count = 0;
         let mut bytes = 0;
-        let mut next = None;
+        let mut next_start = None;
         for (scanned, entry) in self.entries(&from)?.enumerate() {
             if count == self.remaining || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
-                next = Some(entry.key().to_vec());
+                next_start = Some(entry.key().to_vec());
                 break;
             }
 
@@ -189,7 +193,7 @@ impl PageReader {
             }
         }
 
-        self.from = next;
+        self.from = next_start;
         Ok(count)
     }
 
@@ -219,13 +223,13 @@ fn write_token(revision: u64, start: &str) -> String {
 }
 
 fn read_token(view: &View, token: &str) -> Result<(u64, Option<String>), ApiError> {
-    let bad = || {
+    let invalid_token = || {
         ApiError::BadRequest("continue key is not valid: use the token of the last page, unchanged".into())
     };
-    let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| bad())?;
-    let value: Value = serde_json::from_slice(&bytes).map_err(|_| bad())?;
+    let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid_token())?;
+    let value: Value = serde_json::from_slice(&bytes).map_err(|_| invalid_token())?;
     let (Some(revision), Some(start)) = (value["rv"].as_u64(), value["start"].as_str()) else {
-        return Err(bad());
+        return Err(invalid_token());
     };
 
     // Revision 0 stands for the current one.
@@ -255,13 +259,13 @@ mod tests {
     #[test]
     fn an_expired_token_is_answered_with_one_that_continues_in_the_current_state() {
         let mut bed = Bed::new(&["a"]);
-        let old = write_token(bed.view().revision().0, "key");
+        let old_token = write_token(bed.view().revision().0, "key");
         bed.create("Node", json!({"metadata": {"name": "b"}}));
         bed.forget_history();
-        let status = read_token(&bed.view(), &old).unwrap_err().to_status();
+        let status = read_token(&bed.view(), &old_token).unwrap_err().to_status();
         assert_eq!(status["code"], 410);
 
-        let new = status["metadata"]["continue"].as_str().unwrap();
-        assert_eq!(read_token(&bed.view(), new), Ok((bed.view().revision().0, Some("key".into()))));
+        let new_token = status["metadata"]["continue"].as_str().unwrap();
+        assert_eq!(read_token(&bed.view(), new_token), Ok((bed.view().revision().0, Some("key".into()))));
     }
 }

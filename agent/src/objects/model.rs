@@ -50,8 +50,11 @@ impl Objects {
         }
 
         let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
-        let is_served = |found: &Arc<Definition>| {
-            found.kinds.iter().any(|known| *known == kind && known.namespaced == kind.namespaced)
+        let is_served = |candidate: &Arc<Definition>| {
+            candidate
+                .kinds
+                .iter()
+                .any(|served_kind| *served_kind == kind && served_kind.namespaced == kind.namespaced)
         };
         let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
         let versions = definition.versions().await?;
@@ -81,7 +84,9 @@ impl Model {
     pub fn is_outdated(&self, view: &View) -> bool {
         self.custom.as_ref().map(|custom| &custom.definition.entry).is_some_and(|entry| {
             view.revision() > entry.mod_revision()
-                && view.get(entry.key()).is_none_or(|now| now.mod_revision() != entry.mod_revision())
+                && view
+                    .get(entry.key())
+                    .is_none_or(|current_entry| current_entry.mod_revision() != entry.mod_revision())
         })
     }
 
@@ -93,8 +98,8 @@ impl Model {
     ) -> Result<(Object, Vec<String>), ApiError> {
         let Some(version) = self.version() else { return decoded(self.kind, document, validation) };
         decode_with(self.kind, document, validation, |object| {
-            let pruned = version.schema.prune(&mut object.0);
-            Decoded { unknown: pruned.unknown, mistyped: pruned.mistyped }
+            let prune_report = version.schema.prune(&mut object.0);
+            Decoded { unknown: prune_report.unknown, mistyped: prune_report.mistyped }
         })
     }
 
@@ -143,7 +148,7 @@ impl Model {
             .map_or_else(|| validate::create(self.kind, new), |old| validate::update(self.kind, old, new))
         {
             Err(ApiError::Invalid { causes, .. }) if self.custom.is_some() => causes,
-            checked => checked.map(|()| Vec::new())?,
+            result => result.map(|()| Vec::new())?,
         };
 
         if self.custom.is_some() || self.kind == CustomResourceDefinition::KIND {
@@ -194,10 +199,10 @@ impl Model {
         let key = definitions::key(self.kind.group, self.kind.plural);
         let entry = view
             .get(key.as_bytes())
-            .filter(|now| now.create_revision() == definition.entry.create_revision());
+            .filter(|current| current.create_revision() == definition.entry.create_revision());
         let entry = entry.ok_or(ApiError::NoSuchPath)?;
         let is_deleting = if self.is_outdated(view) {
-            definitions::summary::of_definition(entry.value()).is_none_or(|now| now.is_deleting())
+            definitions::summary::of_definition(entry.value()).is_none_or(|current| current.is_deleting())
         } else {
             definition.summary.is_deleting()
         };
@@ -216,13 +221,17 @@ impl Model {
         let Kind { group, version: name, kind, .. } = self.kind;
 
         let summary = &self.custom.as_ref()?.definition.summary;
-        let others = CustomResourceDefinition::of(summary)
+        let current_versions = CustomResourceDefinition::of(summary)
             .spec()
             .versions()
             .filter(|other| other.served() && !other.deprecated());
-        let newest = others.map(|other| other.name()).min_by_key(|other| definitions::preference(other));
-        let newer = newest.filter(|newest| definitions::preference(newest) < definitions::preference(name));
-        let advice = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
+        let preferred_version =
+            current_versions.map(|other| other.name()).min_by_key(|other| definitions::preference(other));
+        let successor = preferred_version.filter(|preferred_version| {
+            definitions::preference(preferred_version) < definitions::preference(name)
+        });
+        let advice =
+            successor.map(|successor| format!("; use {group}/{successor} {kind}")).unwrap_or_default();
 
         Some(
             version
@@ -261,11 +270,11 @@ pub(crate) fn decoded(
     validation: FieldValidation,
 ) -> Result<(Object, Vec<String>), ApiError> {
     decode_with(kind, document, validation, |object| {
-        let mut found = decode::decode(kind.type_name, &mut object.0);
+        let mut findings = decode::decode(kind.type_name, &mut object.0);
         if kind == CustomResourceDefinition::KIND {
-            keywords::decode(object, &mut found);
+            keywords::decode(object, &mut findings);
         }
-        found
+        findings
     })
 }
 
@@ -295,15 +304,15 @@ fn decode_with(
     AnyObject::edit_json(&mut body).kind().set(kind.kind);
 
     let mut object = Object(body);
-    let found = decode(&mut object);
+    let findings = decode(&mut object);
     let subject =
         || format!("{} in version \"{}\" cannot be handled as a {}", kind.kind, kind.version, kind.kind);
 
-    if !found.mistyped.is_empty() {
-        return Err(ApiError::BadRequest(format!("{}: {}", subject(), found.mistyped.join(", "))));
+    if !findings.mistyped.is_empty() {
+        return Err(ApiError::BadRequest(format!("{}: {}", subject(), findings.mistyped.join(", "))));
     }
 
-    let problems = document.field_problems(&found.unknown);
+    let problems = document.field_problems(&findings.unknown);
     match validation {
         FieldValidation::Strict if !problems.is_empty() => Err(ApiError::BadRequest(format!(
             "{}: strict decoding error: {}",

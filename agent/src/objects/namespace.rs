@@ -41,8 +41,8 @@ pub fn check_open(view: &View, namespace: &str, kind: &Kind) -> Result<(), ApiEr
     let entry = view
         .get(keys::object(self::kind(), "", namespace).as_bytes())
         .ok_or_else(|| ApiError::NotFound { resource: "namespaces".into(), name: namespace.into() })?;
-    let found = decode_object(entry)?;
-    if found.is_deleting() {
+    let namespace_object = decode_object(entry)?;
+    if namespace_object.is_deleting() {
         return Err(ApiError::Forbidden(format!(
             "unable to create new content in namespace {namespace} because it is being terminated ({})",
             kind.resource()

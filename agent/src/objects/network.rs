@@ -59,44 +59,49 @@ pub fn allocate(
         return Err(invalid(object, "gateway", "needs a range: specify it with --subnet"));
     }
 
-    let others = networks(view);
-    if others.iter().any(|other| other.name == object.name()) {
+    let existing_networks = networks(view);
+    if existing_networks.iter().any(|other| other.name == object.name()) {
         return Err(ApiError::AlreadyExists {
             resource: "networks.skein.dev".into(),
             name: object.name().into(),
         });
     }
 
-    if others.len() >= MAX_NETWORKS {
+    if existing_networks.len() >= MAX_NETWORKS {
         let why = format!(
             "a cluster can have at most {MAX_NETWORKS} networks: remove unused ones with 'skein network prune'"
         );
         return Err(ApiError::Forbidden(why));
     }
 
-    let mut taken = taken(view, "");
-    taken.extend(
+    // Choose a free range, unless one is given.
+    let mut occupied_ranges = taken(view, "");
+    occupied_ranges.extend(
         subnets
             .iter()
             .map(|(link, subnet)| (range_of(*subnet), format!("{subnet} on this node's interface {link}"))),
     );
 
-    let clash = |cidr: Ipv4Net| taken.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
+    let find_overlap =
+        |cidr: Ipv4Net| occupied_ranges.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
     if spec(object).cidr().is_empty() {
-        let private = (44..=255).map(|second| [10, second]).chain((20..32).map(|second| [172, second]));
-        let free = private
+        // 10.44.0.0/16 to 10.255.0.0/16, then 172.20.0.0/16 to 172.31.0.0/16.
+        let private_prefixes =
+            (44..=255).map(|second| [10, second]).chain((20..32).map(|second| [172, second]));
+        let free_cidr = private_prefixes
             .map(|[a, b]| Ipv4Net::around([a, b, 0, 0].into(), 16))
-            .find(|cidr| clash(*cidr).is_none());
-        let free = free.ok_or_else(|| {
+            .find(|cidr| find_overlap(*cidr).is_none());
+        let free_cidr = free_cidr.ok_or_else(|| {
             invalid(object, "cidr", "no private /16 is free: specify a range with --subnet")
         })?;
-        typed::Network::edit(object).spec().cidr().set(&free.to_string());
+        typed::Network::edit(object).spec().cidr().set(&free_cidr.to_string());
     }
 
-    let owner = |vni: i64| others.iter().find(|other| i64::from(other.vni) == vni);
+    // Choose a free VXLAN ID, unless one is given.
+    let owner = |vni: i64| existing_networks.iter().find(|other| i64::from(other.vni) == vni);
     if spec(object).vni_json().is_null() {
-        let free = (DEFAULT_VNI.into()..).find(|vni| owner(*vni).is_none());
-        typed::Network::edit(object).spec().vni().set_if_present(free);
+        let free_vni = (DEFAULT_VNI.into()..).find(|vni| owner(*vni).is_none());
+        typed::Network::edit(object).spec().vni().set_if_present(free_vni);
     }
     if let Some(other) = owner(spec(object).vni()) {
         return Err(invalid(object, "vni", &format!("is already used by network {}", other.name)));
@@ -105,7 +110,7 @@ pub fn allocate(
     // Validation reports the invalid CIDR.
     let Ok(cidr) = spec(object).cidr().parse() else { return Ok(plan) };
 
-    if let Some((_, used_by)) = clash(cidr) {
+    if let Some((_, used_by)) = find_overlap(cidr) {
         return Err(invalid(
             object,
             "cidr",
@@ -113,6 +118,7 @@ pub fn allocate(
         ));
     }
 
+    // The range must have a block for every node.
     let node_count =
         roster::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
     if spec(object).block_size_json().is_null() {
@@ -134,12 +140,12 @@ pub fn allocate_pool(
     old: Option<&Object>,
     pool: &Object,
     view: &View,
-    needed: &[Ipv4Addr],
+    reserved_addresses: &[Ipv4Addr],
 ) -> Result<TransactionBuilder, ApiError> {
-    let mut taken = taken(view, pool.name());
+    let mut occupied_ranges = taken(view, pool.name());
     let old_ranges = old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>();
-    taken.extend(
-        needed
+    occupied_ranges.extend(
+        reserved_addresses
             .iter()
             .map(|address| (*address..=*address, format!("{address}, a gateway or DNS server of this node"))),
     );
@@ -154,8 +160,8 @@ pub fn allocate_pool(
         return Err(invalid(pool, "addresses", &why));
     }
 
-    let mut new = balancer::ranges(pool).filter(|range| !old_ranges.contains(range));
-    match new.find_map(|range| taken.iter().find(|(other, _)| overlap(&range, other))) {
+    let mut added_ranges = balancer::ranges(pool).filter(|range| !old_ranges.contains(range));
+    match added_ranges.find_map(|range| occupied_ranges.iter().find(|(other, _)| overlap(&range, other))) {
         Some((_, used_by)) => Err(invalid(
             pool,
             "addresses",
@@ -169,6 +175,7 @@ pub fn allocate_pool(
 pub fn local_servers() -> Vec<Ipv4Addr> {
     let [routes, resolvers] =
         ["/proc/net/route", "/etc/resolv.conf"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    // The third column is the gateway, in hexadecimal and native byte order.
     let routers = routes.lines().filter_map(|line| u32::from_str_radix(line.split('\t').nth(2)?, 16).ok());
     let resolvers = resolvers.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok());
     routers.filter(|router| *router != 0).map(|router| router.to_ne_bytes().into()).chain(resolvers).collect()
@@ -177,39 +184,41 @@ pub fn local_servers() -> Vec<Ipv4Addr> {
 /// The pods that are in a network, or would be when they start again.
 pub fn users(object: &Object, view: &View) -> Vec<String> {
     let Some(network) = Network::of(object) else { return Vec::new() };
-    let names = |object: &Object| network::named_by(object) == Some(&network.name);
+    let names_network = |object: &Object| network::named_by(object) == Some(&network.name);
     let pods = all(view, typed::Pod::KIND).filter(|pod| {
         let has_address = sandbox::addresses(pod).into_iter().any(|address| network.cidr.contains(address));
         // The status of a stopped container still shows the networks that it has left since.
         let is_up = !typed::Pod::of(pod).has_ended();
         match Sandbox::of(pod).unwrap_or_default().networks {
-            Some(all) => all.iter().any(|endpoint| endpoint.network == network.name) || has_address && is_up,
-            None => has_address || names(pod),
+            Some(endpoints) => {
+                endpoints.iter().any(|endpoint| endpoint.network == network.name) || has_address && is_up
+            }
+            None => has_address || names_network(pod),
         }
     });
 
-    pods.chain(all(view, typed::Namespace::KIND).filter(names)).map(|user| title(&user)).collect()
+    pods.chain(all(view, typed::Namespace::KIND).filter(names_network)).map(|user| title(&user)).collect()
 }
 
 /// The pods in its namespace whose network, PID or IPC namespaces a pod joins, directly or through others.
 pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
     let uids =
         |pod: &Object| Vec::from_iter(Sandbox::of(pod).unwrap_or_default().neighbours().map(String::from));
-    let mut wanted = uids(pod);
+    let mut pending_uids = uids(pod);
 
-    let mut found = Vec::new();
+    let mut joined_pods = Vec::new();
     let prefix = keys::prefix(typed::Pod::KIND, Some(pod.namespace()));
-    let entries = view.prefix(prefix.as_bytes(), None).take_while(|_| !wanted.is_empty());
-    let mut others: Vec<Arc<Object>> = entries.filter_map(shared_object).collect();
-    while let Some(uid) = wanted.pop() {
-        if let Some(index) = others.iter().position(|other| other.uid() == uid) {
-            let other = others.swap_remove(index);
-            wanted.extend(uids(&other));
-            found.push(other);
+    let entries = view.prefix(prefix.as_bytes(), None).take_while(|_| !pending_uids.is_empty());
+    let mut candidates: Vec<Arc<Object>> = entries.filter_map(shared_object).collect();
+    while let Some(uid) = pending_uids.pop() {
+        if let Some(index) = candidates.iter().position(|other| other.uid() == uid) {
+            let other = candidates.swap_remove(index);
+            pending_uids.extend(uids(&other));
+            joined_pods.push(other);
         }
     }
 
-    found
+    joined_pods
 }
 
 /// The services that have addresses of a pool.
@@ -232,9 +241,11 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
     let entries =
         view.prefix(prefix.as_bytes(), None).filter(|entry| !entry.key().starts_with(own_prefix.as_bytes()));
     let entries = entries.filter(|entry| finders.iter().any(|finder| finder.find(entry.value()).is_some()));
-    let others: Vec<_> = entries.filter_map(crate::store::shared_object).collect();
+    let other_ingresses: Vec<_> = entries.filter_map(crate::store::shared_object).collect();
     let warnings = hosts.into_iter().filter_map(|host| {
-        let other = others.iter().find(|other| api::ingress::hosts(other).any(|used| used == host))?;
+        let other = other_ingresses
+            .iter()
+            .find(|other| api::ingress::hosts(other).any(|other_host| other_host == host))?;
         Some(api::ingress::shared_host(host, other))
     });
 
@@ -270,27 +281,30 @@ fn lock_ranges(view: &View) -> Result<TransactionBuilder, ApiError> {
 /// All addresses in use in the cluster, except those of one pool, each with a description of its use.
 fn taken(view: &View, except_pool: &str) -> Vec<(Range, String)> {
     let services = stored_network(view).service_cidr;
-    let mut taken = vec![(range_of(services), format!("the Service range ({services})"))];
+    let mut ranges = vec![(range_of(services), format!("the Service range ({services})"))];
     for Network { name, cidr, .. } in networks(view) {
-        taken.push((range_of(cidr), format!("network {name} ({cidr})")));
+        ranges.push((range_of(cidr), format!("network {name} ({cidr})")));
     }
 
     for member in roster::in_view(view) {
         if let IpAddr::V4(address) = member.address.ip() {
-            taken.push((address..=address, format!("the address of node {} ({address})", member.name)));
+            ranges.push((address..=address, format!("the address of node {} ({address})", member.name)));
         }
     }
 
     for pool in all(view, typed::AddressPool::KIND).filter(|pool| pool.name() != except_pool) {
-        taken.extend(balancer::ranges(&pool).map(|range| (range, format!("address pool {}", pool.name()))));
+        ranges.extend(balancer::ranges(&pool).map(|range| (range, format!("address pool {}", pool.name()))));
     }
 
-    taken
+    ranges
 }
 
 fn networks(view: &View) -> Vec<Network> {
-    let stored = all(view, typed::Network::KIND).filter_map(|object| Network::of(&object));
-    stored.filter(|network| network.name != DEFAULT).chain([stored_network(view).default_network()]).collect()
+    let stored_networks = all(view, typed::Network::KIND).filter_map(|object| Network::of(&object));
+    stored_networks
+        .filter(|network| network.name != DEFAULT)
+        .chain([stored_network(view).default_network()])
+        .collect()
 }
 
 fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
@@ -301,16 +315,16 @@ fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
 
 /// How an error names the user of something.
 pub fn title(object: &Object) -> String {
-    let within = if matches!(object.namespace(), "" | "default") {
+    let namespace_prefix = if matches!(object.namespace(), "" | "default") {
         String::new()
     } else {
         format!("{}/", object.namespace())
     };
 
     if object.annotation_is_true(api::containers::CONTAINER) {
-        format!("container {within}{}", api::containers::names::display_name(&object.0))
+        format!("container {namespace_prefix}{}", api::containers::names::display_name(&object.0))
     } else {
-        format!("{} {within}{}", object.kind().to_lowercase(), object.name())
+        format!("{} {namespace_prefix}{}", object.kind().to_lowercase(), object.name())
     }
 }
 

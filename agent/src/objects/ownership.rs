@@ -72,27 +72,27 @@ impl Objects {
             return;
         }
 
-        let requested = managed::replace(&mut new.0, None);
-        let is_tracked = requested.is_some() || old.is_none_or(|old| !managed::of(old).is_empty());
+        let requested_entries = managed::replace(&mut new.0, None);
+        let is_tracked = requested_entries.is_some() || old.is_none_or(|old| !managed::of(old).is_empty());
         if !(is_tracked && self.is_tracking()) {
             return;
         }
 
-        let mut defaulted = new.clone();
+        let mut defaulted_object = new.clone();
         match old {
             // Such a write keeps the annotations.
             Some(old) if options.part == Part::Status && !new.meta().annotations().exists() => {
-                defaulted.edit_meta().annotations().set_or_omit(old.meta().annotations());
-                model.default_update(old, &mut defaulted);
+                defaulted_object.edit_meta().annotations().set_or_omit(old.meta().annotations());
+                model.default_update(old, &mut defaulted_object);
             }
-            Some(old) => model.default_update(old, &mut defaulted),
-            None => model.default(&mut defaulted),
+            Some(old) => model.default_update(old, &mut defaulted_object),
+            None => model.default(&mut defaulted_object),
         }
 
-        (Rules::of(model.kind).as_requested)(new, &mut defaulted);
-        managed::replace(&mut defaulted.0, requested);
+        (Rules::of(model.kind).as_requested)(new, &mut defaulted_object);
+        managed::replace(&mut defaulted_object.0, requested_entries);
 
-        let entries = self.writer(model, &model.topology(), options.part).update(old, &defaulted);
+        let entries = self.writer(model, &model.topology(), options.part).update(old, &defaulted_object);
         managed::replace(&mut new.0, entries);
     }
 
@@ -121,10 +121,10 @@ impl Objects {
         self.require_tracking()?;
         let model = self.model(target.kind).await?;
         let topology = model.topology();
-        let written = body.value.clone();
+        let raw_body = body.value.clone();
         let (mut config, mut warnings) = model.decode(body, options.field_validation)?;
         check_identity(target.kind, target.namespace, Some(target.name), &config)?;
-        topology.restore_nulls(&written, &mut config.0);
+        topology.restore_nulls(&raw_body, &mut config.0);
 
         let options = WriteOptions { is_apply: true, field_validation: FieldValidation::Ignore, ..options };
         let writer = self.writer(&model, &topology, options.part);
@@ -132,7 +132,7 @@ impl Objects {
             |live: Option<&Object>| writer.apply(live, &config.0, force).map(|new| Document::from(new.0));
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
-            let make = |live: &Object| {
+            let build_object = |live: &Object| {
                 let mut new = model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0;
                 if options.part == Part::Status {
                     // A status write removes the last annotation only if it has an empty map.
@@ -141,10 +141,10 @@ impl Objects {
                 Ok(new)
             };
 
-            match self.change(target, options, make).await {
+            match self.change(target, options, build_object).await {
                 Err(error) if options.part == Part::Main && error == target.not_found() => {}
-                changed => {
-                    let object = changed?;
+                change_result => {
+                    let object = change_result?;
                     let rules = Rules::of(target.kind);
                     if options.part == Part::Main {
                         warnings.extend((rules.warnings)(&object, target.namespace, &self.store.view()));
@@ -160,14 +160,14 @@ impl Objects {
                 }
             }
 
+            // The object does not exist, so the apply creates it.
             self.check_may_create(target, &config).await?;
-
             match self.create(target.kind, target.namespace, merge(None)?, options).await {
                 Err(ApiError::AlreadyExists { .. }) => {}
-                created => {
-                    let created = created?;
-                    warnings.extend(created.warnings);
-                    return Ok((Written { object: created.object, warnings }, true));
+                creation => {
+                    let creation = creation?;
+                    warnings.extend(creation.warnings);
+                    return Ok((Written { object: creation.object, warnings }, true));
                 }
             }
         }
@@ -185,9 +185,9 @@ impl Objects {
 
         let Some(caller) = &self.caller else { return Ok(()) };
         let kind = self.manager.as_ref().map_or(target.kind, |manager| manager.kind);
-        let wanted = Attributes::kind("create", kind).named(target.namespace, target.name);
+        let permission = Attributes::kind("create", kind).named(target.namespace, target.name);
 
-        caller.authorizer.require(&caller.user, &wanted).await
+        caller.authorizer.require(&caller.user, &permission).await
     }
 }
 

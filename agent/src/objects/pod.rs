@@ -65,14 +65,14 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
         return 0;
     }
 
-    let requested =
+    let requested_seconds =
         options.grace_period_seconds.or_else(|| Pod::of(pod).spec().termination_grace_period_seconds());
 
     // Only a forced deletion may free the place of a pod that could be exclusive before its node has stopped it.
-    let waits = options.grace_period_seconds.is_none()
+    let must_wait_for_node = options.grace_period_seconds.is_none()
         && !Pod::of(pod).has_ended()
         && control::fencing::may_be_exclusive(pod);
-    let grace = requested.unwrap_or(30).max(i64::from(waits));
+    let grace = requested_seconds.unwrap_or(30).max(i64::from(must_wait_for_node));
 
     // A finished pod needs no time to stop, but its node still has to clean up, so it gets the shortest
     // nonzero grace period.

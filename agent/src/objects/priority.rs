@@ -53,9 +53,13 @@ pub fn admit_pod(
     let value = priority::value(class);
     let policy = priority::policy(class);
     let mismatch = match (spec.priority(), spec.preemption_policy()) {
-        (Some(given), _) if given != value => Some(format!("spec.priority must be {value}")),
+        (Some(requested_value), _) if requested_value != value => {
+            Some(format!("spec.priority must be {value}"))
+        }
         (_, PreemptionPolicy::Unset) => None,
-        (_, given) => (given != policy).then(|| format!("spec.preemptionPolicy must be {}", policy.as_str())),
+        (_, requested_value) => {
+            (requested_value != policy).then(|| format!("spec.preemptionPolicy must be {}", policy.as_str()))
+        }
     };
 
     if let Some(mismatch) = mismatch {
@@ -73,10 +77,12 @@ pub fn admit_pod(
 /// Rejects a class that becomes the default while another one is.
 pub fn admit_class(old: Option<&Object>, new: &Object, view: &View) -> Result<TransactionBuilder, ApiError> {
     let is_default = |class: &Object| PriorityClass::of(class).global_default();
-    match default_class(view).filter(|other| other.name() != new.name()) {
-        Some(other) if is_default(new) && !old.is_some_and(is_default) => {
-            let why =
-                format!("{:?} is already the default class: unset its globalDefault first", other.name());
+    match default_class(view).filter(|other_default| other_default.name() != new.name()) {
+        Some(other_default) if is_default(new) && !old.is_some_and(is_default) => {
+            let why = format!(
+                "{:?} is already the default class: unset its globalDefault first",
+                other_default.name()
+            );
             Err(denied(PriorityClass::KIND, new, why))
         }
         _ => Ok(TransactionBuilder::new()),

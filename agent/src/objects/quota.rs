@@ -47,12 +47,15 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
     let mut census = Census::new(view, &meter, new.namespace());
     let mut charges = Vec::new();
     for entry in entries {
-        let stored = decode_object(entry)?.without_resource_version();
+        let stored_quota = decode_object(entry)?.without_resource_version();
         // The status may still include objects that were just deleted.
-        let charged = quota::charge(&meter, &stored, &[write], |name, _| census.usage(&stored, name));
+        let charged_quota =
+            quota::charge(&meter, &stored_quota, &[write], |name, _| census.usage(&stored_quota, name));
         let denied = |why| ApiError::Denied { resource: write.kind.resource(), name: new.name().into(), why };
         let key = String::from_utf8_lossy(entry.key()).into_owned();
-        charges.extend(charged.map_err(denied)?.map(|charged| (key, entry.mod_revision().0, charged)));
+        charges.extend(
+            charged_quota.map_err(denied)?.map(|charged_quota| (key, entry.mod_revision().0, charged_quota)),
+        );
     }
 
     Ok(charges)
@@ -82,8 +85,8 @@ impl Objects {
             return Ok(self.store.transact(plan.build(), None).await);
         }
 
-        let turn = turn_of(write.new.map_or("", Object::namespace)).lock();
-        let Ok(_turn) = tokio::time::timeout(Duration::from_secs(10), turn).await else {
+        let lock = turn_of(write.new.map_or("", Object::namespace)).lock();
+        let Ok(_guard) = tokio::time::timeout(Duration::from_secs(10), lock).await else {
             return Err(contended());
         };
 
@@ -94,11 +97,11 @@ impl Objects {
                 Err(_) if attempt == 0 => continue,
                 charges => charges?,
             };
-            let charged = charges.iter().fold(plan.clone(), |plan, (key, revision, quota)| {
+            let charged_plan = charges.iter().fold(plan.clone(), |plan, (key, revision, quota)| {
                 plan.expect_revision(key, *revision).put(key, quota.to_vec())
             });
 
-            match self.store.transact(charged.build(), None).await {
+            match self.store.transact(charged_plan.build(), None).await {
                 Err(TransactError::CompareFailed { key, .. })
                     if charges.iter().any(|(quota_key, ..)| key.0.as_ref() == quota_key.as_bytes()) => {}
                 outcome => return Ok(outcome),

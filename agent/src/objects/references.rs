@@ -57,7 +57,7 @@ pub enum Reference {
 impl Reference {
     /// References of one sort share 256 markers, so none needs to be cleaned up. A collision costs only a retry.
     fn marker(&self) -> String {
-        let (sort, name) = match self {
+        let (category, name) = match self {
             Reference::Claim(key) => ("claims", key),
             Reference::TemplatedClaims(namespace) => ("claim-templates", namespace),
             Reference::ComposeWrite(key) => ("compose-writes", key),
@@ -66,7 +66,7 @@ impl Reference {
             Reference::Image(name) => ("images", name),
         };
 
-        format!("a/references/{sort}/{}", Sha256::digest(name.as_bytes())[0])
+        format!("a/references/{category}/{}", Sha256::digest(name.as_bytes())[0])
     }
 
     fn object_key(&self) -> Option<String> {
@@ -143,21 +143,22 @@ pub fn record(
     old: Option<&Object>,
     new: &Object,
 ) -> TransactionBuilder {
-    let known = old.map(|old| held_by(kind, old)).unwrap_or_default();
-    let mut added: Vec<Reference> = held_by(kind, new).difference(&known).cloned().collect();
+    let old_references = old.map(|old| held_by(kind, old)).unwrap_or_default();
+    let mut added_references: Vec<Reference> =
+        held_by(kind, new).difference(&old_references).cloned().collect();
     if kind == StatefulSet::KIND {
-        added.push(Reference::TemplatedClaims(new.namespace().into()));
+        added_references.push(Reference::TemplatedClaims(new.namespace().into()));
     }
 
     // Other pods wait for a missing claim or network. A container's request fails instead, so it must notice a
     // deletion that commits first.
     if new.annotation_is_true(CONTAINER) {
-        for key in added.iter().filter_map(Reference::object_key) {
+        for key in added_references.iter().filter_map(Reference::object_key) {
             plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
         }
     }
 
-    mark(plan, view, &added)
+    mark(plan, view, &added_references)
 }
 
 fn markers(view: &View, references: &[Reference]) -> BTreeSet<String> {

@@ -33,8 +33,9 @@ impl Objects {
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
         let view = view.clone();
         let pods = pods.to_vec();
-        let loaded = clock::blocking(move || Rehearsal::new(view, now, network, clock::random_u64(), &pods));
-        let mut rehearsal = loaded.await.map_err(|error| ApiError::Internal(error.to_string()))?;
+        let load_task =
+            clock::blocking(move || Rehearsal::new(view, now, network, clock::random_u64(), &pods));
+        let mut rehearsal = load_task.await.map_err(|error| ApiError::Internal(error.to_string()))?;
 
         loop {
             let requests = match rehearsal.advance() {

@@ -299,10 +299,11 @@ fn built_in_api(service: &Object) -> Vec<String> {
         return Vec::new();
     }
 
-    let found =
+    let builtin_kind =
         api::kinds::builtin().find(|kind| (kind.group, kind.version) == (spec.group(), spec.version()));
     Vec::from_iter(
-        found.map(|kind| format!("spec.service has no effect: skein serves {} itself", kind.api_version())),
+        builtin_kind
+            .map(|kind| format!("spec.service has no effect: skein serves {} itself", kind.api_version())),
     )
 }
 
@@ -342,9 +343,9 @@ fn prepare_disruption_budget(object: &mut Object) {
 
 /// Records when a CronJob's schedule last changed.
 fn keep_schedule(old: &Object, new: &mut Object, now: Timestamp) {
-    let before = typed::CronJob::of(old).spec();
-    let after = typed::CronJob::of(new).spec();
-    let is_same = before.schedule() == after.schedule() && before.time_zone() == after.time_zone();
+    let old_spec = typed::CronJob::of(old).spec();
+    let new_spec = typed::CronJob::of(new).spec();
+    let is_same = old_spec.schedule() == new_spec.schedule() && old_spec.time_zone() == new_spec.time_zone();
 
     let since = if is_same { old.annotation(SINCE).map(String::from) } else { Some(duration::rfc3339(now)) };
     if let Some(since) = since {
@@ -367,8 +368,8 @@ fn prepare_storage(object: &mut Object, finalizer: &str) {
 
 impl Rules {
     pub fn of(kind: &Kind) -> &'static Rules {
-        let [special @ .., base] = &RULES;
-        special.iter().find(|rules| rules.kind == kind.id()).unwrap_or(base)
+        let [specific_rules @ .., base] = &RULES;
+        specific_rules.iter().find(|rules| rules.kind == kind.id()).unwrap_or(base)
     }
 }
 
@@ -379,15 +380,18 @@ mod tests {
     #[test]
     fn a_changed_schedule_takes_effect_from_the_time_of_the_change() {
         let cron = |schedule: &str| Object(json!({"metadata": {}, "spec": {"schedule": schedule}}));
-        let mut same = cron("@daily");
-        let mut changed = cron("@hourly");
-        keep_schedule(&cron("@daily"), &mut same, Timestamp::UNIX_EPOCH);
-        keep_schedule(&cron("@daily"), &mut changed, Timestamp::UNIX_EPOCH);
-        assert_eq!((same.annotation(SINCE), changed.annotation(SINCE)), (None, Some("1970-01-01T00:00:00Z")));
+        let mut unchanged_job = cron("@daily");
+        let mut changed_job = cron("@hourly");
+        keep_schedule(&cron("@daily"), &mut unchanged_job, Timestamp::UNIX_EPOCH);
+        keep_schedule(&cron("@daily"), &mut changed_job, Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            (unchanged_job.annotation(SINCE), changed_job.annotation(SINCE)),
+            (None, Some("1970-01-01T00:00:00Z"))
+        );
 
-        let mut put = cron("@hourly");
-        keep_schedule(&changed, &mut put, Timestamp::MAX);
-        assert_eq!(put, changed);
+        let mut replacement = cron("@hourly");
+        keep_schedule(&changed_job, &mut replacement, Timestamp::MAX);
+        assert_eq!(replacement, changed_job);
     }
 
     #[test]

@@ -46,28 +46,28 @@ impl Cipher {
     pub fn show(&self, entry: &Entry) -> Result<Object, ApiError> {
         let object = decode_object(entry)?;
         Ok(self.open(object.clone()).unwrap_or_else(|error| {
-            let mut redacted = object;
-            redacted.0.as_object_mut().map(|map| (map.remove(SEALED), map.remove(DIGEST_FIELD)));
-            redacted.set_annotation(UNREADABLE, &error.to_string());
-            redacted
+            let mut redacted_object = object;
+            redacted_object.0.as_object_mut().map(|map| (map.remove(SEALED), map.remove(DIGEST_FIELD)));
+            redacted_object.set_annotation(UNREADABLE, &error.to_string());
+            redacted_object
         }))
     }
 
     pub fn open(&self, mut object: Object) -> Result<Object, ApiError> {
         let (Some(keys), Some(map)) = (&self.0, object.0.as_object_mut()) else { return Ok(object) };
-        let Some(sealed) = map.remove(SEALED) else { return Ok(object) };
+        let Some(ciphertext) = map.remove(SEALED) else { return Ok(object) };
 
         map.remove(DIGEST_FIELD);
-        let sealed = STANDARD.decode(sealed.as_str().unwrap_or("")).unwrap_or_default();
-        let opened = keys.open_secret(context(&object).as_bytes(), &sealed);
-        let opened = opened.map_err(|error| {
+        let ciphertext = STANDARD.decode(ciphertext.as_str().unwrap_or("")).unwrap_or_default();
+        let plaintext = keys.open_secret(context(&object).as_bytes(), &ciphertext);
+        let plaintext = plaintext.map_err(|error| {
             let name = format!("{}/{}", object.namespace(), object.name());
             ApiError::Internal(format!(
                 "the content of {name} cannot be read: {error}. Delete it and create it again"
             ))
         })?;
 
-        let parts: Map<String, Value> = serde_json::from_slice(&opened).unwrap_or_default();
+        let parts: Map<String, Value> = serde_json::from_slice(&plaintext).unwrap_or_default();
         for (name, part) in parts {
             match name.as_str() {
                 "annotations" | "managedFields" => object.metadata_mut().insert(name, part),
@@ -81,28 +81,28 @@ impl Cipher {
     /// The stored form of an object.
     pub fn seal(&self, object: &Object) -> Vec<u8> {
         let Some(keys) = &self.0 else { return object.to_vec() };
-        let mut stored = object.clone();
+        let mut stored_object = object.clone();
         let mut parts = Map::new();
         for name in ["annotations", "managedFields"] {
-            parts.extend(stored.metadata_mut().remove_entry(name));
+            parts.extend(stored_object.metadata_mut().remove_entry(name));
         }
 
-        let data = stored.0.as_object_mut().and_then(|map| map.remove("data"));
+        let data = stored_object.0.as_object_mut().and_then(|map| map.remove("data"));
         parts.extend(data.map(|part| ("data".into(), part)));
 
-        let plain = zeroize::Zeroizing::new(json!(parts).to_string());
+        let plaintext = zeroize::Zeroizing::new(json!(parts).to_string());
         let mut nonce = [0; 12];
         clock::fill_random(&mut nonce);
 
         // Fails only if the current generation's key is missing, and a keyring always has it.
-        let sealed = keys.seal_secret(nonce, context(object).as_bytes(), plain.as_bytes());
-        stored.0[SEALED] = json!(STANDARD.encode(sealed.unwrap_or_default()));
+        let ciphertext = keys.seal_secret(nonce, context(object).as_bytes(), plaintext.as_bytes());
+        stored_object.0[SEALED] = json!(STANDARD.encode(ciphertext.unwrap_or_default()));
 
         if let Some(token) = secret::token(object).filter(|token| Claims::unverified(token).is_some()) {
-            stored.0[DIGEST_FIELD] = claims::digest(&token).into();
+            stored_object.0[DIGEST_FIELD] = claims::digest(&token).into();
         }
 
-        stored.to_vec()
+        stored_object.to_vec()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -153,9 +153,9 @@ mod tests {
             opener(2).open(entry.clone()).unwrap_err().to_string().contains("Delete it and create it again")
         );
 
-        let mut moved = entry;
-        moved.set(&["metadata", "name"], json!("t"));
-        assert!(opener(1).open(moved).is_err(), "it does not decrypt as another object");
+        let mut renamed_secret = entry;
+        renamed_secret.set(&["metadata", "name"], json!("t"));
+        assert!(opener(1).open(renamed_secret).is_err(), "it does not decrypt as another object");
     }
 
     #[test]
@@ -163,8 +163,8 @@ mod tests {
         let stored = opener(1).seal(&secret("s"));
         let view = crate::testing::view(&[("o/core/secrets/n/s".into(), stored)]);
         let entry = view.get(b"o/core/secrets/n/s").unwrap();
-        let shown = opener(2).show(entry).unwrap();
-        assert!(shown.annotation(UNREADABLE).is_some() && shown.0.get("data").is_none());
+        let listed_secret = opener(2).show(entry).unwrap();
+        assert!(listed_secret.annotation(UNREADABLE).is_some() && listed_secret.0.get("data").is_none());
         assert_eq!(generations_in_use(&view), BTreeSet::from([1]));
     }
 }

@@ -109,35 +109,35 @@ fn has_cluster_ip(type_: ServiceType<'_>) -> bool {
 /// A change of type removes the fields that only the old type has, unless the same request changes them.
 fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
     let request = spec(new).json().clone();
-    let before = spec(old);
-    let after = ServiceSpec::new(&request);
+    let old_spec = spec(old);
+    let new_spec = ServiceSpec::new(&request);
     let mut service = Service::edit(new);
     let mut spec = service.spec();
 
-    if before.type_() == ServiceType::LoadBalancer && after.type_() != ServiceType::LoadBalancer {
-        if before.allocate_load_balancer_node_ports() == after.allocate_load_balancer_node_ports() {
+    if old_spec.type_() == ServiceType::LoadBalancer && new_spec.type_() != ServiceType::LoadBalancer {
+        if old_spec.allocate_load_balancer_node_ports() == new_spec.allocate_load_balancer_node_ports() {
             spec.allocate_load_balancer_node_ports().remove();
         }
-        if before.load_balancer_class() == after.load_balancer_class() {
+        if old_spec.load_balancer_class() == new_spec.load_balancer_class() {
             spec.load_balancer_class().remove();
         }
     }
 
-    if has_node_ports(before.type_())
-        && !has_node_ports(after.type_())
-        && before.external_traffic_policy() == after.external_traffic_policy()
+    if has_node_ports(old_spec.type_())
+        && !has_node_ports(new_spec.type_())
+        && old_spec.external_traffic_policy() == new_spec.external_traffic_policy()
     {
         spec.external_traffic_policy().remove();
     }
 
-    if has_cluster_ip(before.type_()) && !has_cluster_ip(after.type_()) {
-        if before.internal_traffic_policy() == after.internal_traffic_policy() {
+    if has_cluster_ip(old_spec.type_()) && !has_cluster_ip(new_spec.type_()) {
+        if old_spec.internal_traffic_policy() == new_spec.internal_traffic_policy() {
             spec.internal_traffic_policy().remove();
         }
-        if before.ip_families().json() == after.ip_families().json() {
+        if old_spec.ip_families().json() == new_spec.ip_families().json() {
             spec.ip_families().remove();
         }
-        if before.ip_family_policy() == after.ip_family_policy() {
+        if old_spec.ip_family_policy() == new_spec.ip_family_policy() {
             spec.ip_family_policy().remove();
         }
     }
@@ -146,14 +146,14 @@ fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
 /// Ports are matched by name, because their numbers may change. A node port that another port requests goes
 /// to that port.
 fn keep_node_ports(old: &Object, new: &mut Object) {
-    let requested = node_ports(new);
+    let requested_ports = node_ports(new);
     for mut port in Service::edit(new).spec().ports().items() {
-        let same = spec(old).ports().find(|old| old.name() == port.view().name());
+        let old_port = spec(old).ports().find(|old| old.name() == port.view().name());
         if port.view().node_port() == 0
-            && let Some(previous) = same.and_then(|old| old.node_port_json().as_i64())
-            && !requested.contains(&previous)
+            && let Some(old_node_port) = old_port.and_then(|old| old.node_port_json().as_i64())
+            && !requested_ports.contains(&old_node_port)
         {
-            port.node_port().set(previous);
+            port.node_port().set(old_node_port);
         }
     }
 }
@@ -191,18 +191,18 @@ pub fn allocate(
         Service::edit(object).spec().cluster_ips().set_json(addresses);
     }
 
-    let before: Vec<i64> = old.map(node_ports).unwrap_or_default();
+    let old_ports: Vec<i64> = old.map(node_ports).unwrap_or_default();
     if has_node_ports(spec(object).type_()) {
-        plan = choose_ports(object, &before, view, random, &owner, plan)?;
+        plan = choose_ports(object, &old_ports, view, random, &owner, plan)?;
     } else {
         for mut port in Service::edit(object).spec().ports().items() {
             port.node_port().remove();
         }
     }
 
-    let after = node_ports(object);
-    for released in before.iter().filter(|port| !after.contains(port)) {
-        plan = plan.delete(&format!("{PORTS}{released}"));
+    let new_ports = node_ports(object);
+    for released_port in old_ports.iter().filter(|port| !new_ports.contains(port)) {
+        plan = plan.delete(&format!("{PORTS}{released_port}"));
     }
 
     Ok(plan)
@@ -238,20 +238,20 @@ fn invalid(object: &Object, cause: Cause) -> ApiError {
 }
 
 fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Result<String, ApiError> {
-    let free = |address: &str| view.get(format!("{ADDRESSES}{address}").as_bytes()).is_none();
+    let is_free = |address: &str| view.get(format!("{ADDRESSES}{address}").as_bytes()).is_none();
     let network = stored_network(view);
-    let requested = spec(object).cluster_ip();
+    let requested_address = spec(object).cluster_ip();
     let range = network.service_cidr;
 
-    if !requested.is_empty() {
-        let in_range = requested.parse().is_ok_and(|address| network.is_assignable(address));
-        return match (in_range, free(requested)) {
-            (true, true) => Ok(requested.into()),
+    if !requested_address.is_empty() {
+        let in_range = requested_address.parse().is_ok_and(|address| network.is_assignable(address));
+        return match (in_range, is_free(requested_address)) {
+            (true, true) => Ok(requested_address.into()),
             (true, false) => Err(invalid(
                 object,
                 Cause::invalid(
                     "spec.clusterIPs",
-                    &json!([requested]),
+                    &json!([requested_address]),
                     "failed to allocate IP: provided IP is already allocated",
                 ),
             )),
@@ -259,15 +259,16 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
                 object,
                 Cause::invalid(
                     "spec.clusterIPs",
-                    &json!([requested]),
+                    &json!([requested_address]),
                     &format!("the provided IP is not in the service range {range} or is reserved"),
                 ),
             )),
         };
     }
 
-    let found = network.assignable(random()).map(|address| address.to_string()).find(|address| free(address));
-    found.ok_or_else(|| {
+    let free_address =
+        network.assignable(random()).map(|address| address.to_string()).find(|address| is_free(address));
+    free_address.ok_or_else(|| {
         ApiError::Internal(format!(
             "all addresses in the service range {range} are allocated: delete unused Services"
         ))
@@ -276,22 +277,22 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
 
 fn choose_ports(
     object: &mut Object,
-    before: &[i64],
+    old_ports: &[i64],
     view: &View,
     random: &dyn Fn() -> u64,
     owner: &str,
     mut plan: TransactionBuilder,
 ) -> Result<TransactionBuilder, ApiError> {
     let spec = spec(object);
-    let mut taken = node_ports(object);
-    let span = NODE_PORTS.end() - NODE_PORTS.start() + 1;
+    let mut used_ports = node_ports(object);
+    let range_size = NODE_PORTS.end() - NODE_PORTS.start() + 1;
 
     let mut ports: Vec<_> = spec.ports().map(|port| port.json().clone()).collect();
     for (index, port) in spec.ports().enumerate() {
-        let requested = Some(port.node_port()).filter(|number| *number > 0);
-        let free = |number: i64| view.get(format!("{PORTS}{number}").as_bytes()).is_none();
-        let chosen = match requested {
-            Some(number) if before.contains(&number) => continue,
+        let requested_port = Some(port.node_port()).filter(|number| *number > 0);
+        let is_free = |number: i64| view.get(format!("{PORTS}{number}").as_bytes()).is_none();
+        let node_port = match requested_port {
+            Some(number) if old_ports.contains(&number) => continue,
             // A TCP and a UDP port may share one.
             Some(number)
                 if spec
@@ -301,7 +302,7 @@ fn choose_ports(
             {
                 continue;
             }
-            Some(number) if free(number) => number,
+            Some(number) if is_free(number) => number,
             Some(number) => {
                 let field = format!("spec.ports[{index}].nodePort");
                 return Err(invalid(
@@ -315,18 +316,19 @@ fn choose_ports(
                 continue;
             }
             None => {
-                let start = (random() % span as u64) as i64;
-                let found = (0..span)
-                    .map(|step| NODE_PORTS.start() + (start + step) % span)
-                    .find(|n| !taken.contains(n) && free(*n));
-                found.ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))?
+                let start = (random() % range_size as u64) as i64;
+                let free_port = (0..range_size)
+                    .map(|step| NODE_PORTS.start() + (start + step) % range_size)
+                    .find(|n| !used_ports.contains(n) && is_free(*n));
+                free_port
+                    .ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))?
             }
         };
 
-        taken.push(chosen);
-        ServicePort::edit_json(&mut ports[index]).node_port().set(chosen);
+        used_ports.push(node_port);
+        ServicePort::edit_json(&mut ports[index]).node_port().set(node_port);
 
-        let key = format!("{PORTS}{chosen}");
+        let key = format!("{PORTS}{node_port}");
         plan = plan.expect_absent(&key).put(&key, owner);
     }
 
@@ -363,8 +365,8 @@ mod tests {
         ] {
             let mut new = service(new);
             keep_addresses(&service(old), &mut new);
-            let ports =
-                [0, 1].map(|at| new.list("/spec/ports").get(at).and_then(|port| port["nodePort"].as_i64()));
+            let ports = [0, 1]
+                .map(|index| new.list("/spec/ports").get(index).and_then(|port| port["nodePort"].as_i64()));
             assert_eq!(ports, expected);
         }
     }

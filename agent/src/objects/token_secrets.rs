@@ -35,8 +35,9 @@ pub(super) fn guard(caller: &Caller, old: Option<&Object>, new: &Object) -> Resu
     }
 
     let account = account.unwrap_or_default();
-    let wanted = Attributes::resource("create", "", "serviceaccounts/token").named(new.namespace(), account);
-    caller.may(&wanted).then_some(()).ok_or_else(|| ApiError::Denied {
+    let permission =
+        Attributes::resource("create", "", "serviceaccounts/token").named(new.namespace(), account);
+    caller.may(&permission).then_some(()).ok_or_else(|| ApiError::Denied {
         resource: Secret::KIND.resource(),
         name: new.name().into(),
         why: format!(
@@ -57,13 +58,16 @@ enum Action {
 
 /// `account` is the one that the Secret names.
 fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action {
-    let expected = secret.annotation(UID_ANNOTATION).filter(|uid| !uid.is_empty());
-    let uid = account.map(Object::uid).filter(|uid| expected.is_none_or(|expected| expected == *uid));
+    let annotated_uid = secret.annotation(UID_ANNOTATION).filter(|uid| !uid.is_empty());
+    let uid = account
+        .map(Object::uid)
+        .filter(|uid| annotated_uid.is_none_or(|annotated_uid| annotated_uid == *uid));
+    // `None` is a Secret without a token, and `Some(None)` one whose token this key has not signed.
     match token(secret).map(|token| Claims::verified(&token, key)) {
         _ if secret.is_deleting() => Action::Keep,
         None if uid.is_some() => Action::Issue,
         // It names this cluster's account by UID, so the token is from before a restore.
-        Some(None) if uid.is_some() && uid == expected => Action::Issue,
+        Some(None) if uid.is_some() && uid == annotated_uid => Action::Issue,
         Some(Some(Claims::Secret(claims)))
             if (claims.namespace.as_str(), claims.secret.as_str()) == (secret.namespace(), secret.name()) =>
         {
@@ -80,10 +84,10 @@ fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action 
 /// Runs until the store stops.
 pub async fn run(objects: Objects) {
     let mut leadership = objects.store.leadership();
-    while leadership.wait_for(|now| now.epoch.is_some()).await.is_ok() {
+    while leadership.wait_for(|state| state.epoch.is_some()).await.is_ok() {
         tokio::select! {
             () = lead(&objects) => return,
-            _ = leadership.wait_for(|now| now.epoch.is_none()) => {}
+            _ = leadership.wait_for(|state| state.epoch.is_none()) => {}
         }
     }
 }
@@ -100,21 +104,24 @@ async fn lead(objects: &Objects) {
     let mut secrets = ObjectCache::of(Secret::KIND, |secret| {
         secret.resource_version().filter(|_| is_token_secret(secret)).map(String::from)
     });
-    let mut done: BTreeMap<Key, Reconciled> = BTreeMap::new();
+    let mut reconciled_secrets: BTreeMap<Key, Reconciled> = BTreeMap::new();
 
     loop {
         let view = changes.view();
         let mut has_failed = false;
         secrets.follow(&view, |key, _, _| {
-            done.remove(key);
+            reconciled_secrets.remove(key);
         });
-        done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
+        reconciled_secrets
+            .retain(|_, record| revision(&view, &record.account_key) == record.account_revision);
 
         for (key, _) in secrets.entries().filter(|_| view.version() >= features::ACCESS_CONTROL) {
-            let Some(entry) = view.get(key).filter(|_| !done.contains_key(key)) else { continue };
+            let Some(entry) = view.get(key).filter(|_| !reconciled_secrets.contains_key(key)) else {
+                continue;
+            };
             match reconcile(objects, &view, entry).await {
-                Ok(seen) => {
-                    done.insert(key.clone(), seen);
+                Ok(record) => {
+                    reconciled_secrets.insert(key.clone(), record);
                 }
                 Err(error) => {
                     debug!(key = %String::from_utf8_lossy(key), %error, "cannot reconcile a token Secret");
@@ -138,8 +145,8 @@ fn revision(view: &View, key: &str) -> Option<Revision> {
 async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reconciled, ApiError> {
     let no_key = || ApiError::Unavailable("the keyring has no signing key yet".into());
     let ring = Ring::in_view(view).ok_or_else(no_key)?;
-    let opener = objects.cipher(Secret::KIND).await?;
-    let secret = opener.read(entry)?;
+    let cipher = objects.cipher(Secret::KIND).await?;
+    let secret = cipher.read(entry)?;
     let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };
     let name = secret.annotation(NAME_ANNOTATION).unwrap_or_default();
     let account_key = keys::object(ServiceAccount::KIND, target.namespace, name);
@@ -151,22 +158,31 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
             objects.delete(target, &DeleteOptions { resource_version, ..DeleteOptions::default() }).await?;
         }
         (action @ (Action::Issue | Action::Complete), Some(account)) => {
-            let mut filled = secret.clone();
-            filled.set_annotation(UID_ANNOTATION, account.uid());
+            let mut filled_secret = secret.clone();
+            filled_secret.set_annotation(UID_ANNOTATION, account.uid());
 
-            let mut set =
-                |key, text: &str| Secret::edit(&mut filled).data().key(key).set(&STANDARD.encode(text));
-            set("ca.crt", &objects.keys.cluster.identity.ca_certificate);
-            set("namespace", target.namespace);
+            let mut set_entry = |key, text: &str| {
+                Secret::edit(&mut filled_secret).data().key(key).set(&STANDARD.encode(text))
+            };
+            set_entry("ca.crt", &objects.keys.cluster.identity.ca_certificate);
+            set_entry("namespace", target.namespace);
 
             if action == Action::Issue {
-                set("token", &issue::sign(&objects.keys, &ring, &Claims::of_secret(target.name, &account))?);
+                set_entry(
+                    "token",
+                    &issue::sign(&objects.keys, &ring, &Claims::of_secret(target.name, &account))?,
+                );
             }
 
-            if filled != secret {
-                api::managed::system::record(target.kind, &secret, &mut filled, crate::clock::agreed());
+            if filled_secret != secret {
+                api::managed::system::record(
+                    target.kind,
+                    &secret,
+                    &mut filled_secret,
+                    crate::clock::agreed(),
+                );
                 let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
-                let plan = plan.put(&target.key(), opener.seal(&filled.without_resource_version()));
+                let plan = plan.put(&target.key(), cipher.seal(&filled_secret.without_resource_version()));
                 objects.store.transact(plan.build(), None).await.map_err(write_error)?;
             }
         }
@@ -186,10 +202,10 @@ mod tests {
 
     #[test]
     fn only_a_token_of_this_cluster_is_completed_or_deleted() {
-        let [key, foreign] = [(); 2].map(|()| TokenKey::from_pem(&pki::new_key().unwrap()).unwrap());
+        let [key, foreign_key] = [(); 2].map(|()| TokenKey::from_pem(&pki::new_key().unwrap()).unwrap());
         let account = |uid: &str| Object(json!({"metadata": {"namespace": "n", "name": "a", "uid": uid}}));
         let signed = |key, secret| Claims::of_secret(secret, &account("1")).sign(key).unwrap();
-        for (token, annotated, current, expected) in [
+        for (token, annotated_uid, account_uid, expected) in [
             (String::new(), "", Some("1"), Action::Issue),
             (String::new(), "1", Some("1"), Action::Issue),
             (String::new(), "2", Some("1"), Action::Keep),
@@ -198,17 +214,18 @@ mod tests {
             (signed(&key, "s"), "1", None, Action::Delete),
             (signed(&key, "s"), "2", Some("2"), Action::Delete),
             (signed(&key, "other"), "1", None, Action::Keep),
-            (signed(&foreign, "s"), "1", None, Action::Keep),
-            (signed(&foreign, "s"), "", Some("1"), Action::Keep),
-            (signed(&foreign, "s"), "1", Some("1"), Action::Issue),
+            (signed(&foreign_key, "s"), "1", None, Action::Keep),
+            (signed(&foreign_key, "s"), "", Some("1"), Action::Keep),
+            (signed(&foreign_key, "s"), "1", Some("1"), Action::Issue),
         ] {
-            let metadata = json!({"namespace": "n", "name": "s", "annotations": {UID_ANNOTATION: annotated}});
+            let metadata =
+                json!({"namespace": "n", "name": "s", "annotations": {UID_ANNOTATION: annotated_uid}});
             let data = json!({"token": STANDARD.encode(token)});
             let secret = Object(
                 json!({"apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "data": data}),
             );
-            let found = decide(&secret, current.map(account).as_ref(), &key.public());
-            assert_eq!(found, expected, "{annotated:?} {current:?}");
+            let action = decide(&secret, account_uid.map(account).as_ref(), &key.public());
+            assert_eq!(action, expected, "{annotated_uid:?} {account_uid:?}");
         }
     }
 }

@@ -36,8 +36,8 @@ fn is_claim_of_replica(set: &Object, claim: &str) -> bool {
     }
 
     let spec = StatefulSet::of(set).spec();
-    let first = spec.ordinals().start();
-    let ordinals = first..first + spec.replicas().unwrap_or(0);
+    let first_ordinal = spec.ordinals().start();
+    let ordinals = first_ordinal..first_ordinal + spec.replicas().unwrap_or(0);
     spec.volume_claim_templates().any(|template| {
         let prefix = format!("{}-{}-", template.metadata().name(), set.name());
         let ordinal = claim.strip_prefix(&prefix).and_then(|ordinal| ordinal.parse::<i64>().ok());
@@ -47,11 +47,15 @@ fn is_claim_of_replica(set: &Object, claim: &str) -> bool {
 
 impl Objects {
     /// Fails with a conflict if the claim is in use or was recreated when the deletion commits. The pod with the UID
-    /// `leaving` does not count as a user.
-    pub async fn delete_unused_claim(&self, claim: &Object, leaving: Option<&str>) -> Result<(), ApiError> {
+    /// `leaving_pod_uid` does not count as a user.
+    pub async fn delete_unused_claim(
+        &self,
+        claim: &Object,
+        leaving_pod_uid: Option<&str>,
+    ) -> Result<(), ApiError> {
         let check_unused = |claim: &Object, view: &View| {
             let users = ClaimUsers::in_namespace(view, claim.namespace());
-            let Some(user) = users.of(claim.name()).find(|user| Some(user.uid()) != leaving) else {
+            let Some(user) = users.of(claim.name()).find(|user| Some(user.uid()) != leaving_pod_uid) else {
                 return Ok(());
             };
 

@@ -83,32 +83,32 @@ fn close(out: &mut Vec<u8>) {
 /// `None` for unbalanced text, and for white space, which could split a watch's event into two lines.
 fn members(object: &[u8]) -> Option<Vec<&[u8]>> {
     let text = object.strip_prefix(b"{")?.strip_suffix(b"}")?;
-    let mut found = Vec::with_capacity(8);
+    let mut parts = Vec::with_capacity(8);
     let mut start = 0;
-
-    let mut at = 0;
+    let mut position = 0;
     let mut depth = 0_usize;
-    while let Some(byte) = text.get(at) {
-        at += 1;
+    while let Some(byte) = text.get(position) {
+        position += 1;
 
         match byte {
+            // Skip to the end of the string. A backslash also skips the byte after it.
             b'"' => loop {
-                at += memchr::memchr2(b'"', b'\\', text.get(at..)?)? + 1;
-                if text[at - 1] == b'"' {
+                position += memchr::memchr2(b'"', b'\\', text.get(position..)?)? + 1;
+                if text[position - 1] == b'"' {
                     break;
                 }
-                at += 1;
+                position += 1;
             },
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.checked_sub(1)?,
-            b',' if depth == 0 => found.push(&text[std::mem::replace(&mut start, at)..at - 1]),
+            b',' if depth == 0 => parts.push(&text[std::mem::replace(&mut start, position)..position - 1]),
             0..=b' ' => return None,
             _ => {}
         }
     }
 
-    found.extend((!text.is_empty()).then(|| &text[start..]));
-    (depth == 0).then_some(found)
+    parts.extend((!text.is_empty()).then(|| &text[start..]));
+    (depth == 0).then_some(parts)
 }
 
 #[cfg(test)]
@@ -180,14 +180,17 @@ mod tests {
 
     #[test]
     fn other_text_is_left_to_the_decoder() {
-        let cut = [
+        let unbalanced_texts = [
             r#"{"metadata":{},"a":"}"#,
             r#"{"metadata":{},"a":"\}"#,
             r#"{"metadata":{}]}"#,
             r#"{"metadata":{{}}"#,
         ];
 
-        for text in ["", "{}", "[]", r#"{"metadata":1}"#, "{\"metadata\":{},\n\"a\":1}"].iter().chain(&cut) {
+        for text in ["", "{}", "[]", r#"{"metadata":1}"#, "{\"metadata\":{},\n\"a\":1}"]
+            .iter()
+            .chain(&unbalanced_texts)
+        {
             assert!(Verbatim::split(text.as_bytes()).is_none(), "{text}");
         }
     }

@@ -116,12 +116,12 @@ fn is_idle(kind: &Kind, object: &Object) -> bool {
 
 fn writable_claims(pod: PodTemplateSpec<'_>) -> BTreeSet<&str> {
     let mounts = all_containers(pod).flat_map(|container| container.volume_mounts());
-    let writable: BTreeSet<&str> =
+    let writable_volumes: BTreeSet<&str> =
         mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()).collect();
 
     pod.spec()
         .volumes()
-        .filter(|volume| writable.contains(volume.name()))
+        .filter(|volume| writable_volumes.contains(volume.name()))
         .map(|volume| volume.persistent_volume_claim())
         .filter(|source| source.exists() && !source.read_only())
         .map(|source| source.claim_name())
@@ -137,9 +137,9 @@ pub fn admit(
     new: &Object,
 ) -> Result<TransactionBuilder, ApiError> {
     let Some(writer) = Writer::of(kind, new) else { return Ok(plan) };
-    let known = old.and_then(|old| Writer::of(kind, old)).map(|old| old.claims).unwrap_or_default();
+    let old_claims = old.and_then(|old| Writer::of(kind, old)).map(|old| old.claims).unwrap_or_default();
 
-    for name in writer.claims.difference(&known) {
+    for name in writer.claims.difference(&old_claims) {
         let key = references::claim_key(new.namespace(), name);
         match view.get(key.as_bytes()).and_then(shared_object) {
             Some(claim) => check_alone(view, &writer, &claim)?,
@@ -150,12 +150,12 @@ pub fn admit(
             }
         }
 
-        let (own, opposite) = match writer.tool {
+        let (own_marker, rival_marker) = match writer.tool {
             Tool::Compose => (Reference::ComposeWrite(key.clone()), Reference::StackWrite(key)),
             Tool::Stack => (Reference::StackWrite(key.clone()), Reference::ComposeWrite(key)),
         };
-        plan = references::mark(plan, view, &[own]);
-        plan = references::expect_no_new_users(plan, view, &[opposite]);
+        plan = references::mark(plan, view, &[own_marker]);
+        plan = references::expect_no_new_users(plan, view, &[rival_marker]);
     }
 
     Ok(plan)

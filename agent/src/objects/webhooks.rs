@@ -98,11 +98,11 @@ impl Admission<'_> {
 
     /// The configurations of one kind whose rules match, in the order of their names.
     fn configurations(&self, view: &View, kind: &Kind) -> Vec<Arc<Object>> {
-        let mut all = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
-        all.retain(|configuration| {
+        let mut matching = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
+        matching.retain(|configuration| {
             webhooks::of(configuration).any(|webhook| self.action().version_for(webhook).is_some())
         });
-        all
+        matching
     }
 
     /// Whether the rules of any webhook match.
@@ -172,16 +172,16 @@ impl Admission<'_> {
     }
 
     /// Asks both kinds of webhooks whether an object may be deleted.
-    pub async fn check_deletion(&self, view: &View, stored: &Object) -> Result<(), ApiError> {
+    pub async fn check_deletion(&self, view: &View, stored_object: &Object) -> Result<(), ApiError> {
         if !self.is_watched(view) {
             return Ok(());
         }
 
-        let old = self.objects.cipher(self.model.kind).await?.open(stored.clone());
+        let old = self.objects.cipher(self.model.kind).await?.open(stored_object.clone());
         // A Secret that cannot be decrypted must stay deletable.
         let old = &self
             .model
-            .present(old.unwrap_or_else(|_| Object(json!({"metadata": stored.meta().json()}))))
+            .present(old.unwrap_or_else(|_| Object(json!({"metadata": stored_object.meta().json()}))))
             .await?;
         let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
         self.run_mutating(view, &configurations, old.name(), Some(old), None).await?;
@@ -277,9 +277,9 @@ impl Admission<'_> {
     ) -> Result<(), ApiError> {
         let mut pending: Vec<(Webhook<'_>, Option<Object>)> =
             all_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
-        for is_last in [false, true] {
-            for (webhook, seen) in std::mem::take(&mut pending) {
-                if is_last && seen.as_ref() == new.as_deref() {
+        for is_reinvocation in [false, true] {
+            for (webhook, last_seen_object) in std::mem::take(&mut pending) {
+                if is_reinvocation && last_seen_object.as_ref() == new.as_deref() {
                     continue;
                 }
 
@@ -291,8 +291,8 @@ impl Admission<'_> {
 
                 match (review.patched(webhook)?, new.as_deref_mut()) {
                     (None, _) => {}
-                    (Some(patched), Some(new)) if self.payload != Payload::Options => {
-                        *new = self.accept(version, patched, new).await.map_err(|error| {
+                    (Some(patched_object), Some(new)) if self.payload != Payload::Options => {
+                        *new = self.accept(version, patched_object, new).await.map_err(|error| {
                             review::internal(
                                 webhook,
                                 &format!("its patch leads to an invalid object: {error}"),
@@ -354,7 +354,8 @@ impl Admission<'_> {
 
         let objects = [self.in_version(version, new).await?, self.in_version(version, old).await?];
         let mut review = Review::new(self, webhook, version, name, objects);
-        let answered = async {
+        // Yields whether the webhook was called: its match conditions may exclude the request.
+        let call = async {
             if !conditions::evaluate(webhook, review.request()).await.map_err(Failure::Condition)? {
                 return Ok(false);
             }
@@ -369,7 +370,7 @@ impl Admission<'_> {
                 .map_err(Failure::Call)
         };
 
-        match answered.await {
+        match call.await {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(failure) if webhook.failure_policy() == Some("Ignore") => {

@@ -60,8 +60,8 @@ fn a_containers_image_keeps_its_last_name_under_concurrent_writes() {
     assert!(!bed.commit(before_container));
 
     let second = add_image(&mut bed, "app:2", "1");
-    let both = [&first, &second].map(|record| removal(&bed, record).unwrap());
-    assert_eq!(both.map(|transaction| bed.commit(transaction)), [true, false]);
+    let removals = [&first, &second].map(|record| removal(&bed, record).unwrap());
+    assert_eq!(removals.map(|transaction| bed.commit(transaction)), [true, false]);
     assert!(removal(&bed, &second).unwrap_err().contains("in use by container user"));
 }
 

@@ -39,42 +39,50 @@ enum ImageUse<'a> {
 impl Objects {
     pub(super) async fn check_images(&self, caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         let Some((old, new)) = write.templates() else { return Ok(()) };
-        let mut added = wanted(new);
-        let mut known = old.map(wanted).unwrap_or_default();
+        // Only the images that this write adds are checked.
+        let mut new_images = wanted(new);
+        let mut old_images = old.map(wanted).unwrap_or_default();
         if write.kind == Pod::KIND {
-            added.extend(pins(write.new).map(ImageUse::Pin));
-            known.extend(write.old.into_iter().flat_map(pins).map(ImageUse::Pin));
+            new_images.extend(pins(write.new).map(ImageUse::Pin));
+            old_images.extend(write.old.into_iter().flat_map(pins).map(ImageUse::Pin));
         }
 
-        let needs = added
-            .difference(&known)
+        let unauthorized_images = new_images
+            .difference(&old_images)
             .filter_map(|image| Some((*image, repositories(write.view, write.new.namespace(), *image)?)));
-
-        let mut needs: Vec<(ImageUse<'_>, Vec<String>)> = needs.collect();
-        if needs.is_empty() || may_use(caller, Repository::KIND, "") {
+        let mut unauthorized_images: Vec<(ImageUse<'_>, Vec<String>)> = unauthorized_images.collect();
+        if unauthorized_images.is_empty() || may_use(caller, Repository::KIND, "") {
             return Ok(());
         }
 
+        // The user's own permissions come first, then those of the pull secrets.
         let is_readable = |user: &User, path: &str| self.repositories.is_readable(write.view, user, path);
         let is_granted =
             |path: &String| is_readable(&caller.user, path) || may_use(caller, Repository::KIND, path);
-        needs.retain(|(_, paths)| !paths.iter().any(is_granted));
+        unauthorized_images.retain(|(_, paths)| !paths.iter().any(is_granted));
 
-        let keys = if needs.is_empty() { Vec::new() } else { self.pull_keys(write, new).await? };
-        let mut verified = 0;
-        for key in &keys {
-            let fits = |path: &String| key.applies_to(OWN_REGISTRY, path);
-            if verified == MAX_PASSWORDS || !needs.iter().any(|(_, paths)| paths.iter().any(fits)) {
+        let credentials =
+            if unauthorized_images.is_empty() { Vec::new() } else { self.pull_keys(write, new).await? };
+        let mut password_checks = 0;
+        for credential in &credentials {
+            let applies_to = |path: &String| credential.applies_to(OWN_REGISTRY, path);
+            if password_checks == MAX_PASSWORDS
+                || !unauthorized_images.iter().any(|(_, paths)| paths.iter().any(applies_to))
+            {
                 continue;
             }
 
-            verified += 1;
-            if let Some(user) = self.repositories.user(write.view, key).await {
-                needs.retain(|(_, paths)| !paths.iter().any(|path| fits(path) && is_readable(&user, path)));
+            password_checks += 1;
+            if let Some(user) = self.repositories.user(write.view, credential).await {
+                unauthorized_images.retain(|(_, paths)| {
+                    !paths.iter().any(|path| applies_to(path) && is_readable(&user, path))
+                });
             }
         }
 
-        let Some((ImageUse::Name(image) | ImageUse::Pin(image), _)) = needs.first() else { return Ok(()) };
+        let Some((ImageUse::Name(image) | ImageUse::Pin(image), _)) = unauthorized_images.first() else {
+            return Ok(());
+        };
         Err(write.denied_for(Reason::MissingPermission, format!(
             "User {:?} cannot run image {image:?}: ask an administrator to share it ('skein repository share'), or \
              add an imagePullSecret for {OWN_REGISTRY} that can read it",
@@ -103,8 +111,8 @@ impl Objects {
             return Ok(Vec::new());
         }
 
-        let opener = self.cipher(Secret::KIND).await?;
-        let secrets = names.iter().filter_map(|key| opener.read(write.view.get(key.as_bytes())?).ok());
+        let cipher = self.cipher(Secret::KIND).await?;
+        let secrets = names.iter().filter_map(|key| cipher.read(write.view.get(key.as_bytes())?).ok());
         Ok(secrets.filter_map(|secret| keys_of(&secret)).flatten().collect())
     }
 }
@@ -116,28 +124,29 @@ fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<ImageUse<'_>> {
 
 /// The repositories that hold an image, of which the user must be able to read one. `None` if anyone may run it.
 fn repositories(view: &View, namespace: &str, image: ImageUse<'_>) -> Option<Vec<String>> {
-    let holders = |digest: &str| {
+    let names_with_digest = |digest: &str| {
         let records = all(view, Image::KIND, None).into_iter().filter(|record| has_digest(record, digest));
         // The node may use any of the records, so another tenant's copy must not stand in for a private one.
-        let (open, closed): (Vec<_>, Vec<_>) = records.partition(|record| is_open_to(record, namespace));
-        let records = if open.is_empty() { closed } else { open };
+        let (open_records, private_records): (Vec<_>, Vec<_>) =
+            records.partition(|record| is_open_to(record, namespace));
+        let records = if open_records.is_empty() { private_records } else { open_records };
         records.iter().map(|record| reference_of(record).to_string()).collect::<Vec<_>>()
     };
 
     let names = match image {
         // A digest without a record could name an image that is still on a node's disk.
-        ImageUse::Pin(digest) => holders(digest),
+        ImageUse::Pin(digest) => names_with_digest(digest),
         ImageUse::Name(name) => {
             let reference = Reference::parse(name).ok();
-            let found = match (by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
-                (_, Some(digest)) if name.starts_with(UNTAGGED) => holders(digest),
+            let record_names = match (by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
+                (_, Some(digest)) if name.starts_with(UNTAGGED) => names_with_digest(digest),
                 (Some(record), _) => vec![reference_of(&record).into()],
-                (None, Some(digest)) => holders(digest),
+                (None, Some(digest)) => names_with_digest(digest),
                 (None, None) => Vec::new(),
             };
 
             // The image may be pushed later.
-            if found.is_empty() { vec![name.into()] } else { found }
+            if record_names.is_empty() { vec![name.into()] } else { record_names }
         }
     };
 

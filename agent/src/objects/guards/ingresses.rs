@@ -45,9 +45,9 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     // A catch-all also gets requests for the hosts that other namespaces add later. A change of classes cannot
     // foresee those, so this applies even to an Ingress that is not served.
-    let accepted = write.old.filter(|old| is_served(old) || !is_served(write.new));
+    let accepted_ingress = write.old.filter(|old| is_served(old) || !is_served(write.new));
     let is_catch_all = |ingress: &Object| hosts(ingress).contains("");
-    if is_catch_all(write.new) && !accepted.is_some_and(is_catch_all) && !may_update_in("") {
+    if is_catch_all(write.new) && !accepted_ingress.is_some_and(is_catch_all) && !may_update_in("") {
         return Err(write.denied(
             "a rule, default backend or TLS entry without a host would also apply to the Ingresses of other \
              namespaces: specify a host, or ask an administrator to create this Ingress"
@@ -56,7 +56,7 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     }
 
     if is_served(write.new) {
-        let new_backends = &backends(write.new) - &accepted.map(backends).unwrap_or_default();
+        let new_backends = &backends(write.new) - &accepted_ingress.map(backends).unwrap_or_default();
         for service in new_backends.iter().filter_map(|name| write.sibling(Service::KIND, name)) {
             check_backend(caller, write, &service)?;
         }
@@ -64,7 +64,7 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     // An Ingress that is not served is checked too. Otherwise it could wait for a host, and take it while its owner
     // recreates an Ingress.
-    let new_hosts = &hosts(write.new) - &accepted.map(hosts).unwrap_or_default();
+    let new_hosts = &hosts(write.new) - &accepted_ingress.map(hosts).unwrap_or_default();
     let ingresses = all(write.view, Ingress::KIND, None);
     let classes = all(write.view, IngressClass::KIND, None);
     let conflicts = Hosts::new(&borrowed(&ingresses), &borrowed(&classes)).conflicts(write.new, new_hosts);

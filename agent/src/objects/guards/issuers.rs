@@ -13,7 +13,7 @@ use crate::store::shared_object;
 
 /// The ClusterIssuer that an object names, and what it asks of it.
 fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Value)> {
-    let (kind, name, requested) = match write.kind.id() {
+    let (kind, name, requested_spec) = match write.kind.id() {
         Ingress::ID => {
             let (kind, name) = api::ingress::issuer(object)?;
             (kind, name, Ingress::of(object).spec().tls().json())
@@ -25,7 +25,7 @@ fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Val
         _ => return None,
     };
 
-    (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, requested))
+    (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, requested_spec))
 }
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
@@ -35,7 +35,6 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     let issuer =
         write.view.get(keys::object(ClusterIssuer::KIND, "", name).as_bytes()).and_then(shared_object);
-
     // One that does not exist yet may turn out to be a CA.
     let state = match issuer {
         Some(issuer) if !ClusterIssuer::of(&issuer).spec().ca().exists() => return Ok(()),

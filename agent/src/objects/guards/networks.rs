@@ -50,38 +50,42 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
     // A Service without endpoints is in the network that its pods were last seen in.
     for key in [NETWORK, FOUND_IN] {
-        let added = named(new, key)
+        let added_network = named(new, key)
             .filter(|name| *name != home_network && old.and_then(|old| named(old, key)) != Some(name));
-        added.map_or(Ok(()), |name| require(name, ""))?;
+        added_network.map_or(Ok(()), |name| require(name, ""))?;
     }
 
     let Some((old_pod, new_pod)) = templates else { return Ok(()) };
     let pod = |template: PodTemplateSpec<'_>| Object(template.json().clone());
     let old_pod = old_pod.map(pod);
     let new_pod = pod(new_pod);
-    let known = old_pod.as_ref().map(|old| networks(write, old, home_network)).unwrap_or_default();
+    let old_networks = old_pod.as_ref().map(|old| networks(write, old, home_network)).unwrap_or_default();
     let names = dns_names(&new_pod, &networks(write, &new_pod, home_network));
 
     // A pod can use the networks of those whose namespaces it joins.
     if write.old.is_none() && write.kind == Pod::KIND {
-        let theirs = neighbours(write.view, write.new)
+        let neighbour_networks = neighbours(write.view, write.new)
             .into_iter()
             .flat_map(|other| networks(write, &other, home_network));
-        theirs.filter(|name| name != home_network).try_for_each(|name| require(&name, ""))?;
+        neighbour_networks.filter(|name| name != home_network).try_for_each(|name| require(&name, ""))?;
     }
 
-    let listed = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, home_network);
-    let before = old_pod.as_ref().map(listed).unwrap_or_default();
-    let entered =
-        listed(&new_pod).into_iter().filter(|new| before.iter().all(|old| old.network != new.network));
-    entered.filter(|new| new.network != home_network).try_for_each(|new| require(&new.network, ""))?;
+    // The networks that the pod newly connects to.
+    let endpoints_of = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, home_network);
+    let old_endpoints = old_pod.as_ref().map(endpoints_of).unwrap_or_default();
+    let added_endpoints = endpoints_of(&new_pod)
+        .into_iter()
+        .filter(|new| old_endpoints.iter().all(|old| old.network != new.network));
+    added_endpoints
+        .filter(|new| new.network != home_network)
+        .try_for_each(|new| require(&new.network, ""))?;
 
-    let known = old_pod.map(|old| dns_names(&old, &known)).unwrap_or_default();
+    let old_names = old_pod.map(|old| dns_names(&old, &old_networks)).unwrap_or_default();
     // Everyone resolves the names of the default network, where one with a dot could replace any domain.
     let is_foreign = |(network, name): &&(String, String)| {
         network != home_network || (network == DEFAULT && name.contains('.'))
     };
-    match names.difference(&known).find(is_foreign) {
+    match names.difference(&old_names).find(is_foreign) {
         Some((network, name)) => require(network, &format!(" for the DNS name {name:?}")),
         None => Ok(()),
     }
@@ -93,16 +97,16 @@ fn named<'a>(metadata: ObjectMeta<'a>, key: &str) -> Option<&'a str> {
 
 /// The networks that a pod asks for, and those that it is in: it stays there even if its namespace moves to another.
 fn networks(write: Write<'_>, pod: &Object, home_network: &str) -> BTreeSet<String> {
-    let wanted = Sandbox::of(pod)
+    let requested_networks = Sandbox::of(pod)
         .unwrap_or_default()
         .endpoints(pod, home_network)
         .into_iter()
         .map(|endpoint| endpoint.network);
-    let reported =
+    let reported_networks =
         Report::of(pod).unwrap_or_default().interfaces.into_iter().map(|endpoint| endpoint.network);
     let address = Pod::of(pod).status().pod_ip().parse();
     let is_in_default = address.is_ok_and(|address| stored_network(write.view).pod_cidr.contains(address));
-    wanted.chain(reported).chain(is_in_default.then(|| DEFAULT.into())).collect()
+    requested_networks.chain(reported_networks).chain(is_in_default.then(|| DEFAULT.into())).collect()
 }
 
 /// The names that a pod asks for, each with one of these networks.
@@ -110,12 +114,13 @@ fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, Str
     let metadata = pod.meta();
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let container_name = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
-    let everywhere =
+    let common_names =
         [named(metadata, NAME).or(container_name), named(metadata, HOSTNAME)].into_iter().flatten();
-    let all = networks.iter().flat_map(|network| {
-        let names = sandbox.aliases_in(pod, network).into_iter().chain(everywhere.clone().map(String::from));
+    let pairs = networks.iter().flat_map(|network| {
+        let names =
+            sandbox.aliases_in(pod, network).into_iter().chain(common_names.clone().map(String::from));
         names.filter(|name| !name.is_empty()).map(|name| (network.clone(), name))
     });
 
-    all.collect()
+    pairs.collect()
 }

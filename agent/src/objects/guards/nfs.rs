@@ -14,11 +14,10 @@ use super::{Write, pod_security};
 use crate::access::{Attributes, Caller};
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
-    let old = write.old.map(|old| exports(write, old)).unwrap_or_default();
-    let mut added = exports(write, write.new);
-    added.retain(|export| !old.contains(export));
-
-    if added.is_empty() {
+    let old_exports = write.old.map(|old_exports| exports(write, old_exports)).unwrap_or_default();
+    let mut added_exports = exports(write, write.new);
+    added_exports.retain(|export| !old_exports.contains(export));
+    if added_exports.is_empty() {
         return Ok(());
     }
 
@@ -43,7 +42,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 /// The `nfs` sources in an object, and the options of the claims that it is or has templates for.
 fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
     let options = |claim: ObjectMeta<'a>| &claim.annotations().json()[nfs::ANNOTATION];
-    let mut all = match write.kind.id() {
+    let mut sources = match write.kind.id() {
         PersistentVolume::ID => vec![PersistentVolume::of(object).spec().nfs().json()],
         PersistentVolumeClaim::ID => vec![options(object.meta())],
         StatefulSet::ID => StatefulSet::of(object)
@@ -56,9 +55,9 @@ fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
 
     let template = api::pod_security::template(write.kind, object);
     for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()) {
-        all.extend([volume.nfs().json(), options(volume.ephemeral().volume_claim_template().metadata())]);
+        sources.extend([volume.nfs().json(), options(volume.ephemeral().volume_claim_template().metadata())]);
     }
 
-    all.retain(|export| !export.is_null());
-    all
+    sources.retain(|export| !export.is_null());
+    sources
 }

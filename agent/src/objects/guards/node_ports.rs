@@ -29,8 +29,8 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    let known = write.old.map(unusual).unwrap_or_default();
-    for (number, is_udp) in unusual(write.new).into_iter().filter(|port| !known.contains(port)) {
+    let old_ports = write.old.map(unusual).unwrap_or_default();
+    for (number, is_udp) in unusual(write.new).into_iter().filter(|port| !old_ports.contains(port)) {
         let why = if !caller.user.is_admin() {
             format!(
                 "only an administrator may choose a port outside {}-{}",

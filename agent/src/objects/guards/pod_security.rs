@@ -22,21 +22,21 @@ pub fn policy(view: &View, namespace: &str) -> Policy {
 
 /// Whether a command in a pod may run as another user than its container. The image decides which names are root.
 pub fn check_exec_user(view: &View, namespace: &str, pod: &str) -> Result<(), ApiError> {
-    let enforced = policy(view, namespace).enforce;
-    if enforced.level < Level::Restricted {
+    let enforced_standard = policy(view, namespace).enforce;
+    if enforced_standard.level < Level::Restricted {
         return Ok(());
     }
 
-    let why = format!("violates PodSecurity \"{enforced}\": exec as another user (omit --user)");
+    let why = format!("violates PodSecurity \"{enforced_standard}\": exec as another user (omit --user)");
     Err(denied(pod, why))
 }
 
 /// Starting a container that has stopped counts as creating a pod.
 pub fn check_start(view: &View, pod: &Object) -> Result<(), ApiError> {
     let has_ended = matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
-    let found = policy(view, pod.namespace()).enforce.violation(PodTemplateSpec::of(pod));
-    match found.filter(|_| has_ended || containers::stop_grace_seconds(pod).is_some()) {
-        Some(found) => Err(denied(pod.name(), format!("violates {found}"))),
+    let violation_text = policy(view, pod.namespace()).enforce.violation(PodTemplateSpec::of(pod));
+    match violation_text.filter(|_| has_ended || containers::stop_grace_seconds(pod).is_some()) {
+        Some(violation_text) => Err(denied(pod.name(), format!("violates {violation_text}"))),
         None => Ok(()),
     }
 }
@@ -71,41 +71,41 @@ fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Res
     };
     let annotate = |key, text| caller.notes().annotations.insert(format!("{PREFIX}{key}"), text);
 
-    if let Some(found) = violation(policy.audit) {
-        annotate("audit-violations", format!("would violate {found}"));
+    if let Some(violation_text) = violation(policy.audit) {
+        annotate("audit-violations", format!("would violate {violation_text}"));
     }
 
     if is_pod {
         annotate("enforce-policy", policy.enforce.to_string());
-        if let Some(found) = violation(policy.enforce) {
-            return Err(write.denied_for(Reason::PodSecurity, format!("violates {found}")));
+        if let Some(violation_text) = violation(policy.enforce) {
+            return Err(write.denied_for(Reason::PodSecurity, format!("violates {violation_text}")));
         }
     }
 
-    warn(caller, violation(policy.warn).map(|found| format!("would violate {found}")));
+    warn(caller, violation(policy.warn).map(|violation_text| format!("would violate {violation_text}")));
     Ok(())
 }
 
 fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_>) -> Result<(), ApiError> {
     let is_changed =
         |key: &&str| key.starts_with(PREFIX) && old.and_then(|old| old.label(key)) != new.label(key);
-    let changed = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
+    let changed_labels = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
 
     if view.version() < features::ACCESS_CONTROL {
         let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
-        warn(caller, changed.map(|key| format!("the label {key} {why}")));
+        warn(caller, changed_labels.map(|key| format!("the label {key} {why}")));
         return Ok(());
     }
 
     let why = "has no effect: use enforce, audit or warn, or one of them with the suffix -version";
     warn(
         caller,
-        changed.filter(|key| !pod_security::is_label(key)).map(|key| format!("the label {key} {why}")),
+        changed_labels.filter(|key| !pod_security::is_label(key)).map(|key| format!("the label {key} {why}")),
     );
 
     let mut causes = pod_security::invalid_labels(new);
-    let known = old.map(pod_security::invalid_labels);
-    causes.retain(|cause| known.as_ref().is_none_or(|known| !known.contains(cause)));
+    let old_causes = old.map(pod_security::invalid_labels);
+    causes.retain(|cause| old_causes.as_ref().is_none_or(|old_causes| !old_causes.contains(cause)));
 
     if !causes.is_empty() {
         let group = kind.group.into();

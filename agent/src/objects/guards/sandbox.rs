@@ -15,23 +15,24 @@ use crate::store::shared_object;
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let Some((old, new)) = write.templates() else { return Ok(()) };
-    let text = |pod: PodTemplateSpec<'_>| pod.metadata().annotations().get(SANDBOX).map(String::from);
+    let annotation_of =
+        |pod: PodTemplateSpec<'_>| pod.metadata().annotations().get(SANDBOX).map(String::from);
 
     if old.is_none() && write.kind == Pod::KIND {
         pod_security::warn(caller, unpublished(write));
     }
-    if old.and_then(text) == text(new) {
+    if old.and_then(annotation_of) == annotation_of(new) {
         return Ok(());
     }
 
-    if write.view.version() < features::CONTAINERS && text(new).is_some() {
+    if write.view.version() < features::CONTAINERS && annotation_of(new).is_some() {
         let why = "several networks, fixed addresses and shared namespaces require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
 
-    let of = |pod: PodTemplateSpec<'_>| Sandbox::of(&Object(pod.json().clone()));
-    let old = old.map(|old| of(old).unwrap_or_default());
-    of(new).and_then(|sandbox| check_change(write, old, &sandbox, new)).map_err(ApiError::BadRequest)
+    let sandbox_of = |pod: PodTemplateSpec<'_>| Sandbox::of(&Object(pod.json().clone()));
+    let old = old.map(|old| sandbox_of(old).unwrap_or_default());
+    sandbox_of(new).and_then(|sandbox| check_change(write, old, &sandbox, new)).map_err(ApiError::BadRequest)
 }
 
 fn check_change(
@@ -45,9 +46,9 @@ fn check_change(
         return Err("a container on the host's network cannot have other networks".into());
     }
 
-    let fixed =
+    let fixed_addresses =
         new.networks.iter().flatten().filter_map(|endpoint| Some((&endpoint.network, endpoint.address?)));
-    for (name, address) in fixed {
+    for (name, address) in fixed_addresses {
         // The node reports a missing network.
         network(write, name).map_or(Ok(()), |network| network.check_fixed(address))?;
     }
@@ -58,8 +59,8 @@ fn check_change(
         ));
     }
 
-    let rest = |sandbox: Sandbox| Sandbox { networks: None, links: Vec::new(), ..sandbox };
-    if write.kind == Pod::KIND && old.is_some_and(|old| rest(old) != rest(new.clone())) {
+    let immutable_part = |sandbox: Sandbox| Sandbox { networks: None, links: Vec::new(), ..sandbox };
+    if write.kind == Pod::KIND && old.is_some_and(|old| immutable_part(old) != immutable_part(new.clone())) {
         return Err(format!(
             "only the networks and links in {SANDBOX} can be changed: recreate the container"
         ));
@@ -82,9 +83,9 @@ fn unpublished(write: Write<'_>) -> Option<String> {
 
     let namespace = super::namespace_in(write.view, write.new.namespace());
     let home_network = namespace.as_deref().and_then(api::network::named_by).unwrap_or(api::network::DEFAULT);
-    let all = Sandbox::of(write.new).ok()?.endpoints(write.new, home_network);
+    let endpoints = Sandbox::of(write.new).ok()?.endpoints(write.new, home_network);
     let is_internal = |name: &str| network(write, name).is_some_and(|network| network.is_internal);
 
-    (!all.is_empty() && all.iter().all(|endpoint| is_internal(&endpoint.network)))
+    (!endpoints.is_empty() && endpoints.iter().all(|endpoint| is_internal(&endpoint.network)))
         .then(|| "ports are not published while the container has only internal networks".into())
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::Model;
 
+/// The value at a path such as `.spec.replicas`, whose first segment is empty.
 fn at<'a>(object: &'a Object, path: &str) -> &'a Value {
     path.split('.').skip(1).fold(&object.0, |value, name| &value[name])
 }
@@ -34,7 +35,9 @@ impl Model {
             .collect();
         let selector = match &self.custom {
             Some(_) => selector.as_str().unwrap_or("").into(),
-            None => LabelSelector::of_workload(object).map(|found| found.to_string()).unwrap_or_default(),
+            None => LabelSelector::of_workload(object)
+                .map(|label_selector| label_selector.to_string())
+                .unwrap_or_default(),
         };
         let mut scale = json!({
             "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
@@ -60,8 +63,10 @@ impl Model {
             value.is_null() || value.as_u64().is_some_and(|count| i32::try_from(count).is_ok())
         };
         let paths = [desired, current].into_iter().filter(|_| self.kind.subresources.contains(&"scale"));
-        let wrong = paths.filter(|path| !is_count(at(object, path)));
+        let invalid_paths = paths.filter(|path| !is_count(at(object, path)));
 
-        wrong.map(|path| Cause::invalid(path, at(object, path), "should be a non-negative integer")).collect()
+        invalid_paths
+            .map(|path| Cause::invalid(path, at(object, path), "should be a non-negative integer"))
+            .collect()
     }
 }

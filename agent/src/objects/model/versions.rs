@@ -41,8 +41,8 @@ impl Model {
     }
 
     /// A stored object as a client of this version sees it.
-    pub async fn present(&self, stored: Object) -> Result<Object, ApiError> {
-        let mut object = self.read(stored);
+    pub async fn present(&self, stored_object: Object) -> Result<Object, ApiError> {
+        let mut object = self.read(stored_object);
         self.convert(vec![&mut object]).await?;
         Ok(object)
     }
@@ -57,10 +57,10 @@ impl Model {
         }
 
         let mut object = object.clone();
-        let wanted = format!("{}/{version}", self.kind.group);
+        let target_version = format!("{}/{version}", self.kind.group);
         match custom.webhook() {
-            Some(_) => custom.call(vec![&mut object], &wanted).await?,
-            None => custom.relabel(&mut object, &wanted),
+            Some(_) => custom.call(vec![&mut object], &target_version).await?,
+            None => custom.relabel(&mut object, &target_version),
         }
 
         Ok(Cow::Owned(object))
@@ -86,29 +86,31 @@ impl Custom {
         }
     }
 
-    fn relabel(&self, object: &mut Object, wanted: &str) {
-        if object.api_version() != wanted {
-            AnyObject::edit(object).api_version().set(wanted);
+    fn relabel(&self, object: &mut Object, target_version: &str) {
+        if object.api_version() != target_version {
+            AnyObject::edit(object).api_version().set(target_version);
             self.conform(object, false);
         }
     }
 
-    async fn call(&self, mut objects: Vec<&mut Object>, wanted: &str) -> Result<(), ApiError> {
+    async fn call(&self, mut objects: Vec<&mut Object>, target_version: &str) -> Result<(), ApiError> {
         let Some(webhook) = self.webhook().filter(|_| !objects.is_empty()) else { return Ok(()) };
         let version =
             webhook.conversion_review_versions().find(|version| ["v1", "v1beta1"].contains(version));
         let uid = clock::uuid();
-        let request = conversion::request(version.unwrap_or("v1"), &uid, wanted, &objects);
+        let request = conversion::request(version.unwrap_or("v1"), &uid, target_version, &objects);
         let review =
             crate::webhooks::call(&self.store, webhook.client_config().json(), &request, WEBHOOK_TIMEOUT)
                 .await;
 
-        review.and_then(|review| conversion::accept(review, &uid, wanted, &mut objects)).map_err(|why| {
-            ApiError::Internal(format!(
-                "conversion webhook for {} failed: {why}",
-                self.definition.summary.name()
-            ))
-        })?;
+        review.and_then(|review| conversion::accept(review, &uid, target_version, &mut objects)).map_err(
+            |why| {
+                ApiError::Internal(format!(
+                    "conversion webhook for {} failed: {why}",
+                    self.definition.summary.name()
+                ))
+            },
+        )?;
 
         for object in objects {
             self.conform(object, false);

@@ -28,7 +28,7 @@ impl Objects {
         let admission = self.admission(&model, Operation::Create, original.namespace(), options);
         let admission = Admission { user: Some(&user), ..admission };
         let mut new = original.clone();
-        let admitted = async {
+        let admission_steps = async {
             admission.mutate(&view, None, &mut new).await?;
             if new != original {
                 restore(&view, &original, &mut new)?;
@@ -41,7 +41,7 @@ impl Objects {
             admission.run_validating(&view, new.name(), None, Some(&new)).await
         };
 
-        admitted.await.map_err(|error| error.to_string())?;
+        admission_steps.await.map_err(|error| error.to_string())?;
         Ok(new)
     }
 }
@@ -82,9 +82,10 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
     Pod::edit(new).status().remove();
     Pod::edit(new).status().set_if_present(Pod::of(original).status());
 
-    let [before, after] = [original, &*new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
-    if before != after {
-        let class = priority::class(view, &after);
+    let [old_class_name, new_class_name] =
+        [original, &*new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
+    if old_class_name != new_class_name {
+        let class = priority::class(view, &new_class_name);
         api::priority::resolve(new, class.as_deref());
     }
 

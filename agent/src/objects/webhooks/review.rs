@@ -137,13 +137,13 @@ impl Review {
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let all = self.response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        all.take(MAX_NOTES).map(note)
+        let entries = self.response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        entries.take(MAX_NOTES).map(note)
     }
 
     pub fn annotations(&self) -> impl Iterator<Item = (String, String)> {
-        let all = self.response["auditAnnotations"].as_object().into_iter().flatten();
-        all.take(MAX_NOTES).filter_map(|(key, value)| Some((note(key), note(value.as_str()?))))
+        let entries = self.response["auditAnnotations"].as_object().into_iter().flatten();
+        entries.take(MAX_NOTES).filter_map(|(key, value)| Some((note(key), note(value.as_str()?))))
     }
 
     pub fn verdict(&self, webhook: Webhook<'_>) -> Result<(), ApiError> {

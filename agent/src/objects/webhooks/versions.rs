@@ -17,8 +17,9 @@ impl Objects {
             return definition.map(|definition| definition.kinds.clone()).unwrap_or_default();
         }
 
-        let older = OLDER.iter().filter(|older| older.storage_version() == Some(kind));
-        [kind].into_iter().chain(older).collect()
+        let older_versions =
+            OLDER.iter().filter(|older_versions| older_versions.storage_version() == Some(kind));
+        [kind].into_iter().chain(older_versions).collect()
     }
 }
 
@@ -42,17 +43,17 @@ impl Admission<'_> {
     pub(super) async fn accept(
         &self,
         version: &'static Kind,
-        patched: Object,
+        patched_object: Object,
         current: &Object,
     ) -> Result<Object, ApiError> {
         let value = if self.payload != Payload::Object {
-            return Ok(patched);
+            return Ok(patched_object);
         } else if version == self.model.kind {
-            patched.0
+            patched_object.0
         } else if version.is_custom() {
-            self.model.present(patched).await?.0
+            self.model.present(patched_object).await?.0
         } else {
-            conversion::to_storage_version(version, patched.0, Some(&current.0))?
+            conversion::to_storage_version(version, patched_object.0, Some(&current.0))?
         };
 
         let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;

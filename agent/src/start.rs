@@ -180,8 +180,9 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let _ = std::fs::remove_dir_all(config.data.join("uploads"));
     volumes::privacy::restrict_data_directories(&config.data);
 
+    // The sockets are served from the start, so that clients learn which phase the agent is in.
     let state = State::default();
-    let (requests, mut pending) = mpsc::channel::<SetupRequest>(1);
+    let (requests, mut setup_requests) = mpsc::channel::<SetupRequest>(1);
     listen::unix(&config.socket(), handler(config.clone(), state.clone(), requests))?;
     listen::unix(&config.docker_socket(), docker_handler(state.clone()))?;
 
@@ -217,10 +218,11 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         None => {
             info!("not a member of any cluster: waiting for 'skein init' or 'skein join'");
             state.set(Phase::Unjoined);
-            wait_for_setup(&config, &state, &mut pending).await?;
-            pending.close();
+            wait_for_setup(&config, &state, &mut setup_requests).await?;
+            setup_requests.close();
 
-            while let Some((_, reply)) = pending.recv().await {
+            // Commands that were queued meanwhile are refused.
+            while let Some((_, reply)) = setup_requests.recv().await {
                 let _ = reply.send(Err(ALREADY_MEMBER.into()));
             }
         }
@@ -256,9 +258,9 @@ async fn start_existing(
 
 /// How to open a member's store. After the first start, its files must exist.
 fn open_mode(config: &Config, identity: &Identity) -> OpenMode {
-    let is_alone =
+    let is_sole_member =
         identity.epoch == 0 && identity.known.len() == 1 && identity.known.first() == Some(&identity.member);
-    match (config.data.join("member").join(identity::STORE_SEEN).exists(), is_alone) {
+    match (config.data.join("member").join(identity::STORE_SEEN).exists(), is_sole_member) {
         (true, _) => OpenMode::Existing,
         (false, true) => OpenMode::First,
         (false, false) => OpenMode::Joining,
@@ -411,11 +413,11 @@ pub fn parse_address(text: &str) -> Option<SocketAddr> {
 async fn wait_for_setup(
     config: &Config,
     state: &State,
-    pending: &mut mpsc::Receiver<SetupRequest>,
+    setup_requests: &mut mpsc::Receiver<SetupRequest>,
 ) -> Result<(), RunError> {
     loop {
         let request = tokio::select! {
-            Some(request) = pending.recv() => Some(request),
+            Some(request) = setup_requests.recv() => Some(request),
             () = late_identity::wait(&config.data) => None,
         };
 
@@ -471,13 +473,13 @@ async fn execute_setup(
     config: &Config,
     command: SetupCommand,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
-    let (flag, factor) = match &command {
+    let (advertise_flag, factor) = match &command {
         SetupCommand::Init { advertise, factor, .. } => (*advertise, *factor),
         SetupCommand::Join { advertise, .. } => (*advertise, 1),
         _ => (None, 1),
     };
 
-    let config = &advertised::configure(config, flag)?;
+    let config = &advertised::configure(config, advertise_flag)?;
     crate::timing::set_factor(factor);
     check_prerequisites(config).await?;
 
@@ -534,10 +536,11 @@ async fn join_cluster(
     let warnings = host_network::check(network, Origin::Cluster).await?;
 
     if !greeting.wireguard_ports.is_empty() {
-        let supported = crate::members::encryption::check_machine(&greeting.wireguard_ports);
-        supported.await.map_err(RunError::CannotJoinEncrypted)?;
+        let encryption_check = crate::members::encryption::check_machine(&greeting.wireguard_ports);
+        encryption_check.await.map_err(RunError::CannotJoinEncrypted)?;
     }
 
+    // Ask to join, with a key that the cluster is to sign.
     let key = identity::joining_key(&config.data, &token.ca_hash)?;
     let signing_request = pki::signing_request(&key)?;
     let request = JoinRequest {
@@ -554,19 +557,20 @@ async fn join_cluster(
         return Err(RunError::InvalidResponse("refused".into()));
     };
 
-    let invalid = |error: serde_json::Error| RunError::InvalidResponse(error.to_string());
+    let to_error = |error: serde_json::Error| RunError::InvalidResponse(error.to_string());
     let identity = Identity {
         cluster,
         epoch,
-        member: serde_json::from_str(&member).map_err(invalid)?,
+        member: serde_json::from_str(&member).map_err(to_error)?,
         local_address,
         network,
         key,
         certificate,
         ca_certificate,
-        known: serde_json::from_str(&members).map_err(invalid)?,
+        known: serde_json::from_str(&members).map_err(to_error)?,
     };
 
+    // Save the identity, and start as a member.
     crate::network::encryption::prepare_join(&config.data)?;
     identity.save(&config.data)?;
     timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));

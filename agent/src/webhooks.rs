@@ -102,10 +102,10 @@ impl Peer {
         let mut addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
         let has_alternatives = addresses.len() > 1;
 
-        if let Some(mut idle) = addresses.first().and_then(|address| pool::take(&self.key(address))) {
-            match self.send(&mut idle, request).await {
+        if let Some(mut idle_sender) = addresses.first().and_then(|address| pool::take(&self.key(address))) {
+            match self.send(&mut idle_sender, request).await {
                 Ok(response) => {
-                    pool::put(self.key(&addresses[0]), idle);
+                    pool::put(self.key(&addresses[0]), idle_sender);
                     return Ok(response);
                 }
                 // The server has closed the idle connection just now, or the path to it has broken.
@@ -137,17 +137,18 @@ impl Peer {
         sender: &mut pool::Sender,
         request: &Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), String> {
-        let failed =
+        let describe_error =
             |error: &dyn std::fmt::Display| format!("request to {} failed: {error}", self.place.authority());
         let limit = MAX_RESPONSE_BYTES + 2 * request.body().len();
         let mut request = request.clone().map(Full::new);
-        let host = HeaderValue::try_from(self.place.authority()).map_err(|error| failed(&error))?;
+        let host = HeaderValue::try_from(self.place.authority()).map_err(|error| describe_error(&error))?;
         request.headers_mut().insert(HOST, host);
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
-        sender.ready().await.map_err(|error| failed(&error))?;
+        sender.ready().await.map_err(|error| describe_error(&error))?;
 
-        let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
-        let body = Limited::new(body, limit).collect().await.map_err(|error| failed(&error))?;
+        let (head, body) =
+            sender.send_request(request).await.map_err(|error| describe_error(&error))?.into_parts();
+        let body = Limited::new(body, limit).collect().await.map_err(|error| describe_error(&error))?;
         Ok((head.status, body.to_bytes()))
     }
 

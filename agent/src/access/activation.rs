@@ -38,8 +38,9 @@ fn survey(view: &View) -> AccessStatus {
     let namespaces = store::list(view, Namespace::KIND, None);
     let roles = store::list(view, ClusterRole::KIND, None);
     let defaults = default_roles::all();
-    let shadows_default =
-        |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
+    let shadows_default = |role: &&Object| {
+        !is_default(role) && defaults.iter().any(|(_, default_role)| default_role.name() == role.name())
+    };
 
     AccessStatus {
         since: None,
@@ -57,8 +58,8 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
         |object: &Object| format!("{}/{}", object.namespace(), object.name()).trim_start_matches('/').into();
     let mut names: Vec<String> = objects.map(name).collect();
     if names.len() > MAX_NAMES {
-        let more = format!("and {} more", names.len() - MAX_NAMES);
-        names.splice(MAX_NAMES.., [more]);
+        let overflow_note = format!("and {} more", names.len() - MAX_NAMES);
+        names.splice(MAX_NAMES.., [overflow_note]);
     }
 
     names

@@ -60,14 +60,15 @@ impl Record {
 
     /// Stores it, and deletes the records of removed users and those that expired first.
     pub fn store(&self, view: &View) -> TransactionBuilder {
-        let (mut expired, orphaned): (Vec<_>, Vec<_>) = records(view).partition(|other| other.has_user(view));
-        expired.retain(|other| other.info.expires < self.info.created);
-        expired.sort_by_key(|other| other.info.expires);
-        expired.truncate(expired.len().saturating_sub(RETAINED_EXPIRED));
+        let (mut expired_records, orphaned_records): (Vec<_>, Vec<_>) =
+            records(view).partition(|record| record.has_user(view));
+        expired_records.retain(|record| record.info.expires < self.info.created);
+        expired_records.sort_by_key(|record| record.info.expires);
+        expired_records.truncate(expired_records.len().saturating_sub(RETAINED_EXPIRED));
 
         let mut plan = TransactionBuilder::new();
-        for other in orphaned.iter().chain(&expired).take(MAX_PRUNED) {
-            plan = plan.delete(&key(&other.info.id));
+        for record in orphaned_records.iter().chain(&expired_records).take(MAX_PRUNED) {
+            plan = plan.delete(&key(&record.info.id));
         }
         plan.put(&key(&self.info.id), serde_json::json!(self).to_string())
     }
@@ -90,9 +91,9 @@ pub fn uid_of(view: &View, name: &str) -> Option<String> {
 /// The credentials that authenticate at this time, oldest first.
 pub fn live(view: &View, now_s: i64) -> Vec<CredentialInfo> {
     let is_live = |record: &Record| now_s <= record.info.expires && record.has_user(view);
-    let mut all: Vec<Record> = records(view).filter(is_live).collect();
-    all.sort_by_key(|record| record.info.created);
-    all.into_iter().map(|record| record.info).collect()
+    let mut live_records: Vec<Record> = records(view).filter(is_live).collect();
+    live_records.sort_by_key(|record| record.info.created);
+    live_records.into_iter().map(|record| record.info).collect()
 }
 
 pub fn accepts_legacy(view: &View) -> bool {
@@ -111,8 +112,8 @@ pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
 /// Records that a new CA has signed no legacy certificate. If this fails, they are merely listed as accepted.
 pub async fn revoke_legacy_in_new_cluster(store: &Store) {
     let mut changes = store.subscribe().membership();
-    let raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
-    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok()
+    let version_raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
+    if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), version_raised).await.is_ok()
         && let Err(error) = revoke(store, LEGACY_CREDENTIALS).await
     {
         debug!(%error, "cannot revoke the legacy credentials");
@@ -211,10 +212,10 @@ mod tests {
     fn certificate_needs_its_record_and_original_user() {
         let record_entry = stored(&record("a", "1", 100));
         let user_entry = ann(json!({"uid": "1"}));
-        let both = view(&[record_entry.clone(), user_entry.clone()]);
-        assert_eq!(certificate("a", "ann", false).user(&both).unwrap().groups, ["staff"]);
-        assert_eq!(certificate("b", "ann", false).user(&both), None);
-        assert_eq!(certificate("a", "bob", false).user(&both), None);
+        let complete_view = view(&[record_entry.clone(), user_entry.clone()]);
+        assert_eq!(certificate("a", "ann", false).user(&complete_view).unwrap().groups, ["staff"]);
+        assert_eq!(certificate("b", "ann", false).user(&complete_view), None);
+        assert_eq!(certificate("a", "bob", false).user(&complete_view), None);
 
         let terminating = ann(json!({"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}));
         for entries in [
@@ -231,10 +232,10 @@ mod tests {
     #[test]
     fn legacy_certificates_are_revoked_together() {
         let admin = certificate("a", "skein-admin", true);
-        let other = ann(json!({}));
-        assert!(admin.user(&view(&[other])).unwrap().is_admin());
-        let revoked = view(&[(key(LEGACY_CREDENTIALS), b"{}".into())]);
-        assert_eq!((admin.user(&revoked), live(&revoked, 0)), (None, vec![]));
+        let unrelated_entry = ann(json!({}));
+        assert!(admin.user(&view(&[unrelated_entry])).unwrap().is_admin());
+        let revoked_view = view(&[(key(LEGACY_CREDENTIALS), b"{}".into())]);
+        assert_eq!((admin.user(&revoked_view), live(&revoked_view, 0)), (None, vec![]));
     }
 
     #[test]

@@ -174,29 +174,29 @@ fn object(kind: &'static Kind, name: &str, fields: Value) -> (&'static Kind, Obj
 
 /// All default objects, each role before its binding.
 pub fn all() -> Vec<(&'static Kind, Object)> {
-    let mut all = Vec::new();
+    let mut objects = Vec::new();
     let aggregate_to = |role: &str| json!({format!("{RBAC}/aggregate-to-{role}"): "true"});
     for (name, rows, part_of) in
         [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)]
     {
         let part = json!({"metadata": {"labels": aggregate_to(name)}, "rules": rules(rows)});
-        all.push(object(ClusterRole::KIND, &format!("system:aggregate-to-{name}"), part));
+        objects.push(object(ClusterRole::KIND, &format!("system:aggregate-to-{name}"), part));
 
         let aggregated = json!({
             "metadata": {"labels": part_of.map_or(json!({}), aggregate_to)},
             "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": aggregate_to(name)}]},
         });
-        all.push(object(ClusterRole::KIND, name, aggregated));
+        objects.push(object(ClusterRole::KIND, name, aggregated));
     }
 
     for (name, groups, rows) in ROLES {
-        all.push(object(ClusterRole::KIND, name, json!({"rules": rules(rows)})));
+        objects.push(object(ClusterRole::KIND, name, json!({"rules": rules(rows)})));
         let subjects: Vec<Value> =
             groups.iter().map(|group| json!({"apiGroup": RBAC, "kind": "Group", "name": group})).collect();
         let binding =
             json!({"roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name}, "subjects": subjects});
         if !groups.is_empty() {
-            all.push(object(ClusterRoleBinding::KIND, name, binding));
+            objects.push(object(ClusterRoleBinding::KIND, name, binding));
         }
     }
 
@@ -207,6 +207,6 @@ pub fn all() -> Vec<(&'static Kind, Object)> {
     }
 
     let reader = json!({"metadata": {"namespace": "kube-system"}, "rules": reader});
-    all.push(object(Role::KIND, "extension-apiserver-authentication-reader", reader));
-    all
+    objects.push(object(Role::KIND, "extension-apiserver-authentication-reader", reader));
+    objects
 }

@@ -53,12 +53,12 @@ pub fn grant(
                 return Ok(None);
             }
 
-            let missing = || ApiError::NotFound {
+            let role_not_found = || ApiError::NotFound {
                 resource: binding.role_kind.resource(),
                 name: binding.role_name.clone(),
             };
 
-            policy.rules(&binding).ok_or_else(missing)?.clone()
+            policy.rules(&binding).ok_or_else(role_not_found)?.clone()
         }
         _ => return Ok(None),
     };
@@ -85,10 +85,10 @@ impl Grant {
                 why,
             })
         };
-        let held: Vec<&Rule> = self.held.iter().flat_map(|rules| rules.iter()).collect();
+        let held_rules: Vec<&Rule> = self.held.iter().flat_map(|rules| rules.iter()).collect();
 
         let size = self.granted.iter().map(Rule::size).fold(0, usize::saturating_add);
-        if size.saturating_mul(held.len()) > MAX_COMPARISONS {
+        if size.saturating_mul(held_rules.len()) > MAX_COMPARISONS {
             let why = format!("the role has too many permissions ({size}) to compare with yours");
             return denied(format!(
                 "{why}: split it, or ask an administrator for the verbs escalate and bind"
@@ -96,20 +96,21 @@ impl Grant {
         }
 
         let permissions = self.granted.iter().flat_map(Rule::permissions);
-        let missing = permissions.filter(|wanted| !held.iter().any(|rule| rule.allows(wanted)));
-
-        let mut missing: Vec<String> = missing.take(MAX_LISTED_PERMISSIONS + 1).map(describe).collect();
-        if missing.is_empty() {
+        let missing_permissions =
+            permissions.filter(|permission| !held_rules.iter().any(|rule| rule.allows(permission)));
+        let mut missing_permissions: Vec<String> =
+            missing_permissions.take(MAX_LISTED_PERMISSIONS + 1).map(describe).collect();
+        if missing_permissions.is_empty() {
             return Ok(());
         }
-        if let Some(last) = missing.get_mut(MAX_LISTED_PERMISSIONS) {
+        if let Some(last) = missing_permissions.get_mut(MAX_LISTED_PERMISSIONS) {
             *last = "and more".into();
         }
 
         denied(format!(
             "user {:?} cannot grant permissions that they do not hold: {}",
             user.name,
-            missing.join(", ")
+            missing_permissions.join(", ")
         ))
     }
 }
@@ -117,8 +118,8 @@ impl Grant {
 fn describe(permission: Attributes<'_>) -> String {
     let Attributes { verb, group, name, path, .. } = permission;
     let dot = if group.is_empty() { "" } else { "." };
-    let what = path.map_or_else(|| format!("{}{dot}{group}", permission.full_resource()), String::from);
-    format!("{verb} {what} {name}").trim_end().escape_debug().to_string()
+    let target = path.map_or_else(|| format!("{}{dot}{group}", permission.full_resource()), String::from);
+    format!("{verb} {target} {name}").trim_end().escape_debug().to_string()
 }
 
 #[cfg(test)]
@@ -142,10 +143,10 @@ mod tests {
         let user = User::remote("ann", false);
         let kind = Kind::by_name(new.kind()).unwrap();
         let grant = grant(&policy, &user, kind, old, new);
-        let checked =
+        let result =
             grant.and_then(|grant| grant.map_or(Ok(()), |grant| grant.check(&user, kind, new.name())));
 
-        checked.map_or_else(|error| error.code_and_reason().0, |()| 200)
+        result.map_or_else(|error| error.code_and_reason().0, |()| 200)
     }
 
     #[test]
@@ -175,30 +176,41 @@ mod tests {
 
     #[test]
     fn escalate_bind_and_finalizer_edits_are_exempt() {
-        let strong = role("a", "r", &["*"], "*", "*");
-        let bound = binding("a", ("ClusterRole", "root"), ("User", "b"));
+        let wildcard_role = role("a", "r", &["*"], "*", "*");
+        let root_binding = binding("a", ("ClusterRole", "root"), ("User", "b"));
         let extra = |verb, resource| role("", "extra", &[verb], Role::ID.group, resource);
         let escalate = extra("escalate", "roles");
         let bind = extra("bind", "clusterroles");
-        assert_eq!([status(&escalate, None, &strong), status(&escalate, None, &bound)], [200, 403]);
-        assert_eq!([status(&bind, None, &strong), status(&bind, None, &bound)], [403, 200]);
+        assert_eq!(
+            [status(&escalate, None, &wildcard_role), status(&escalate, None, &root_binding)],
+            [200, 403]
+        );
+        assert_eq!([status(&bind, None, &wildcard_role), status(&bind, None, &root_binding)], [403, 200]);
 
-        let mut changed = strong.clone();
-        changed.set(&["metadata", "finalizers"], json!(["a.example/b"]));
-        assert_eq!(status(&bind, Some(&strong), &changed), 200);
+        let mut edited_role = wildcard_role.clone();
+        edited_role.set(&["metadata", "finalizers"], json!(["a.example/b"]));
+        assert_eq!(status(&bind, Some(&wildcard_role), &edited_role), 200);
 
-        changed.set_label("a", "b");
-        assert_eq!(status(&bind, Some(&strong), &changed), 403, "a label can select a role for aggregation");
+        edited_role.set_label("a", "b");
+        assert_eq!(
+            status(&bind, Some(&wildcard_role), &edited_role),
+            403,
+            "a label can select a role for aggregation"
+        );
     }
 
     #[test]
     fn oversized_role_is_rejected_without_comparison() {
-        let many: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
-        let mut huge = role("a", "r", &[], "", "");
-        huge.0["rules"] = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
-        assert_eq!(status(&role("", "extra", &["*"], "*", "*"), None, &huge), 200, "it includes escalate");
+        let names: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
+        let mut huge_role = role("a", "r", &[], "", "");
+        huge_role.0["rules"] = json!([{"verbs": names, "apiGroups": names, "resources": names}]);
+        assert_eq!(
+            status(&role("", "extra", &["*"], "*", "*"), None, &huge_role),
+            200,
+            "it includes escalate"
+        );
 
-        let numbers: Vec<&str> = many.iter().map(String::as_str).collect();
-        assert_eq!(status(&role("", "extra", &numbers, "*", "*"), None, &huge), 403);
+        let numbers: Vec<&str> = names.iter().map(String::as_str).collect();
+        assert_eq!(status(&role("", "extra", &numbers, "*", "*"), None, &huge_role), 403);
     }
 }

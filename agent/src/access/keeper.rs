@@ -30,7 +30,7 @@ pub async fn run(cluster: &Cluster) {
             is_done = super::activation::record(cluster, &view).await;
             // One transaction for each, so that a role that is too large does not hold up the others.
             let writes = plan(&view).into_iter().map(|(key, object)| write(cluster, &view, key, object));
-            is_done &= futures_util::future::join_all(writes).await.into_iter().all(|written| written);
+            is_done &= futures_util::future::join_all(writes).await.into_iter().all(|is_written| is_written);
         }
 
         if !is_done {
@@ -47,80 +47,83 @@ async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) 
         object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::agreed()));
     }
 
-    let stored = view.get(key.as_bytes()).and_then(read_object);
-    if let Some((old, kind)) = stored.zip(Kind::of(object.api_version(), object.kind())) {
+    let stored_object = view.get(key.as_bytes()).and_then(read_object);
+    if let Some((old, kind)) = stored_object.zip(Kind::of(object.api_version(), object.kind())) {
         api::managed::system::record(kind, &old, &mut object, clock::agreed());
     }
 
     let plan =
         TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, object.to_vec());
-    let written = cluster.store.transact(plan.build(), None).await;
-    if let Err(TransactError::Refused(why)) = &written {
+    let result = cluster.store.transact(plan.build(), None).await;
+    if let Err(TransactError::Refused(why)) = &result {
         warn!(key, why, "cannot update a default or aggregated role");
     }
 
-    written.is_ok()
+    result.is_ok()
 }
 
 /// The objects to write, by key.
 fn plan(view: &View) -> BTreeMap<String, Object> {
-    let stored = |key: &str| Some(read_object(view.get(key.as_bytes())?)?.without_resource_version());
+    let stored_at = |key: &str| Some(read_object(view.get(key.as_bytes())?)?.without_resource_version());
     let key_of = |kind: &Kind, object: &Object| keys::object(kind, object.namespace(), object.name());
-    let roles = keys::prefix(ClusterRole::KIND, None);
+    let roles_prefix = keys::prefix(ClusterRole::KIND, None);
 
-    let all = view.prefix(roles.as_bytes(), None).filter_map(read_object);
-    let mut desired: BTreeMap<String, Object> =
-        all.map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version())).collect();
+    let stored_roles = view.prefix(roles_prefix.as_bytes(), None).filter_map(read_object);
+    let mut desired_objects: BTreeMap<String, Object> = stored_roles
+        .map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version()))
+        .collect();
     for (kind, default) in default_roles::all() {
         let role = keys::object(ClusterRole::KIND, "", RoleBinding::of(&default).role_ref().name());
         // A user's role of the same name must not be bound to everyone.
-        if kind.id() == ClusterRoleBinding::ID && !desired.get(&role).is_some_and(is_default) {
+        if kind.id() == ClusterRoleBinding::ID && !desired_objects.get(&role).is_some_and(is_default) {
             continue;
         }
 
         let key = key_of(kind, &default);
-        let object = stored(&key).map_or_else(|| default.clone(), |stored| merge_defaults(stored, &default));
-        desired.insert(key, object);
+        let object =
+            stored_at(&key).map_or_else(|| default.clone(), |stored_at| merge_defaults(stored_at, &default));
+        desired_objects.insert(key, object);
     }
 
-    let cluster_roles: Vec<_> = desired.iter().filter(|(key, _)| key.starts_with(&roles)).collect();
+    let cluster_roles: Vec<_> =
+        desired_objects.iter().filter(|(key, _)| key.starts_with(&roles_prefix)).collect();
     for (key, rules) in aggregate(&cluster_roles) {
-        if let Some(role) = desired.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
+        if let Some(role) = desired_objects.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
             role.set(&["rules"], json!(rules));
         }
     }
 
-    desired.retain(|key, object| stored(key).as_ref() != Some(object));
-    desired
+    desired_objects.retain(|key, object| stored_at(key).as_ref() != Some(object));
+    desired_objects
 }
 
 /// Adds what a default object lacks, and keeps what an administrator has added.
-fn merge_defaults(mut stored: Object, default: &Object) -> Object {
-    if !is_default(&stored) || stored.annotation(AUTOUPDATE) == Some("false") {
-        return stored;
+fn merge_defaults(mut object: Object, default: &Object) -> Object {
+    if !is_default(&object) || object.annotation(AUTOUPDATE) == Some("false") {
+        return object;
     }
 
     for path in [&["rules"][..], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]] {
         let pointer = format!("/{}", path.join("/"));
-        let present = stored.list(&pointer).to_vec();
-        let missing: Vec<_> =
-            default.list(&pointer).iter().filter(|item| !present.contains(item)).cloned().collect();
-        if !missing.is_empty() {
-            stored.set(path, json!([present, missing].concat()));
+        let present_items = object.list(&pointer).to_vec();
+        let missing_items: Vec<_> =
+            default.list(&pointer).iter().filter(|item| !present_items.contains(item)).cloned().collect();
+        if !missing_items.is_empty() {
+            object.set(path, json!([present_items, missing_items].concat()));
         }
     }
 
     for (label, value) in default.labels().into_iter().flatten() {
-        stored.set(&["metadata", "labels", label], value.clone());
+        object.set(&["metadata", "labels", label], value.clone());
     }
 
-    stored
+    object
 }
 
 /// The rules of each aggregated role: those of the plain roles that it selects, directly or through other aggregated
 /// roles. Their own rules are ignored, so that a cycle cannot keep a revoked rule alive.
 fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
-    let selected = |role: &Object| -> Option<Vec<usize>> {
+    let selected_indexes = |role: &Object| -> Option<Vec<usize>> {
         let rule = Some(ClusterRole::of(role).aggregation_rule()).filter(|rule| rule.exists())?;
         let selectors = rule
             .cluster_role_selectors()
@@ -131,23 +134,25 @@ fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
         Some((0..roles.len()).filter(matches).collect())
     };
 
-    let parts: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected(role)).collect();
-    let aggregated = (0..roles.len()).filter(|index| parts[*index].is_some()).map(|start| {
-        let mut reached = BTreeSet::new();
-        let mut next = vec![start];
-        while let Some(index) = next.pop() {
-            next.extend(parts[index].iter().flatten().filter(|part| reached.insert(**part)));
+    // For each role, the indexes of the roles that it selects. `None` for a plain role.
+    let selections: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected_indexes(role)).collect();
+    let aggregated_rules = (0..roles.len()).filter(|index| selections[*index].is_some()).map(|start| {
+        let mut reached_roles = BTreeSet::new();
+        let mut pending = vec![start];
+        while let Some(index) = pending.pop() {
+            pending.extend(selections[index].iter().flatten().filter(|part| reached_roles.insert(**part)));
         }
 
-        let plain = reached.into_iter().filter(|index| parts[*index].is_none());
-        let mut seen = BTreeSet::new();
-        let rules =
-            plain.flat_map(|index| Rule::all_of(roles[index].1)).filter(|rule| seen.insert(rule.clone()));
+        let plain_roles = reached_roles.into_iter().filter(|index| selections[*index].is_none());
+        let mut seen_rules = BTreeSet::new();
+        let rules = plain_roles
+            .flat_map(|index| Rule::all_of(roles[index].1))
+            .filter(|rule| seen_rules.insert(rule.clone()));
 
         (roles[start].0.clone(), rules.collect())
     });
 
-    aggregated.collect()
+    aggregated_rules.collect()
 }
 
 #[cfg(test)]
@@ -187,8 +192,9 @@ mod tests {
             ("update", "", "namespaces", [false; 3]),
             ("create", "", "endpoints", [false; 3]),
         ] {
-            let found = ["view", "edit", "admin"].map(|role| allows(&objects, role, verb, group, resource));
-            assert_eq!(found, expected, "{verb} {resource}");
+            let decisions =
+                ["view", "edit", "admin"].map(|role| allows(&objects, role, verb, group, resource));
+            assert_eq!(decisions, expected, "{verb} {resource}");
         }
 
         for (kind, object) in default_roles::all() {

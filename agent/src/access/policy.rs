@@ -166,15 +166,16 @@ impl Policy {
     ) -> impl Iterator<Item = &'a Arc<Binding>> {
         let scopes = std::iter::once("").chain(Some(namespace).filter(|namespace| !namespace.is_empty()));
         scopes.flat_map(move |scope| {
-            let of_groups = user.groups.iter().flat_map(move |group| self.groups.get(group, scope));
-            self.users.get(&user.name, scope).chain(of_groups)
+            let group_bindings = user.groups.iter().flat_map(move |group| self.groups.get(group, scope));
+            self.users.get(&user.name, scope).chain(group_bindings)
         })
     }
 
     /// The rules that apply to a user in a namespace, each role once.
     pub fn rules_of(&self, user: &User, namespace: &str) -> Vec<Arc<[Rule]>> {
-        let mut seen = std::collections::HashSet::new();
-        let bindings = self.bindings_of(user, namespace).filter(|binding| seen.insert(&binding.role_key));
+        let mut seen_roles = std::collections::HashSet::new();
+        let bindings =
+            self.bindings_of(user, namespace).filter(|binding| seen_roles.insert(&binding.role_key));
         bindings.filter_map(|binding| self.rules(binding)).cloned().collect()
     }
 

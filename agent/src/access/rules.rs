@@ -55,7 +55,7 @@ impl<'a> Attributes<'a> {
     /// The error for a user without this permission. Clients parse its wording, so it is that of Kubernetes.
     pub fn denied(&self, user: &User) -> ApiError {
         let Attributes { verb, group, namespace, .. } = self;
-        let what = match (self.path, *namespace) {
+        let target = match (self.path, *namespace) {
             (Some(path), _) => format!("path {path:?}"),
             (None, "") => {
                 format!("resource {:?} in API group {group:?} at the cluster scope", self.full_resource())
@@ -74,7 +74,7 @@ impl<'a> Attributes<'a> {
             reason: Reason::MissingPermission,
             resource,
             name: self.name.into(),
-            why: format!("User {:?} cannot {verb} {what}", user.name),
+            why: format!("User {:?} cannot {verb} {target}", user.name),
         }
     }
 }
@@ -125,12 +125,12 @@ impl Rule {
 
     /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
     fn has_resource(&self, resource: &str, subresource: &str) -> bool {
-        self.resources.iter().any(|listed| match listed.split_once('/') {
-            None => listed == ALL || (listed == resource && subresource.is_empty()),
-            Some((listed, listed_subresource)) => {
-                !listed_subresource.is_empty()
-                    && listed_subresource == subresource
-                    && (listed == ALL || listed == resource)
+        self.resources.iter().any(|rule_resource| match rule_resource.split_once('/') {
+            None => rule_resource == ALL || (rule_resource == resource && subresource.is_empty()),
+            Some((rule_resource, rule_subresource)) => {
+                !rule_subresource.is_empty()
+                    && rule_subresource == subresource
+                    && (rule_resource == ALL || rule_resource == resource)
             }
         })
     }
@@ -149,8 +149,8 @@ impl Rule {
     /// Each single permission that the rule grants. A wildcard stays one, so only a wildcard allows it.
     pub fn permissions(&self) -> impl Iterator<Item = Attributes<'_>> {
         let names = || {
-            let all = self.resource_names.is_empty().then_some("");
-            self.resource_names.iter().map(String::as_str).chain(all)
+            let any_name = self.resource_names.is_empty().then_some("");
+            self.resource_names.iter().map(String::as_str).chain(any_name)
         };
         self.verbs.iter().flat_map(move |verb| {
             let resources = self.api_groups.iter().flat_map(move |group| {
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_rule_matches_by_verb_group_resource_and_name() {
-        for (resources, names, wanted, name, allowed) in [
+        for (resources, names, requested, name, allowed) in [
             ("pods", None, "pods", "", true),
             ("pods", None, "pods/exec", "a", false),
             ("pods/exec", None, "pods", "a", false),
@@ -188,10 +188,11 @@ mod tests {
             let names: Vec<&str> = names.into_iter().collect();
             let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": [resources], "resourceNames": names});
             let rule = Rule::deserialize(rule).unwrap();
-            let wanted = Attributes::resource("get", "", wanted).named("n", name);
-            assert_eq!(rule.allows(&wanted), allowed, "{rule:?} {wanted:?}");
+            let requested = Attributes::resource("get", "", requested).named("n", name);
+            assert_eq!(rule.allows(&requested), allowed, "{rule:?} {requested:?}");
 
-            for other in [Attributes { verb: "list", ..wanted }, Attributes { group: "apps", ..wanted }] {
+            for other in [Attributes { verb: "list", ..requested }, Attributes { group: "apps", ..requested }]
+            {
                 assert!(!rule.allows(&other), "{other:?}");
             }
 

@@ -117,12 +117,12 @@ pub(super) async fn init(
     }
 
     let warnings = host_network::check(network, Origin::Flags).await?;
-    let new = generate(config, name, network)?;
-    identity::begin_creation(&config.data, &new.identity.cluster)?;
-    new.identity.save(&config.data)?;
-    new.seal(config)?;
+    let new_cluster = generate(config, name, network)?;
+    identity::begin_creation(&config.data, &new_cluster.identity.cluster)?;
+    new_cluster.identity.save(&config.data)?;
+    new_cluster.seal(config)?;
 
-    let server = start(config, new.identity, OpenMode::First).await?;
+    let server = start(config, new_cluster.identity, OpenMode::First).await?;
     let cluster = &server.cluster;
     let initialize = async {
         write_first_objects(cluster).await?;
@@ -130,7 +130,7 @@ pub(super) async fn init(
             write_encryption(cluster).await?;
         }
 
-        let response = creation_response(cluster, &new.recovery_key).await?;
+        let response = creation_response(cluster, &new_cluster.recovery_key).await?;
         identity::finish_creation(&config.data)?;
         Ok(response)
     };
@@ -153,10 +153,10 @@ async fn check_encryption(config: &Config, network: &ClusterNetwork) -> Result<(
 /// Turns encryption on before any token exists, and after the version that keeps older agents out.
 async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     let mut views = cluster.store.views();
-    let raised = async {
+    let version_raised = async {
         let _ = views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await;
     };
-    tokio::time::timeout(timing::LEADER_REQUEST, raised).await.map_err(|_| RunError::NoLeader)?;
+    tokio::time::timeout(timing::LEADER_REQUEST, version_raised).await.map_err(|_| RunError::NoLeader)?;
 
     let transaction = encryption::replace_setting(&cluster.store.view(), &Setting::encrypted());
     cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::InitialObjects)
@@ -175,12 +175,12 @@ pub(super) async fn restore_from_repository(
     request: ClusterRestore,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let name = node_name(config, request.name.clone())?;
-    let state = Upload(config.data.join("uploads").join(clock::uuid()));
+    let state_file = Upload(config.data.join("uploads").join(clock::uuid()));
     let span = debug_span!("restore", backup = request.backup);
-    let fetched = disaster::fetch(config, request, &state.0).instrument(span).await?;
+    let fetched_backup = disaster::fetch(config, request, &state_file.0).instrument(span).await?;
     let (server, response) =
-        restore_cluster(config, &state, Some(name), KeySource::Repository(&fetched)).await?;
-    Ok((server, SetupResponse { backup: fetched.id().into(), ..response }))
+        restore_cluster(config, &state_file, Some(name), KeySource::Repository(&fetched_backup)).await?;
+    Ok((server, SetupResponse { backup: fetched_backup.id().into(), ..response }))
 }
 
 pub(super) async fn restore_cluster(
@@ -200,38 +200,42 @@ pub(super) async fn restore_cluster(
         ));
     }
 
-    let mut new = generate(config, name, backup.network())?;
+    let mut new_cluster = generate(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
-    if let KeySource::Repository(fetched) = keys {
-        warnings.extend(fetched.restore_images(&config.data).await?);
-        warnings.extend(fetched.warnings());
-        new.secrets.import_data_keys(&fetched.keys, keyring::fresh());
-        changes =
-            fetched.changes(&backup.view(), &new.secrets, &new.identity.cluster, &new.identity.member.name);
+    if let KeySource::Repository(fetched_backup) = keys {
+        warnings.extend(fetched_backup.restore_images(&config.data).await?);
+        warnings.extend(fetched_backup.warnings());
+        new_cluster.secrets.import_data_keys(&fetched_backup.keys, keyring::fresh());
+        changes = fetched_backup.changes(
+            &backup.view(),
+            &new_cluster.secrets,
+            &new_cluster.identity.cluster,
+            &new_cluster.identity.member.name,
+        );
     }
 
-    let restored = backup.restore(&config.data, &new.identity, changes.build())?;
+    let restored_state = backup.restore(&config.data, &new_cluster.identity, changes.build())?;
     if let KeySource::Recovery(Some(key)) = keys {
-        let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
-        let old = ring.open_by_recovery(&restored.cluster, key)?;
-        new.secrets.import_data_keys(&old, keyring::fresh());
+        let ring = restored_state.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
+        let old_secrets = ring.open_by_recovery(&restored_state.cluster, key)?;
+        new_cluster.secrets.import_data_keys(&old_secrets, keyring::fresh());
     }
 
-    new.seal(config)?;
+    new_cluster.seal(config)?;
 
     // Saved last, so that an interrupted restore can be repeated. That includes one whose recovery key was
     // never returned.
-    identity::begin_creation(&config.data, &new.identity.cluster)?;
-    new.identity.save(&config.data)?;
+    identity::begin_creation(&config.data, &new_cluster.identity.cluster)?;
+    new_cluster.identity.save(&config.data)?;
 
-    let server = start(config, new.identity, OpenMode::Existing).await?;
+    let server = start(config, new_cluster.identity, OpenMode::Existing).await?;
     let cluster = &server.cluster;
     let initialize = async {
         if !cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
             return Err(RunError::NoLeader);
         }
 
-        let response = creation_response(cluster, &new.recovery_key).await?;
+        let response = creation_response(cluster, &new_cluster.recovery_key).await?;
         identity::finish_creation(&config.data)?;
         Ok(response)
     };
@@ -244,8 +248,8 @@ pub(super) async fn restore_cluster(
     response.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
     response.secrets_kept = Some(!matches!(keys, KeySource::Recovery(None)));
     response.warnings = warnings;
-    response.from = restored.cluster;
-    response.objects = Some(restored.objects);
+    response.from = restored_state.cluster;
+    response.objects = Some(restored_state.objects);
 
     Ok((server, response))
 }
@@ -257,6 +261,7 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
     }
 
     crate::access::credentials::revoke_legacy_in_new_cluster(&cluster.store).await;
+    // `false`: the token's node may become a voter.
     let token = members::join::create_token(cluster, false)
         .await
         .map_err(|error| RunError::InvalidResponse(error.to_string()))?;

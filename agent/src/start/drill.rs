@@ -22,6 +22,7 @@ use crate::timing;
 pub(super) async fn wait_for_end(config: &Config) {
     if let Some(local_drill) = local::running(&config.run) {
         let drill = local_drill.current();
+        // An isolated node's agent runs, but must not answer ARP requests.
         if drill.kind == DrillKind::Isolate {
             return netfabric::arp::set_silent(true);
         }
@@ -56,6 +57,7 @@ pub(super) async fn wait_for_end(config: &Config) {
 async fn kill_pods(config: &Config) -> Result<(), Box<dyn Error>> {
     let uids = processes::pod_uids(&config.data, &config.run);
     let mut victims = processes::of_pods(&uids);
+    // Shims come first.
     victims.sort_by_key(|process| !process.is_shim);
     for process in &victims {
         process.kill();

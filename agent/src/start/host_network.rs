@@ -32,9 +32,9 @@ pub enum HostNetworkError {
 /// Returns warnings about overlapping routes.
 pub async fn check(network: ClusterNetwork, origin: Origin) -> Result<Vec<String>, HostNetworkError> {
     let port = network.vxlan_port;
-    let read =
+    let inspection =
         blocking(move || std::io::Result::Ok((HostNetwork::read()?, overlap::is_vxlan_port_taken(port)?)));
-    let (host, is_port_taken) = read.await.map_err(std::io::Error::other)??;
+    let (host, is_port_taken) = inspection.await.map_err(std::io::Error::other)??;
     let warnings = check_ranges(&host, network, origin)?;
 
     if is_port_taken {
@@ -55,12 +55,13 @@ fn check_ranges(
 ) -> Result<Vec<String>, HostNetworkError> {
     let mut conflicts = Vec::new();
     let mut warnings = Vec::new();
+    // The flags that would avoid all conflicts. `None` once a range has no free alternative.
     let mut flags = Some(String::new());
-    let mut proposed = [network.pod_cidr, network.service_cidr];
+    let mut proposed_ranges = [network.pod_cidr, network.service_cidr];
     for (index, (name, flag)) in
         [("pod", "--pod-cidr"), ("Service", "--service-cidr")].into_iter().enumerate()
     {
-        let range = proposed[index];
+        let range = proposed_ranges[index];
         let earlier_conflicts = conflicts.len();
 
         for overlap in host.overlaps(range) {
@@ -74,9 +75,10 @@ fn check_ranges(
         }
 
         if conflicts.len() > earlier_conflicts {
-            let free = host.free_range(range.length(), proposed[1 - index]);
-            proposed[index] = free.unwrap_or(range);
-            flags = flags.zip(free).map(|(flags, free)| format!("{flags} {flag} {free}"));
+            // The proposal must also avoid the other of the two ranges.
+            let free_range = host.free_range(range.length(), proposed_ranges[1 - index]);
+            proposed_ranges[index] = free_range.unwrap_or(range);
+            flags = flags.zip(free_range).map(|(flags, free_range)| format!("{flags} {flag} {free_range}"));
         }
     }
 
@@ -92,7 +94,7 @@ fn check_ranges(
         (Origin::Cluster, flags) => format!(
             "a cluster's ranges cannot be changed, so move this machine to another subnet, or create a new cluster with 'skein init{}'",
             flags.map_or(" --pod-cidr RANGE --service-cidr RANGE".into(), |_| {
-                format!(" --pod-cidr {} --service-cidr {}", proposed[0], proposed[1])
+                format!(" --pod-cidr {} --service-cidr {}", proposed_ranges[0], proposed_ranges[1])
             })
         ),
     };

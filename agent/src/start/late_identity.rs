@@ -9,7 +9,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An identity that is incomplete or unreadable does not count: restarting for it could go on forever.
 pub(super) fn exists(data: &Path) -> bool {
-    matches!(Identity::load(data), Ok(Some(loaded)) if !identity::is_half_created(data, &loaded))
+    matches!(Identity::load(data), Ok(Some(saved_identity)) if !identity::is_half_created(data, &saved_identity))
 }
 
 pub(super) async fn wait(data: &Path) {

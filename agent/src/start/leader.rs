@@ -45,11 +45,11 @@ pub async fn run(
                 () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = backups::runs::lead(&backups, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
-                _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
+                _ = leadership.wait_for(|state| state.epoch != Some(epoch)) => {}
             }
         }
 
-        if leadership.wait_for(|now| now.epoch.is_some()).await.is_err() {
+        if leadership.wait_for(|state| state.epoch.is_some()).await.is_err() {
             return;
         }
     }

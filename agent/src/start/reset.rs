@@ -103,8 +103,9 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
 
     // The removal must not descend into an NFS server's files.
     let nfs = config.run.join("nfs");
-    let mounted = runtime::mount_points_below(&nfs).map_err(|cause| ResetError::File { path: nfs, cause })?;
-    if let Some(path) = mounted.into_iter().next() {
+    let mount_points =
+        runtime::mount_points_below(&nfs).map_err(|cause| ResetError::File { path: nfs, cause })?;
+    if let Some(path) = mount_points.into_iter().next() {
         return Err(ResetError::Mounted { path });
     }
 
@@ -128,11 +129,11 @@ fn check_directories(config: &Config) -> Result<(), ResetError> {
 /// Removes the pods under the cgroup parent that they really have, and checks that none of their processes is left.
 async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
     let uids = processes::pod_uids(&config.data, &config.run);
-    let configured = &config.cgroup_parent;
-    let parent = processes::cgroup_parent(&uids).unwrap_or_else(|| configured.clone());
-    if parent != *configured {
+    let configured_parent = &config.cgroup_parent;
+    let parent = processes::cgroup_parent(&uids).unwrap_or_else(|| configured_parent.clone());
+    if parent != *configured_parent {
         warn(&format!(
-            "containers run below cgroup {parent}, not below {configured} (--cgroup-parent): stopping them there"
+            "containers run below cgroup {parent}, not below {configured_parent} (--cgroup-parent): stopping them there"
         ));
     }
 
@@ -149,8 +150,8 @@ async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetEr
     let (runtime, _events) = Runtime::open(settings).await?;
     for pod in runtime.pods().await {
         let uid = pod.spec.uid;
-        let removed = runtime.remove_pod(&uid).await;
-        removed.map_err(|error| ResetError::Pod { uid: uid.as_str().into(), why: error.to_string() })?;
+        let removal = runtime.remove_pod(&uid).await;
+        removal.map_err(|error| ResetError::Pod { uid: uid.as_str().into(), why: error.to_string() })?;
     }
 
     runtime.remove_cgroup_parent();
@@ -164,17 +165,17 @@ pub(super) async fn kill_all(
 ) -> Result<(), ResetError> {
     let deadline = clock::millis() + KILL_TIMEOUT_MS;
     loop {
-        let remaining: Vec<PodProcess> = processes::of_pods(uids).into_iter().filter(&matches).collect();
-        if remaining.is_empty() {
+        let survivors: Vec<PodProcess> = processes::of_pods(uids).into_iter().filter(&matches).collect();
+        if survivors.is_empty() {
             return Ok(());
         }
         if clock::millis() > deadline {
             return Err(ResetError::StillRunning {
-                pids: remaining.iter().map(|process| process.pid).collect(),
+                pids: survivors.iter().map(|process| process.pid).collect(),
             });
         }
 
-        for process in &remaining {
+        for process in &survivors {
             process.kill();
         }
         tokio::time::sleep(timing::RETRY_PAUSE).await;
@@ -219,8 +220,8 @@ mod tests {
 
         std::fs::create_dir(&config.run).unwrap();
         let agent = listen::claim(&config.socket()).await.unwrap();
-        let refused = lock_out_agent(&config).await.unwrap_err();
-        assert!(refused.to_string().contains("stop the agent first"), "{refused}");
+        let error = lock_out_agent(&config).await.unwrap_err();
+        assert!(error.to_string().contains("stop the agent first"), "{error}");
 
         drop(agent);
         assert!(lock_out_agent(&config).await.unwrap().is_some());

@@ -56,9 +56,9 @@ pub struct Backup {
 
 impl Backup {
     pub fn read(path: &Path) -> Result<Backup, RestoreError> {
-        let failed = |cause| RestoreError::File { path: path.into(), cause };
-        let file = std::fs::File::open(path).map_err(failed)?;
-        let length = file.metadata().map_err(failed)?.len();
+        let to_error = |cause| RestoreError::File { path: path.into(), cause };
+        let file = std::fs::File::open(path).map_err(to_error)?;
+        let length = file.metadata().map_err(to_error)?.len();
         let (state, cluster) = Rescued::read_backup(std::io::BufReader::new(file), length)?;
         Ok(Backup { state, cluster: cluster.to_string() })
     }
@@ -72,16 +72,16 @@ impl Backup {
         self.state.view()
     }
 
-    /// Creates the first member's store in `data`, with the `further` changes.
+    /// Creates the first member's store in `data`, with `extra_changes`.
     pub fn restore(
         self,
         data: &Path,
         identity: &Identity,
-        further: Transaction,
+        extra_changes: Transaction,
     ) -> Result<Restored, RestoreError> {
         let view = self.state.view();
         let mut changes = changes(&view, &identity.member, &self.cluster);
-        changes.ops.extend(further.ops);
+        changes.ops.extend(extra_changes.ops);
 
         let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(0), clock::random_u64());
         let stores = Stores::in_data_dir(data);
@@ -89,6 +89,7 @@ impl Backup {
         self.state.bootstrap_new_epoch(FileDisk::open(&stores.log())?, config, &changes)?;
         identity::write_durably(&data.join("member").join(identity::STORE_SEEN), b"")?;
 
+        // API objects have the key prefix `o/`.
         let objects = view.prefix(b"o/", None).count();
         Ok(Restored { cluster: self.cluster, objects, ring: Ring::in_view(&view) })
     }
@@ -139,17 +140,17 @@ mod tests {
             let text = json!({"name": "host1", "id": 7, "key": "", "address": "10.0.0.1:7443", "api_port": 6443, "block": block});
             serde_json::from_value(text).unwrap()
         };
-        let mut old = join::new_node(&member(3), &ClusterNetwork::default());
-        old.0["spec"]["unschedulable"] = true.into();
+        let mut old_node = join::new_node(&member(3), &ClusterNetwork::default());
+        old_node.0["spec"]["unschedulable"] = true.into();
 
         let [_, _, key] = join::keys_of("host1", 3);
-        let view = crate::testing::view(&[(key.clone(), old.to_vec()), ("a/block/3".into(), vec![])]);
+        let view = crate::testing::view(&[(key.clone(), old_node.to_vec()), ("a/block/3".into(), vec![])]);
         let ops = changes(&view, &member(0), "x").ops;
-        let last = |key: &str| ops.iter().rfind(|op| &*op.key().0 == key.as_bytes()).unwrap();
-        let Op::Put { value, .. } = last(&key) else { panic!("its Node was deleted") };
+        let last_op_on = |key: &str| ops.iter().rfind(|op| &*op.key().0 == key.as_bytes()).unwrap();
+        let Op::Put { value, .. } = last_op_on(&key) else { panic!("its Node was deleted") };
 
         let node: serde_json::Value = serde_json::from_slice(&value.0).unwrap();
         assert_eq!(node["spec"], json!({"podCIDR": "10.42.0.0/24", "podCIDRs": ["10.42.0.0/24"]}));
-        assert!(matches!(last("a/block/3"), Op::Delete { .. }));
+        assert!(matches!(last_op_on("a/block/3"), Op::Delete { .. }));
     }
 }

@@ -15,10 +15,10 @@ const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Connects to the other nodes at once. Otherwise they would keep using their connections to the previous
 /// process until those time out.
-pub(super) async fn connect_to_peers(store: Store, mesh: Mesh, known: Vec<Member>) {
+pub(super) async fn connect_to_peers(store: Store, mesh: Mesh, known_members: Vec<Member>) {
     let me = mesh.me();
-    let others = known.iter().map(Member::node_id).filter(|id| *id != me);
-    for id in others {
+    let peers = known_members.iter().map(Member::node_id).filter(|id| *id != me);
+    for id in peers {
         mesh.preconnect(id, Class::Control);
     }
 
@@ -47,9 +47,9 @@ pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
     loop {
         tokio::time::sleep(timing::MESH_KEEP_OPEN).await;
         let voters = store.view().members().voters.clone();
-        for other in voters.iter().filter(|id| **id != mesh.me() && voters.contains(&mesh.me())) {
-            mesh.keep_open(*other, Class::Control);
-            mesh.keep_open(*other, Class::Raft);
+        for voter in voters.iter().filter(|id| **id != mesh.me() && voters.contains(&mesh.me())) {
+            mesh.keep_open(*voter, Class::Control);
+            mesh.keep_open(*voter, Class::Raft);
         }
     }
 }
@@ -59,8 +59,8 @@ pub(super) async fn release_memory(store: Store) {
     let mut floor = store.view().floor();
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;
-        let previous = std::mem::replace(&mut floor, store.view().floor());
-        if previous != floor {
+        let previous_floor = std::mem::replace(&mut floor, store.view().floor());
+        if previous_floor != floor {
             let _ = blocking(runtime::trim_heap).await;
         }
     }
@@ -69,8 +69,8 @@ pub(super) async fn release_memory(store: Store) {
 /// Opens this boot's session, closes the previous one, and saves the new ID.
 pub(super) async fn open_session(store: Store, path: std::path::PathBuf) {
     let text = std::fs::read_to_string(&path).unwrap_or_default();
-    let previous = text.trim().parse().ok().map(raft_store::SessionId);
-    while let Err(error) = store.begin_session(previous).await {
+    let previous_session = text.trim().parse().ok().map(raft_store::SessionId);
+    while let Err(error) = store.begin_session(previous_session).await {
         tracing::debug!(%error, "cannot open a store session yet");
         tokio::time::sleep(timing::SESSION_PAUSE).await;
     }
@@ -94,11 +94,11 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
         // Until the log on disk has been applied, the saved member list is newer.
         let _ = store.startup_view().await;
 
-        let mut last: Vec<Member> = Vec::new();
+        let mut previous_members: Vec<Member> = Vec::new();
         loop {
             let members = in_view(&changes.view());
-            if !members.is_empty() && members != last {
-                let was_member = last.iter().any(|member| member.node_id() == mesh.me());
+            if !members.is_empty() && members != previous_members {
+                let was_member = previous_members.iter().any(|member| member.node_id() == mesh.me());
                 if was_member && members.iter().all(|member| member.node_id() != mesh.me()) {
                     error!(
                         "this node has been removed from the cluster: run 'skein node reset' before you join again"
@@ -108,7 +108,7 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
                 roster.replace(members.clone());
                 mesh.disconnect_non_members();
                 identity::save_members(&data, &members);
-                last = members;
+                previous_members = members;
             }
 
             if changes.changed().await.is_err() {

@@ -62,7 +62,8 @@ pub(super) async fn start(
     open_mode: OpenMode,
 ) -> Result<Arc<ApiServer>, RunError> {
     let me = identity.member.clone();
-    let api = listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?;
+    // Resources of the machine.
+    let api_listener = listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?;
     let network = Fabric::open(FabricConfig::default()).await?;
     let (runtime, events) = open_runtime(config).await?;
     let addresses = Addresses::open(&config.run)?;
@@ -70,6 +71,7 @@ pub(super) async fn start(
     let roster = Roster::default();
     roster.replace(identity.known.clone());
 
+    // The mesh and the store.
     let (incoming_sender, incoming) = mpsc::channel(4096);
     let seal_key = keyring::own_key(&config.data)?;
     let credential = Credential::new(&identity)?;
@@ -89,8 +91,9 @@ pub(super) async fn start(
     spawn(keep_connections(store.clone(), mesh.clone()));
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
 
-    let core = Membership::new(me.node_id(), boot, clock::random_u64());
-    let (gossip, suspects) = gossip::start(core, mesh.clone(), roster.clone());
+    // Gossip, and the handle that all subsystems share.
+    let membership = Membership::new(me.node_id(), boot, clock::random_u64());
+    let (gossip, suspects) = gossip::start(membership, mesh.clone(), roster.clone());
     clock::compare(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
 
     let clock_suspicion = watch::Sender::new(None);
@@ -106,6 +109,7 @@ pub(super) async fn start(
 
     let Cluster { config, store, roster, suspects, .. } = &*cluster;
 
+    // The pod network.
     let pings = Arc::new(Pings::new(*cluster.network()));
     let lifecycle = Lifecycle::default();
     let paths = network::paths::start(&cluster, &pings);
@@ -127,6 +131,7 @@ pub(super) async fn start(
         pods: attached_pods(&runtime, &addresses, config).await,
     };
 
+    // API objects, and what this node's pods need.
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
     let repositories = Arc::new(crate::server::passwords::Passwords::default());
     let objects = Objects {
@@ -149,8 +154,9 @@ pub(super) async fn start(
         lifecycle,
     });
 
+    // The servers for clients and for other nodes.
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
-    let (jobs, orders) = backups::jobs::queue();
+    let (jobs, job_queue) = backups::jobs::queue();
     let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
     let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));
     server.mover.set_fill(backups::restores::fill(backups.clone()));
@@ -174,8 +180,9 @@ pub(super) async fn start(
 
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
-    serve_clients(&server, &credential, api)?;
+    serve_clients(&server, &credential, api_listener)?;
 
+    // Background tasks.
     spawn(leader::run(
         keyring.clone(),
         pings,
@@ -199,7 +206,7 @@ pub(super) async fn start(
     spawn(server.events.clone().record(store.clone()));
 
     spawn(backup::run(cluster.clone()));
-    spawn(backups::jobs::run(backups.clone(), orders));
+    spawn(backups::jobs::run(backups.clone(), job_queue));
     spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring, credential));
@@ -283,11 +290,11 @@ fn serve_clients(
     let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
     spawn(server::docker_api::socket::remount(server.clone()));
 
-    let streams = server.clone();
+    let store_stream_server = server.clone();
     let server = server.clone();
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::handle(server.clone(), user, request)));
-    let options = ListenerOptions::of_api(handler, streams);
+    let options = ListenerOptions::of_api(handler, store_stream_server);
     listen::https(listener, &cluster.identity.ca_certificate, credential, options)?;
 
     if cluster.config.is_registry {
@@ -329,12 +336,13 @@ fn open_store(
 
     let log = stores.log();
     let on_untrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
-    let running = store::start(&log, replica, open_mode, raft_sender(mesh.clone()), on_untrusted, mesh)?;
+    let running_replica =
+        store::start(&log, replica, open_mode, raft_sender(mesh.clone()), on_untrusted, mesh)?;
 
     // Recorded with the identity, because a member that has lost its store must not vote under its old ID.
     identity::record_store_opened(&config.data, boot, me)?;
 
-    let store = Store::new(me, running, mesh.clone());
+    let store = Store::new(me, running_replica, mesh.clone());
     let sink = store.clone();
     mesh.set_raft_sink(Box::new(move |from, bytes| sink.input(Input::Message { from, bytes })));
     spawn(connect_to_peers(store.clone(), mesh.clone(), identity.known.clone()));
@@ -356,12 +364,13 @@ pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::E
 
 /// The pods that an earlier agent attached.
 async fn attached_pods(runtime: &Runtime, addresses: &Addresses, config: &Config) -> Vec<LocalPod> {
-    let known = runtime.pods().await;
-    let local = known.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).flat_map(|pod| {
-        let uid = pod.spec.uid.as_str();
-        let netns = config.run.join("netns").join(uid);
-        network::local_pods(&pod.spec, &addresses.leases(uid), &netns)
-    });
+    let runtime_pods = runtime.pods().await;
+    let local_pods =
+        runtime_pods.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).flat_map(|pod| {
+            let uid = pod.spec.uid.as_str();
+            let netns = config.run.join("netns").join(uid);
+            network::local_pods(&pod.spec, &addresses.leases(uid), &netns)
+        });
 
-    local.collect()
+    local_pods.collect()
 }

@@ -97,38 +97,41 @@ impl Destination {
             .name();
         let prefix = keys::prefix(EndpointSlice::KIND, Some(namespace));
         let entries = view.prefix(prefix.as_bytes(), None);
+        // Only the slices that mention the Service are decoded.
         let entries = entries
             .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|text| text.contains(name.as_str())));
 
-        let mut preferred = Vec::new();
-        let mut avoided = Vec::new();
+        let mut preferred_addresses = Vec::new();
+        let mut avoided_addresses = Vec::new();
         for object in entries.filter_map(shared_object) {
             let slice = EndpointSlice::of(&object);
             let belongs_to_service = object.label("kubernetes.io/service-name") == Some(name.as_str())
                 && slice.address_type() != AddressType::FQDN;
-            let target = slice
+            let target_port = slice
                 .ports()
                 .find(|candidate| belongs_to_service && candidate.name().unwrap_or("") == port_name);
-            let Some(target) = target.and_then(|candidate| u16::try_from(candidate.port()?).ok()) else {
+            let Some(target_port) = target_port.and_then(|candidate| u16::try_from(candidate.port()?).ok())
+            else {
                 continue;
             };
 
-            let ready = slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
-            for endpoint in ready {
+            let ready_endpoints =
+                slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
+            for endpoint in ready_endpoints {
                 let is_avoided = endpoint.node_name().is_some_and(|node| nodes.contains(node));
-                let list = if is_avoided { &mut avoided } else { &mut preferred };
-                list.extend(endpoint.addresses().next().map(|address| (address.to_string(), target)));
+                let list = if is_avoided { &mut avoided_addresses } else { &mut preferred_addresses };
+                list.extend(endpoint.addresses().next().map(|address| (address.to_string(), target_port)));
             }
         }
 
-        for list in [&mut preferred, &mut avoided] {
-            let first = clock::random_u64().checked_rem(list.len() as u64).unwrap_or(0);
-            list.rotate_left(first as usize);
+        for list in [&mut preferred_addresses, &mut avoided_addresses] {
+            let start_index = clock::random_u64().checked_rem(list.len() as u64).unwrap_or(0);
+            list.rotate_left(start_index as usize);
         }
 
-        preferred.append(&mut avoided);
+        preferred_addresses.append(&mut avoided_addresses);
 
-        if preferred.is_empty() { Err(Unreachable::Endpoints(id)) } else { Ok(preferred) }
+        if preferred_addresses.is_empty() { Err(Unreachable::Endpoints(id)) } else { Ok(preferred_addresses) }
     }
 }
 
@@ -151,10 +154,10 @@ mod tests {
         });
         bed.create("EndpointSlice", slice);
 
-        let place = Destination::service("default", "hook", None);
+        let destination = Destination::service("default", "hook", None);
         let addresses = |avoided: &[&str]| {
             let avoided = avoided.iter().map(|name| name.to_string()).collect();
-            place.addresses_avoiding(&bed.view(), &avoided).unwrap()
+            destination.addresses_avoiding(&bed.view(), &avoided).unwrap()
         };
 
         for _ in 0..20 {

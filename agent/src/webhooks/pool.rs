@@ -33,24 +33,25 @@ struct IdleConnection {
 fn idle() -> MutexGuard<'static, Vec<IdleConnection>> {
     static IDLE: Mutex<Vec<IdleConnection>> = Mutex::new(Vec::new());
 
-    let mut idle = IDLE.lock();
+    let mut connections = IDLE.lock();
     let now = clock::millis();
-    idle.retain(|connection| !connection.sender.is_closed() && connection.since_ms + IDLE_TIMEOUT_MS > now);
-    idle
+    connections
+        .retain(|connection| !connection.sender.is_closed() && connection.since_ms + IDLE_TIMEOUT_MS > now);
+    connections
 }
 
 pub fn take(key: &Key) -> Option<Sender> {
-    let mut idle = idle();
-    let newest = idle.iter().rposition(|connection| connection.key == *key)?;
-    Some(idle.remove(newest).sender)
+    let mut connections = idle();
+    let newest_index = connections.iter().rposition(|connection| connection.key == *key)?;
+    Some(connections.remove(newest_index).sender)
 }
 
 pub fn put(key: Key, sender: Sender) {
-    let mut idle = idle();
-    if idle.len() >= MAX_IDLE {
-        idle.remove(0);
+    let mut connections = idle();
+    if connections.len() >= MAX_IDLE {
+        connections.remove(0);
     }
-    idle.push(IdleConnection { key, sender, since_ms: clock::millis() });
+    connections.push(IdleConnection { key, sender, since_ms: clock::millis() });
 }
 
 /// Waits until another request to this URL may start.

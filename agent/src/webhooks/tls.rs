@@ -55,7 +55,7 @@ impl Trust {
 }
 
 pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
-    let failed =
+    let describe_error =
         |error: &dyn std::fmt::Display| format!("TLS with {} failed: {error}", peer.place.authority());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Verifier {
@@ -65,7 +65,7 @@ pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpSt
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder
-        .map_err(|error| failed(&error))?
+        .map_err(|error| describe_error(&error))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let config = match &peer.credential {
@@ -73,10 +73,10 @@ pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpSt
         None => builder.with_no_client_auth(),
     };
 
-    let name = ServerName::try_from(peer.place.server_name()).map_err(|error| failed(&error))?;
-    stream.set_nodelay(true).map_err(|error| failed(&error))?;
+    let name = ServerName::try_from(peer.place.server_name()).map_err(|error| describe_error(&error))?;
+    stream.set_nodelay(true).map_err(|error| describe_error(&error))?;
 
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| failed(&error))
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| describe_error(&error))
 }
 
 #[derive(Debug)]
@@ -96,12 +96,13 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let parsed_certificate = ParsedCertificate::try_from(end_entity)?;
 
         // Many webhooks serve the self-signed certificate of their bundle. It is marked as a CA, which path building rejects.
         if trusted.iter().any(|certificate| certificate.as_ref() == end_entity.as_ref()) {
-            let (from, until) = pki::validity(end_entity).map_err(|_| CertificateError::BadEncoding)?;
-            if !(from..=until).contains(&now.as_secs().cast_signed()) {
+            let (not_before, not_after) =
+                pki::validity(end_entity).map_err(|_| CertificateError::BadEncoding)?;
+            if !(not_before..=not_after).contains(&now.as_secs().cast_signed()) {
                 return Err(CertificateError::Expired.into());
             }
         } else {
@@ -109,7 +110,7 @@ impl ServerCertVerifier for Verifier {
             roots.add_parsable_certificates(trusted.iter().cloned());
 
             verify_server_cert_signed_by_trust_anchor(
-                &parsed,
+                &parsed_certificate,
                 &roots,
                 intermediates,
                 now,
@@ -117,7 +118,7 @@ impl ServerCertVerifier for Verifier {
             )?;
         }
 
-        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
+        verify_server_name(&parsed_certificate, name).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

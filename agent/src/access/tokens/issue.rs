@@ -126,9 +126,10 @@ impl TokenSpec {
             }
             BoundKind::Pod => {
                 let name = Pod::of(&object).spec().node_name();
-                let unknown = || Reference { name: name.into(), uid: String::new() };
-                let node =
-                    self.find(view, Node::KIND, name).map_or_else(|_| unknown(), |node| reference(&node));
+                let reference_without_uid = || Reference { name: name.into(), uid: String::new() };
+                let node = self
+                    .find(view, Node::KIND, name)
+                    .map_or_else(|_| reference_without_uid(), |node| reference(&node));
                 subject.pod = Some(reference(&object));
                 subject.node = (!name.is_empty()).then_some(node);
             }
@@ -174,6 +175,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
     let suspects = keyring.cluster.suspects();
     let leader = keyring.cluster.store.leader();
     let mut holders: Vec<NodeId> = ring.holders().into_keys().collect();
+    // Nodes that are not suspected come first, and among them the leader.
     holders.sort_by_key(|holder| (suspects.contains(holder), Some(*holder) != leader));
 
     let mut failure = unavailable(&"no node that can open the keyring is reachable");
@@ -201,7 +203,7 @@ fn unavailable(why: &dyn std::fmt::Display) -> ApiError {
 
 /// Handles another member's request for a token.
 pub async fn handle_request(keyring: &KeyAccess, from: NodeId, bytes: &[u8]) -> Response {
-    let signed = async {
+    let signing = async {
         let cluster = &keyring.cluster;
         // A stream can outlive its member's removal.
         cluster.roster.get(from).ok_or_else(|| unavailable(&"the node is not a cluster member"))?;
@@ -214,5 +216,5 @@ pub async fn handle_request(keyring: &KeyAccess, from: NodeId, bytes: &[u8]) -> 
         sign(keyring, &Ring::in_view(&view).ok_or_else(|| unavailable(&OpenError::Absent))?, &claims)
     };
 
-    signed.await.map_or_else(|error| Response::Refused(error.to_string()), Response::Token)
+    signing.await.map_or_else(|error| Response::Refused(error.to_string()), Response::Token)
 }

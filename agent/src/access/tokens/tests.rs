@@ -117,10 +117,10 @@ fn a_secrets_token_is_valid_while_the_secret_holds_it() {
     let mut fixture = Fixture::new();
     let claims = Claims::of_secret("a", &fixture.bed.get("ServiceAccount", "a").unwrap());
     let [old, new] = [(); 2].map(|()| claims.sign(&fixture.key).unwrap());
-    for (held, other) in [(&old, &new), (&new, &old)] {
-        fixture.bed.change("Secret", "a", |secret| secret.0[DIGEST_FIELD] = digest(held).into());
-        assert_eq!(fixture.check(held, 1 << 35), Ok(()));
-        assert_eq!(fixture.check(other, 0), Err(Rejection::Gone("Secret")));
+    for (current_token, replaced_token) in [(&old, &new), (&new, &old)] {
+        fixture.bed.change("Secret", "a", |secret| secret.0[DIGEST_FIELD] = digest(current_token).into());
+        assert_eq!(fixture.check(current_token, 1 << 35), Ok(()));
+        assert_eq!(fixture.check(replaced_token, 0), Err(Rejection::Gone("Secret")));
     }
 }
 
@@ -133,13 +133,14 @@ fn truncated_modified_unsigned_and_foreign_tokens_are_rejected() {
     assert!(Arc::ptr_eq(&first, &second), "the signature is verified once");
 
     let payload = token.split('.').nth(1).unwrap();
-    let mut invalid = vec![format!("{}.{payload}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#))];
+    let mut invalid_tokens = vec![format!("{}.{payload}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#))];
     for at in (0..token.len()).step_by(13) {
-        let other = if token[at..].starts_with('A') { "B" } else { "A" };
-        invalid.extend([token[..at].to_string(), [&token[..at], other, &token[at + 1..]].concat()]);
+        let replacement = if token[at..].starts_with('A') { "B" } else { "A" };
+        invalid_tokens
+            .extend([token[..at].to_string(), [&token[..at], replacement, &token[at + 1..]].concat()]);
     }
 
-    for token in invalid {
+    for token in invalid_tokens {
         assert_eq!(fixture.check(&token, 0), Err(Rejection::Signature), "{token}");
     }
 
@@ -172,17 +173,20 @@ fn a_request_must_match_its_objects() {
 async fn a_node_that_may_lag_does_not_call_a_token_invalid() {
     let fixture = Fixture::new();
     let token = fixture.token(&spec(Some(BoundKind::Pod), 1 << 32));
-    let lagging = crate::store::testing::joining("tokens-lagging");
-    assert_eq!(Tokens::new(lagging.store.clone()).verify(&token).await.err(), Some(Rejection::Unconfirmed));
+    let lagging_node = crate::store::testing::joining("tokens-lagging");
+    assert_eq!(
+        Tokens::new(lagging_node.store.clone()).verify(&token).await.err(),
+        Some(Rejection::Unconfirmed)
+    );
 
-    let current = crate::store::testing::alone("tokens-current").await;
-    let tokens = Tokens::new(current.store.clone());
+    let current_node = crate::store::testing::alone("tokens-current").await;
+    let tokens = Tokens::new(current_node.store.clone());
     let view = fixture.bed.view();
     assert_eq!(tokens.verify(&token).await.err(), Some(Rejection::NoKey));
     let copy = |plan: TransactionBuilder, entry: &raft_store::Entry| {
         plan.put(str::from_utf8(entry.key()).unwrap(), entry.value())
     };
     let plan = view.prefix(b"o/", None).chain(view.prefix(b"k/", None)).fold(TransactionBuilder::new(), copy);
-    current.store.transact(plan.build(), None).await.unwrap();
+    current_node.store.transact(plan.build(), None).await.unwrap();
     assert_eq!(tokens.verify(&token).await.unwrap().user.name, "system:serviceaccount:default:a");
 }

@@ -193,31 +193,31 @@ impl Cache {
 
     fn get(&mut self, token: &str) -> Option<Arc<Verified>> {
         self.recent.get(token).cloned().or_else(|| {
-            let verified = self.older.remove(token)?;
-            self.insert(token, &verified);
-            Some(verified)
+            let verified_token = self.older.remove(token)?;
+            self.insert(token, &verified_token);
+            Some(verified_token)
         })
     }
 
-    fn insert(&mut self, token: &str, verified: &Arc<Verified>) {
+    fn insert(&mut self, token: &str, verified_token: &Arc<Verified>) {
         if self.recent.len() >= MAX_CACHED_TOKENS {
             self.older = std::mem::take(&mut self.recent);
         }
-        self.recent.insert(token.into(), verified.clone());
+        self.recent.insert(token.into(), verified_token.clone());
     }
 }
 
 impl Verifier {
     pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<Verified>, Rejection> {
-        let verified = self.verify_signature(token, view)?;
+        let verified_token = self.verify_signature(token, view)?;
         let now_s = now.as_second();
-        if now_s - LEEWAY_S > verified.expires_s {
+        if now_s - LEEWAY_S > verified_token.expires_s {
             return Err(Rejection::Expired);
         }
 
-        match verified.bindings.iter().find(|binding| !binding.is_valid(view, now_s)) {
+        match verified_token.bindings.iter().find(|binding| !binding.is_valid(view, now_s)) {
             Some(binding) => Err(Rejection::Gone(binding.kind)),
-            None => Ok(verified),
+            None => Ok(verified_token),
         }
     }
 
@@ -225,8 +225,8 @@ impl Verifier {
         let mut cache = self.cache();
         cache.follow(view);
 
-        if let Some(verified) = cache.get(token) {
-            return Ok(verified);
+        if let Some(verified_token) = cache.get(token) {
+            return Ok(verified_token);
         }
 
         let key = cache.key.clone().ok_or(Rejection::NoKey)?;
@@ -234,14 +234,14 @@ impl Verifier {
         drop(cache);
 
         let claims = Claims::verified(token, &key).ok_or(Rejection::Signature)?;
-        let verified = Arc::new(Verified::new(token, claims));
+        let verified_token = Arc::new(Verified::new(token, claims));
 
         let mut cache = self.cache();
         if token.len() <= MAX_CACHED_LENGTH && cache.key == Some(key) {
-            cache.insert(token, &verified);
+            cache.insert(token, &verified_token);
         }
 
-        Ok(verified)
+        Ok(verified_token)
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -257,11 +257,12 @@ mod tests {
     fn the_cache_is_bounded_and_keeps_the_tokens_in_use() {
         let user = User::default();
         let mut cache = Cache::default();
-        let verified = Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
-        cache.insert("used", &verified);
+        let verified_token =
+            Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
+        cache.insert("used", &verified_token);
 
         for number in 0..5 * MAX_CACHED_TOKENS {
-            cache.insert(&number.to_string(), &verified);
+            cache.insert(&number.to_string(), &verified_token);
             assert!(cache.get("used").is_some());
         }
 

@@ -87,7 +87,7 @@ fn other_members(identity: &Identity) -> impl Iterator<Item = NodeId> {
 
 async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> Result<Vec<String>, String> {
     let view = local_state(data, identity)?;
-    let local = ImageStore::open(data).map_err(|error| error.to_string())?;
+    let image_store = ImageStore::open(data).map_err(|error| error.to_string())?;
     let name = &identity.member.name;
 
     let nodes = survey::nodes(&view, &BTreeSet::new());
@@ -96,7 +96,7 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
     }
 
     let survey =
-        Survey::take(&Stores { me: identity.member.node_id(), local: &local, mesh }, view, nodes).await;
+        Survey::take(&Stores { me: identity.member.node_id(), local: &image_store, mesh }, view, nodes).await;
     let mut warnings = LastCopies::of(&survey, name).warnings(name);
     let is_cut_off = survey.inventory.0.keys().all(|responder| responder == name);
     if is_cut_off && survey.nodes.0.len() > 1 && !survey.records.is_empty() {

@@ -44,13 +44,13 @@ pub enum Next {
 
 /// The target number of voters for `members` eligible nodes.
 pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
-    let by_rule = match members {
+    let default_count = match members {
         0..=2 => 1,
         3 | 4 => 3,
         _ => 5,
     };
 
-    pinned.map_or(by_rule, |pinned| pinned.min(members.max(1)))
+    pinned.map_or(default_count, |pinned| pinned.min(members.max(1)))
 }
 
 /// The autopilot's state: how long nodes have been dead or learners, and recent log positions. Each new
@@ -160,18 +160,18 @@ impl Autopilot {
     fn record_status(&mut self, now: Millis, members: &[Candidate], status: &Status) {
         let dead: BTreeSet<NodeId> = members.iter().filter(|m| m.dead).map(|m| m.id).collect();
         self.dead_since.retain(|id, _| dead.contains(id));
-
         for id in dead {
             self.dead_since.entry(id).or_insert(now);
         }
 
-        // A single inactive sample means little, because Raft clears the flag at each quorum check.
+        // A voter that lost its vote for being unresponsive is not promoted again soon.
         for (id, at) in &self.last_contact {
             if !status.voters.contains(id) && now.since(*at) >= timing::UNRESPONSIVE_VOTER_MS {
                 self.backoff_until.insert(*id, Millis(now.0 + timing::PROMOTION_BACKOFF_MS));
             }
         }
 
+        // A single inactive sample means little, because Raft clears the flag at each quorum check.
         self.last_contact.retain(|id, _| status.voters.contains(id));
         for peer in status.peers.iter().filter(|peer| status.voters.contains(&peer.id)) {
             let last_contact = self.last_contact.entry(peer.id).or_insert(now);
@@ -222,8 +222,8 @@ impl Inputs<'_> {
         }
 
         let new_voters: Vec<NodeId> = wanted.difference(current).copied().collect();
-        if let Some(first) = new_voters.iter().find(|id| !self.status.learners.contains(id)) {
-            return Some(Next::Change(vec![MemberChange::AddLearner(*first)]));
+        if let Some(new_learner) = new_voters.iter().find(|id| !self.status.learners.contains(id)) {
+            return Some(Next::Change(vec![MemberChange::AddLearner(*new_learner)]));
         }
         if new_voters.iter().any(|id| !self.is_ready_to_vote(*id)) || !has_quorum(wanted) {
             return None;
@@ -238,8 +238,8 @@ impl Inputs<'_> {
 
     /// Only nodes that are about to become voters are learners. All other non-voters are observers.
     fn learner_step(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
-        let idle = self.status.learners.iter().find(|id| !wanted.contains(id))?;
-        Some(Next::Change(vec![MemberChange::Remove(*idle)]))
+        let surplus_learner = self.status.learners.iter().find(|id| !wanted.contains(id))?;
+        Some(Next::Change(vec![MemberChange::Remove(*surplus_learner)]))
     }
 
     /// Chooses the wanted voters. A live voter keeps its vote unless that would worsen the spread across
@@ -247,8 +247,7 @@ impl Inputs<'_> {
     fn choose_voters(&self, pinned: Option<usize>) -> BTreeSet<NodeId> {
         let may_vote = |id: &NodeId| self.candidates.get(id).is_some_and(|candidate| candidate.may_vote);
         let avoid_as_voter = |id: &NodeId| self.is_avoided(*id);
-        let eligible = self.candidates.keys().filter(|id| may_vote(id)).count();
-
+        let eligible_count = self.candidates.keys().filter(|id| may_vote(id)).count();
         let is_voter = |id: &NodeId| self.status.voters.contains(id);
         let usable: Vec<NodeId> = self
             .candidates
@@ -258,7 +257,7 @@ impl Inputs<'_> {
             .filter(|id| if is_voter(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
             .collect();
 
-        let size = self.voter_count(wanted_voters(eligible, pinned), usable.len());
+        let size = self.voter_count(wanted_voters(eligible_count, pinned), usable.len());
         let is_lost = |id: &NodeId| self.lost.contains(id);
         let voters = || self.status.voters.iter().copied().filter(may_vote);
         let unfit_voters =
@@ -268,6 +267,7 @@ impl Inputs<'_> {
         // available.
         let removed_voters =
             self.status.voters.iter().copied().filter(|id| !self.candidates.contains_key(id) && size >= 3);
+
         let mut chosen = self.spread_across_zones(usable, size);
 
         // Failures and drains never shrink three voters to fewer: these keep their votes until they can be
@@ -307,12 +307,16 @@ impl Inputs<'_> {
     }
 
     /// The largest odd number of voters that the live nodes can provide. Three never shrinks to one.
-    fn voter_count(&self, wanted: usize, living: usize) -> usize {
-        let stays = |size: usize| size == 3 && self.status.voters.len() >= 3 && !planted!(SingleVoterShrink);
-        [7, 5, 3].into_iter().find(|size| *size <= wanted && (living >= *size || stays(*size))).unwrap_or(1)
+    fn voter_count(&self, wanted: usize, live_count: usize) -> usize {
+        let keeps_three =
+            |size: usize| size == 3 && self.status.voters.len() >= 3 && !planted!(SingleVoterShrink);
+        [7, 5, 3]
+            .into_iter()
+            .find(|size| *size <= wanted && (live_count >= *size || keeps_three(*size)))
+            .unwrap_or(1)
     }
 
-    /// Picks `voter_count` of these nodes: the leader first, then always one from the zone with the fewest voters.
+    /// Picks `size` of these nodes: the leader first, then always one from the zone with the fewest voters.
     fn spread_across_zones(&self, mut usable: Vec<NodeId>, size: usize) -> BTreeSet<NodeId> {
         let mut chosen = BTreeSet::new();
         let mut voters_per_zone: BTreeMap<&str, usize> = BTreeMap::new();
@@ -320,6 +324,7 @@ impl Inputs<'_> {
             let rank = |id: &NodeId| {
                 let zone_voters = voters_per_zone.get(self.zone(*id)).copied().unwrap_or(0);
                 let is_voter = self.status.voters.contains(id);
+                // The smallest rank wins, and `false` sorts before `true`.
                 (
                     *id != self.status.id,
                     zone_voters,
@@ -330,8 +335,10 @@ impl Inputs<'_> {
                 )
             };
 
-            let Some(at) = (0..usable.len()).min_by_key(|at| rank(&usable[*at])) else { break };
-            let id = usable.swap_remove(at);
+            let Some(position) = (0..usable.len()).min_by_key(|position| rank(&usable[*position])) else {
+                break;
+            };
+            let id = usable.swap_remove(position);
             *voters_per_zone.entry(self.zone(id)).or_default() += 1;
             chosen.insert(id);
         }
@@ -365,8 +372,8 @@ impl Inputs<'_> {
     /// before it has responded, so only its match index proves that it is reachable.
     fn is_ready_to_vote(&self, id: NodeId) -> bool {
         let dead = self.candidates.get(&id).is_none_or(|candidate| candidate.dead);
-        let ready = self.peer(id).is_some_and(|peer| has_caught_up(peer, self.catch_up_index));
-        !dead && self.is_learner(id) && self.is_responsive(id) && ready
+        let is_caught_up = self.peer(id).is_some_and(|peer| has_caught_up(peer, self.catch_up_index));
+        !dead && self.is_learner(id) && self.is_responsive(id) && is_caught_up
     }
 }
 

@@ -82,14 +82,14 @@ pub(crate) enum Decoded<T> {
 impl<T> Decoded<T> {
     pub(crate) fn map<U>(self, make: impl FnOnce(T) -> U) -> Decoded<U> {
         match self {
-            Decoded::Complete(value, used) => Decoded::Complete(make(value), used),
+            Decoded::Complete(value, length) => Decoded::Complete(make(value), length),
             Decoded::Incomplete(missing) => Decoded::Incomplete(missing),
         }
     }
 
     pub(crate) fn try_map<U, E>(self, make: impl FnOnce(T) -> Result<U, E>) -> Result<Decoded<U>, E> {
         Ok(match self {
-            Decoded::Complete(value, used) => Decoded::Complete(make(value)?, used),
+            Decoded::Complete(value, length) => Decoded::Complete(make(value)?, length),
             Decoded::Incomplete(missing) => Decoded::Incomplete(missing),
         })
     }
@@ -100,7 +100,7 @@ impl<T> Decoded<T> {
 pub(crate) fn next_item<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<Decoded<T>, CodecError> {
     let config = bincode::config::standard().with_limit::<{ limits::COMMAND_DECODE_BYTES }>();
     match bincode::borrow_decode_from_slice(bytes, config) {
-        Ok((value, used)) => Ok(Decoded::Complete(value, used)),
+        Ok((value, length)) => Ok(Decoded::Complete(value, length)),
         Err(DecodeError::UnexpectedEnd { additional }) => Ok(Decoded::Incomplete(additional.max(1))),
         Err(error) => Err(CodecError::Malformed(error.to_string())),
     }
@@ -123,10 +123,10 @@ pub(crate) fn shared_bytes<D: Decoder>(decoder: &mut D) -> Result<Arc<[u8]>, Dec
 /// Decodes all of `bytes`, allocating at most `LIMIT` bytes for the lengths that the input declares.
 pub(crate) fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<LIMIT>();
-    let (value, used) = bincode::decode_from_slice(bytes, config)
+    let (value, length) = bincode::decode_from_slice(bytes, config)
         .map_err(|error| CodecError::Malformed(error.to_string()))?;
-    match bytes.len() - used {
+    match bytes.len() - length {
         0 => Ok(value),
-        rest => Err(CodecError::Trailing(rest)),
+        trailing_bytes => Err(CodecError::Trailing(trailing_bytes)),
     }
 }

@@ -303,19 +303,19 @@ impl Command {
     /// further twelfth, so that it can mark a node dead and replace its pods.
     pub(crate) fn fits_state_limit(&self, objects: &Objects, limit: u64) -> bool {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
-        let used = objects.bytes();
+        let used_bytes = objects.bytes();
 
         let weigh = |key: &Key| objects.get(&key.0).map_or(0, |entry| weight(entry.key(), entry.value()));
         let mut added_bytes = 0;
         let mut removed_bytes = 0;
         let mut adds_key = false;
         for op in &transaction.ops {
-            let before = weigh(op.key());
-            removed_bytes += before;
+            let old_weight = weigh(op.key());
+            removed_bytes += old_weight;
 
             if let Op::Put { key, value } | Op::PutFor { key, value, .. } = op {
                 added_bytes += weight(&key.0, &value.0);
-                adds_key |= before == 0;
+                adds_key |= old_weight == 0;
             }
         }
 
@@ -325,7 +325,7 @@ impl Command {
             (None, true) => 0,
         };
 
-        used < limit + reserve || added_bytes <= removed_bytes
+        used_bytes < limit + reserve || added_bytes <= removed_bytes
     }
 
     /// Whether keys, values and counts are within the limits. The encoded length is checked separately.

@@ -88,8 +88,8 @@ mod tests {
         marks
     }
 
-    fn compared(all: &[Marks]) -> Vec<Difference> {
-        compare(&(1..).map(NodeId).zip(all.iter().cloned()).collect())
+    fn compared(replicas: &[Marks]) -> Vec<Difference> {
+        compare(&(1..).map(NodeId).zip(replicas.iter().cloned()).collect())
     }
 
     #[test]
@@ -111,11 +111,14 @@ mod tests {
     #[test]
     fn divergence_reports_the_minority_or_all_in_a_tie() {
         let never = u64::MAX;
-        let odd = Difference { node: NodeId(2), index: 2_048 };
-        assert_eq!(compared(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]), [odd]);
+        let minority = Difference { node: NodeId(2), index: 2_048 };
+        assert_eq!(compared(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]), [minority]);
         assert_eq!(compared(&[marks(40, never), marks(40, 40), marks(40, never)])[0].node, NodeId(2));
 
-        let both = compared(&[marks(40, never), marks(40, 40)]);
-        assert_eq!(both.iter().map(|found| found.node).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+        let differences = compared(&[marks(40, never), marks(40, 40)]);
+        assert_eq!(
+            differences.iter().map(|difference| difference.node).collect::<Vec<_>>(),
+            [NodeId(1), NodeId(2)]
+        );
     }
 }

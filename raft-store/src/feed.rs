@@ -161,6 +161,7 @@ pub(crate) fn encode(message: &FeedMessage) -> Vec<u8> {
 
 /// Decodes a feed message. It never panics, and allocations are bounded by the input's length.
 pub(crate) fn decode(bytes: &[u8]) -> Result<FeedMessage, CodecError> {
+    // Bincode's limit is a compile-time constant, so short messages get a separate, lower one.
     match bytes.len() {
         ..=0x8000 => codec::decode::<FeedMessage, { 1 << 20 }>(bytes),
         _ => codec::decode::<FeedMessage, { 2 * limits::MESSAGE_BYTES }>(bytes),
@@ -170,14 +171,15 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<FeedMessage, CodecError> {
 impl FeedMessage {
     /// An upper bound on the encoded size.
     fn max_encoded_len(&self) -> usize {
-        let entry = |entry: &FeedEntry| 24 + entry.data.len() + entry.context.len();
-        let data = match self {
-            FeedMessage::Batch(batch) => batch.entries.iter().map(entry).sum(),
+        // 24 bytes cover the other fields of an entry, and 128 those of the message.
+        let entry_len = |entry_len: &FeedEntry| 24 + entry_len.data.len() + entry_len.context.len();
+        let data_len = match self {
+            FeedMessage::Batch(batch) => batch.entries.iter().map(entry_len).sum(),
             FeedMessage::Chunk(chunk) => chunk.data.len(),
             _ => 0,
         };
 
-        128 + data
+        128 + data_len
     }
 }
 
@@ -235,13 +237,16 @@ impl Batch {
         }
 
         let (index, term) = self.after;
-        let anchored = index > 0 && index < TERM_INDEX_LIMIT && term > 0;
+        let has_valid_predecessor = index > 0 && index < TERM_INDEX_LIMIT && term > 0;
         let mut previous_term = term;
-        let in_order = self.entries.iter().all(|entry| {
+        let has_valid_entries = self.entries.iter().all(|entry| {
             let is_ascending = std::mem::replace(&mut previous_term, entry.term) <= entry.term;
             is_ascending && EntryType::from_i32(i32::from(entry.kind)).is_some()
         });
 
-        anchored && in_order && previous_term <= self.status.term && self.end() <= self.status.commit
+        has_valid_predecessor
+            && has_valid_entries
+            && previous_term <= self.status.term
+            && self.end() <= self.status.commit
     }
 }

@@ -51,10 +51,10 @@ pub enum FileDiskError {
 impl FileDisk {
     /// Opens and locks a directory, creating it if necessary.
     pub fn open(directory: &Path) -> Result<FileDisk, FileDiskError> {
-        let failed = |source| FileDiskError::Directory { directory: directory.to_owned(), source };
-        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        let to_error = |source| FileDiskError::Directory { directory: directory.to_owned(), source };
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(to_error)?;
 
-        let lock = options().create(true).truncate(false).open(directory.join(LOCK)).map_err(failed)?;
+        let lock = options().create(true).truncate(false).open(directory.join(LOCK)).map_err(to_error)?;
         match lock.try_lock() {
             Ok(()) => Ok(FileDisk {
                 directory: directory.to_owned(),
@@ -63,7 +63,7 @@ impl FileDisk {
                 lock,
             }),
             Err(TryLockError::WouldBlock) => Err(FileDiskError::InUse { directory: directory.to_owned() }),
-            Err(TryLockError::Error(source)) => Err(failed(source)),
+            Err(TryLockError::Error(source)) => Err(to_error(source)),
         }
     }
 
@@ -114,10 +114,10 @@ fn write_zeros(file: &File, mut remaining: u64) -> io::Result<()> {
 
 impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        let failed = |e| DiskError::new("listing", &self.directory.display().to_string(), e);
+        let to_error = |e| DiskError::new("listing", &self.directory.display().to_string(), e);
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.directory).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
+        for entry in fs::read_dir(&self.directory).map_err(to_error)? {
+            let entry = entry.map_err(to_error)?;
             if let (true, Ok(name)) = (entry.path().is_file(), entry.file_name().into_string()) {
                 names.push(name);
             }
@@ -128,12 +128,12 @@ impl Disk for FileDisk {
     }
 
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
-        let failed = |e| DiskError::new("creation", name, e);
-        let file = options().create_new(true).open(self.path(name)).map_err(failed)?;
+        let to_error = |e| DiskError::new("creation", name, e);
+        let file = options().create_new(true).open(self.path(name)).map_err(to_error)?;
         if let Err(error) = write_zeros(&file, zeros) {
             // Best effort: free the space that the partial file takes, because the disk may be full.
             let _ = fs::remove_file(self.path(name));
-            return Err(failed(error));
+            return Err(to_error(error));
         }
 
         self.open.insert(name.to_owned(), Arc::new(file));
@@ -145,15 +145,15 @@ impl Disk for FileDisk {
     }
 
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
-        let failed = |e| DiskError::new("reading back", name, e);
-        let mut file = File::open(self.path(name)).map_err(failed)?;
+        let to_error = |e| DiskError::new("reading back", name, e);
+        let mut file = File::open(self.path(name)).map_err(to_error)?;
 
         // Drop the clean pages from the page cache, so that the read goes to the disk. An in-memory
         // filesystem has no other copy.
-        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).map_err(|errno| failed(errno.into()))?;
+        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).map_err(|errno| to_error(errno.into()))?;
 
         let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes).map_err(failed)?;
+        file.read_to_end(&mut bytes).map_err(to_error)?;
         Ok(bytes)
     }
 
@@ -164,27 +164,27 @@ impl Disk for FileDisk {
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-        let failed = |e| DiskError::new("reading", name, e);
-        let opened;
+        let to_error = |e| DiskError::new("reading", name, e);
+        let uncached_file;
         let file = match self.open.get(name) {
             Some(file) => file,
             None => {
-                opened = Arc::new(File::open(self.path(name)).map_err(failed)?);
-                &opened
+                uncached_file = Arc::new(File::open(self.path(name)).map_err(to_error)?);
+                &uncached_file
             }
         };
 
-        let mut filled = 0;
-        while filled < into.len() {
-            match file.read_at(&mut into[filled..], offset + filled as u64) {
+        let mut bytes_read = 0;
+        while bytes_read < into.len() {
+            match file.read_at(&mut into[bytes_read..], offset + bytes_read as u64) {
                 Ok(0) => break,
-                Ok(count) => filled += count,
+                Ok(count) => bytes_read += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(to_error(error)),
             }
         }
 
-        Ok(filled)
+        Ok(bytes_read)
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

@@ -60,11 +60,11 @@ fn sample_commands() -> Vec<Command> {
     let compares = [Expect::Absent, Expect::Present, Expect::ModRevision(Revision(300))];
     let compares = compares.into_iter().map(|expect| Compare { key: "o/a".into(), expect }).collect();
     let transaction = Transaction { compares, ops };
-    let plain = Transaction { compares: vec![], ops: transaction.ops.clone() };
+    let unconditional_transaction = Transaction { compares: vec![], ops: transaction.ops.clone() };
     vec![
         Command::Epoch { term: 2 },
         Command::OpenSession { session },
-        Command::Transact { session, sequence: 1, epoch: None, transaction: plain },
+        Command::Transact { session, sequence: 1, epoch: None, transaction: unconditional_transaction },
         Command::Transact { session, sequence: 2, epoch: Some(Epoch(2)), transaction },
         Command::Compact { floor: Revision(1), epoch: Epoch(2) },
         Command::CloseSession { session },
@@ -77,8 +77,8 @@ fn commands() -> Vec<Vec<u8>> {
 
 fn check_command(bytes: &[u8]) -> Result<bool, String> {
     let Ok(command) = codec::decode_command(bytes) else { return Ok(false) };
-    let again = codec::decode_command(&codec::encode_command(&command));
-    check_round_trip(again.as_ref() == Ok(&command), "a command")
+    let round_trip = codec::decode_command(&codec::encode_command(&command));
+    check_round_trip(round_trip.as_ref() == Ok(&command), "a command")
 }
 
 fn contexts() -> Vec<Vec<u8>> {
@@ -124,22 +124,25 @@ fn batches() -> Vec<Vec<u8>> {
 }
 
 fn check_batch(bytes: &[u8]) -> Result<bool, String> {
-    let sealed = batch::with_valid_checksums(bytes, SALT);
-    Ok(check_whole_batch(bytes)? | check_whole_batch(&sealed)?)
+    let fixed_bytes = batch::with_valid_checksums(bytes, SALT);
+    Ok(check_whole_batch(bytes)? | check_whole_batch(&fixed_bytes)?)
 }
 
 fn check_whole_batch(bytes: &[u8]) -> Result<bool, String> {
     let Some(header) = batch::decode_header(bytes, SALT) else { return Ok(false) };
-    let Some((found, chain)) = batch::decode(&header, bytes, SALT) else { return Ok(false) };
+    let Some((original, chain)) = batch::decode(&header, bytes, SALT) else { return Ok(false) };
 
-    let (again, chain_again) = found.encode(header.sequence, &header.chain_before, SALT);
-    let read = batch::decode_header(&again, SALT).and_then(|header| batch::decode(&header, &again, SALT));
+    let (new_bytes, new_chain) = original.encode(header.sequence, &header.chain_before, SALT);
+    let round_trip =
+        batch::decode_header(&new_bytes, SALT).and_then(|header| batch::decode(&header, &new_bytes, SALT));
 
     // Protobuf has several encodings of one entry, and the chain hashes the bytes, so only our own encoding
     // must give the same chain.
-    let is_ours = again == bytes;
-
-    check_round_trip(read == Some((found, chain_again)) && (!is_ours || chain == chain_again), "a batch")
+    let is_canonical = new_bytes == bytes;
+    check_round_trip(
+        round_trip == Some((original, new_chain)) && (!is_canonical || chain == new_chain),
+        "a batch",
+    )
 }
 
 /// A whole log file.
@@ -157,54 +160,54 @@ fn segments() -> Vec<Vec<u8>> {
     let mut file = header((1, 1)).encode_header(&OWNER);
     let mut chain = Chain::default();
     for (sequence, batch) in (1..).zip(sample_batches()) {
-        let (bytes, after) = batch.encode(sequence, &chain, SALT);
+        let (bytes, next_chain) = batch.encode(sequence, &chain, SALT);
         file.extend_from_slice(&bytes);
-        chain = after;
+        chain = next_chain;
     }
 
-    let mut unfinished = file.clone();
-    unfinished.resize(file.len() + 256, 0);
-    vec![header((1, 1)).encode_header(&OWNER), file, unfinished]
+    let mut zero_padded_file = file.clone();
+    zero_padded_file.resize(file.len() + 256, 0);
+    vec![header((1, 1)).encode_header(&OWNER), file, zero_padded_file]
 }
 
 fn check_segment(bytes: &[u8]) -> Result<bool, String> {
-    let mut sealed = bytes.to_vec();
-    segment::fix_checksum(&mut sealed);
+    let mut fixed_bytes = bytes.to_vec();
+    segment::fix_checksum(&mut fixed_bytes);
 
-    let header = Segment::decode_header(&sealed);
+    let header = Segment::decode_header(&fixed_bytes);
     let salt = header.map_or(SALT, |header| header.salt);
 
-    let mut at = segment::HEADER_BYTES;
+    let mut offset = segment::HEADER_BYTES;
     let mut chain = Chain::default();
     let mut sequence = 1;
-    while at + batch::HEADER_BYTES <= sealed.len() {
-        let batch = batch::with_valid_chain(&sealed[at..], sequence, &chain, salt);
+    while offset + batch::HEADER_BYTES <= fixed_bytes.len() {
+        let batch = batch::with_valid_chain(&fixed_bytes[offset..], sequence, &chain, salt);
         let Some(header) = batch::decode_header(&batch, salt) else { break };
 
-        let span = header.span().min(sealed.len() - at);
-        sealed[at..at + span].copy_from_slice(&batch[..span]);
+        let span = header.span().min(fixed_bytes.len() - offset);
+        fixed_bytes[offset..offset + span].copy_from_slice(&batch[..span]);
 
-        let Some((_, after)) = batch::decode(&header, &sealed[at..], salt) else { break };
-        at += span;
-        chain = after;
+        let Some((_, next_chain)) = batch::decode(&header, &fixed_bytes[offset..], salt) else { break };
+        offset += span;
+        chain = next_chain;
         sequence += 1;
     }
 
-    Ok(check_log(bytes)? | check_log(&sealed)?)
+    Ok(check_log(bytes)? | check_log(&fixed_bytes)?)
 }
 
 /// A log that opens once must open again with the same contents.
 fn check_log(bytes: &[u8]) -> Result<bool, String> {
     let mut disk = MemDisk::new();
     let name = segment::name(1);
-    let failed = |error: crate::disk::DiskError| error.to_string();
-    disk.create(&name, bytes.len() as u64).map_err(failed)?;
-    disk.write_at(&name, 0, bytes).map_err(failed)?;
+    let to_message = |error: crate::disk::DiskError| error.to_string();
+    disk.create(&name, bytes.len() as u64).map_err(to_message)?;
+    disk.write_at(&name, 0, bytes).map_err(to_message)?;
 
     // The snapshot that the log continues.
     let state = snapfile::encode(&OWNER, &State::first(OWNER.node), 0);
-    disk.create(&snapfile::name(1), 0).map_err(failed)?;
-    disk.write_at(&snapfile::name(1), 0, &state).map_err(failed)?;
+    disk.create(&snapfile::name(1), 0).map_err(to_message)?;
+    disk.write_at(&snapfile::name(1), 0, &state).map_err(to_message)?;
 
     let Ok(first) = recover::recover(&mut disk, &OWNER) else { return Ok(false) };
     let second =
@@ -221,6 +224,7 @@ fn states() -> Vec<State> {
     for (index, command) in (2..).zip(sample_commands()) {
         state.apply(index, 2, command, b"x");
     }
+
     vec![State::default(), first, state]
 }
 
@@ -236,9 +240,9 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 fn check_snapshot(bytes: &[u8]) -> Result<bool, String> {
     let accepted = snapshot::decode(bytes).is_ok();
     let Ok(state) = snapshot::decode(&with_checksum(bytes)) else { return Ok(accepted) };
-    let again = snapshot::encode(&state);
-    let read = snapshot::decode(&again).map_err(|error| error.to_string())?;
-    check_round_trip(snapshot::encode(&read) == again, "a snapshot")
+    let new_bytes = snapshot::encode(&state);
+    let round_trip = snapshot::decode(&new_bytes).map_err(|error| error.to_string())?;
+    check_round_trip(snapshot::encode(&round_trip) == new_bytes, "a snapshot")
 }
 
 fn backups() -> Vec<Vec<u8>> {
@@ -246,16 +250,18 @@ fn backups() -> Vec<Vec<u8>> {
 }
 
 fn check_backup(bytes: &[u8]) -> Result<bool, String> {
-    let mut sealed = bytes.to_vec();
-    rescue::fix_checksums(&mut sealed);
+    let mut fixed_bytes = bytes.to_vec();
+    rescue::fix_checksums(&mut fixed_bytes);
 
     let mut accepted = false;
-    for bytes in [bytes, &sealed] {
+    for bytes in [bytes, &fixed_bytes] {
         let Ok((rescued, cluster)) = Rescued::from_backup(bytes) else { continue };
-        let again = rescue::backup(&rescued.view(), cluster);
-        let (read, owner) = Rescued::from_backup(&again).map_err(|error| error.to_string())?;
-        accepted =
-            check_round_trip(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
+        let new_bytes = rescue::backup(&rescued.view(), cluster);
+        let (round_trip, owner) = Rescued::from_backup(&new_bytes).map_err(|error| error.to_string())?;
+        accepted = check_round_trip(
+            owner == cluster && rescue::backup(&round_trip.view(), owner) == new_bytes,
+            "a backup",
+        )?;
     }
 
     Ok(accepted)
@@ -291,9 +297,9 @@ fn envelope(message: &Message) -> Vec<u8> {
 
 fn check_message(bytes: &[u8]) -> Result<bool, String> {
     let Ok(Payload::Raft(message)) = wire::decode(&OWNER.cluster, bytes) else { return Ok(false) };
-    let again = wire::decode(&OWNER.cluster, &envelope(&message));
-    let bounded = message.encoded_len() <= 2 * bytes.len() + 64;
-    check_round_trip(again.as_ref() == Ok(&Payload::Raft(message)) && bounded, "a message")
+    let round_trip = wire::decode(&OWNER.cluster, &envelope(&message));
+    let is_bounded = message.encoded_len() <= 2 * bytes.len() + 64;
+    check_round_trip(round_trip.as_ref() == Ok(&Payload::Raft(message)) && is_bounded, "a message")
 }
 
 fn feeds() -> Vec<Vec<u8>> {
@@ -303,7 +309,7 @@ fn feeds() -> Vec<Vec<u8>> {
 
     let state = snapshot::encode(&State::first(NodeId(3)));
     let checksum = crc32c::crc32c(&state);
-    let all = [
+    let messages = [
         FeedMessage::Subscribe { scope: Scope::Full, from: position },
         FeedMessage::Subscribe { scope: Scope::Node, from: LogPosition::default() },
         FeedMessage::Batch(FedBatch { status, after: (1, 1), entries, hash: Some([9; 32]) }),
@@ -329,7 +335,7 @@ fn feeds() -> Vec<Vec<u8>> {
         FeedMessage::SnapshotNeeded { term: 3, base: 70_000 },
     ];
 
-    all.iter().map(|feed| wire::feed_envelope(&OWNER.cluster, 77, &feed::encode(feed))).collect()
+    messages.iter().map(|feed| wire::feed_envelope(&OWNER.cluster, 77, &feed::encode(feed))).collect()
 }
 
 fn check_feed(bytes: &[u8]) -> Result<bool, String> {
@@ -339,8 +345,8 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
         let memory = MemoryStorage::new((1, 1), Default::default(), HardState::default(), first);
         let log = raft::RaftLog::new(memory, crate::raft_log_drain::logger());
         if let BatchCheck::Step(message) = follow::check_batch(batch.clone(), OWNER.node.0, 1, &log) {
-            let follows = message.index == 1 && message.log_term == 1 && message.term > 0;
-            check_round_trip(follows && batch.is_valid(), "an append")?;
+            let continues_log = message.index == 1 && message.log_term == 1 && message.term > 0;
+            check_round_trip(continues_log && batch.is_valid(), "an append")?;
         }
     }
 
@@ -348,10 +354,10 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
         check_chunk(chunk)?;
     }
 
-    let again = wire::feed_envelope(&OWNER.cluster, stream, &feed::encode(&feed));
-    let read = wire::decode(&OWNER.cluster, &again);
+    let new_bytes = wire::feed_envelope(&OWNER.cluster, stream, &feed::encode(&feed));
+    let round_trip = wire::decode(&OWNER.cluster, &new_bytes);
     check_round_trip(
-        read == Ok(Payload::Feed(stream, feed)) && again.len() <= bytes.len(),
+        round_trip == Ok(Payload::Feed(stream, feed)) && new_bytes.len() <= bytes.len(),
         "a feed's message",
     )
 }
@@ -381,6 +387,7 @@ mod tests {
     #[test]
     fn logs_of_earlier_builds_are_accepted() {
         let log = include_bytes!("../../crates/fuzz/corpus/segment/seed-3-01");
+        // Byte 8 is the format version.
         assert_eq!((log[8], check_log(log)), (3, Ok(true)));
     }
 

@@ -143,25 +143,28 @@ impl Gate<'_> {
     /// indexes and terms.
     fn is_valid_append(&self) -> bool {
         let message = self.message;
-        let anchored = (message.index == 0) == (message.log_term == 0) && message.log_term <= message.term;
-        let mut before = (message.index, message.log_term);
-        let follows = |entry: &Entry| {
-            let next =
-                entry.index == before.0 + 1 && entry.term >= before.1.max(1) && entry.term <= message.term;
-            before = (entry.index, entry.term);
-            next && EntryType::from_i32(entry.entry_type).is_some()
+        let has_valid_predecessor =
+            (message.index == 0) == (message.log_term == 0) && message.log_term <= message.term;
+        // The index and term of the previous entry.
+        let mut previous = (message.index, message.log_term);
+        let follows_previous = |entry: &Entry| {
+            let is_next = entry.index == previous.0 + 1
+                && entry.term >= previous.1.max(1)
+                && entry.term <= message.term;
+            previous = (entry.index, entry.term);
+            is_next && EntryType::from_i32(entry.entry_type).is_some()
         };
 
-        anchored && message.entries.iter().all(follows)
+        has_valid_predecessor && message.entries.iter().all(follows_previous)
     }
 
     fn is_valid_append_response(&self) -> bool {
         let message = self.message;
-        let within = message.index <= self.last_index
+        let is_within_log = message.index <= self.last_index
             && message.reject_hint <= self.last_index
             && message.commit <= self.last_index;
         // A message from an older leader gets an empty response with the newer term.
-        self.is_member() && (within || message.term != self.node.raft.term)
+        self.is_member() && (is_within_log || message.term != self.node.raft.term)
     }
 
     /// Any node may campaign, because the local membership may be outdated. But a non-member may not
@@ -187,11 +190,11 @@ impl Gate<'_> {
 
     fn is_read_index_expected(&self) -> bool {
         let own_id = NodeId(self.node.raft.id);
-        let ours = match self.message.entries.as_slice() {
+        let is_own_request = match self.message.entries.as_slice() {
             [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.requester == own_id),
             _ => false,
         };
-        ours && self.is_from_leader()
+        is_own_request && self.is_from_leader()
     }
 
     fn check_snapshot(&self) -> Verdict {
@@ -213,9 +216,9 @@ impl Gate<'_> {
         }
 
         let log = &self.node.raft.raft_log;
-        let known = metadata.index == log.committed && log.match_term(metadata.index, metadata.term);
-        let stale = message.term < self.node.raft.term || metadata.index < log.committed || known;
-        if stale {
+        let is_committed = metadata.index == log.committed && log.match_term(metadata.index, metadata.term);
+        let is_stale = message.term < self.node.raft.term || metadata.index < log.committed || is_committed;
+        if is_stale {
             // Raft responds by itself, with its current index.
             return if self.conf_is_valid() {
                 Verdict::Step
@@ -248,8 +251,8 @@ impl Gate<'_> {
     }
 }
 
-fn allow(allowed: bool, refusal: &'static str) -> Verdict {
-    if allowed { Verdict::Step } else { Verdict::Reject(refusal) }
+fn allow(is_allowed: bool, reason: &'static str) -> Verdict {
+    if is_allowed { Verdict::Step } else { Verdict::Reject(reason) }
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@ pub(crate) struct Log<D> {
     next_sequence: u64,
     chain: Chain,
     boot: u64,
+    /// The index and term of the last entry.
     last: (u64, u64),
     hard_state: HardState,
     snapshot_index: u64,
@@ -134,9 +135,8 @@ impl<D: Disk> Log<D> {
         self.disk_full = self.disk.room().is_ok_and(|free_bytes| free_bytes < self.segment_bytes);
 
         if !self.disk_full {
-            let created =
-                self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
-            match created.and_then(|()| self.disk.sync_dir()) {
+            let result = self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
+            match result.and_then(|()| self.disk.sync_dir()) {
                 Err(error) if error.is_full() => {
                     self.disk_full = true;
                     // Some filesystems report a full disk only on write, and the file then reserves nothing.
@@ -144,7 +144,7 @@ impl<D: Disk> Log<D> {
                         self.disk.remove(RESERVE)?;
                     }
                 }
-                created => created?,
+                result => result?,
             }
         }
 
@@ -174,8 +174,8 @@ impl<D: Disk> Log<D> {
     fn rewrite_last_segment(&mut self, contents: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let name = last.name();
-
         let length = last.length;
+
         if planted!(ReadCountsAsDurable) {
             self.disk.truncate(&name, length)?;
             return Ok(self.disk.sync(&name)?);
@@ -189,7 +189,7 @@ impl<D: Disk> Log<D> {
                 }
                 return self.rewrite_in_place(&name, contents);
             }
-            written => written?,
+            result => result?,
         }
 
         self.disk.rename(segment::TEMPORARY, &name)?;
@@ -206,10 +206,10 @@ impl<D: Disk> Log<D> {
         match self.disk.read_back(name) {
             Ok(on_disk) => {
                 let sectors = contents.chunks(SECTOR).zip(on_disk.chunks(SECTOR));
-                for (at, (sector, _)) in
+                for (sector_index, (sector, _)) in
                     sectors.enumerate().filter(|(_, (sector, on_disk))| sector != on_disk)
                 {
-                    self.disk.write_at(name, (at * SECTOR) as u64, sector)?;
+                    self.disk.write_at(name, (sector_index * SECTOR) as u64, sector)?;
                 }
             }
             // The disk cannot read what the cache had. Bypass the cache, which would first try to read the
@@ -233,10 +233,10 @@ impl<D: Disk> Log<D> {
         identity: Identity,
         segment_bytes: u64,
         seed: u64,
-        first: Option<&State>,
+        initial_state: Option<&State>,
     ) -> Result<Log<D>, LogError> {
         let mut recovered = recover::RecoveredLog::empty();
-        if let Some(state) = first {
+        if let Some(state) = initial_state {
             write_snapshot(&mut disk, &identity, state, 0)?;
             recovered.begin_at(state);
         }
@@ -265,9 +265,11 @@ impl<D: Disk> Log<D> {
 
     /// Whether the log has grown enough to justify another snapshot. The threshold grows with the snapshot's size.
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
-        let due = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
+        let threshold_bytes = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
         // A node that has received no entries has only terms and votes, and nothing to snapshot.
-        self.snapshot_writer.is_none() && applied > self.snapshot_index && self.bytes_since_snapshot >= due
+        self.snapshot_writer.is_none()
+            && applied > self.snapshot_index
+            && self.bytes_since_snapshot >= threshold_bytes
     }
 
     /// The size of the latest snapshot on disk.
@@ -340,8 +342,8 @@ impl<D: Disk> Log<D> {
             return Ok(());
         };
 
-        let paced = writer.pace(bytes, self.bytes_since_snapshot);
-        let bytes = if long_steps { paced } else { bytes };
+        let paced_bytes = writer.pace(bytes, self.bytes_since_snapshot);
+        let bytes = if long_steps { paced_bytes } else { bytes };
         match writer.step(&mut self.disk, bytes) {
             Ok(None) => {
                 self.snapshot_writer = Some(writer);
@@ -382,10 +384,10 @@ impl<D: Disk> Log<D> {
 
     /// Records the new snapshot and schedules the old one for deletion.
     fn replace_snapshot(&mut self, index: u64, length: u64) {
-        let older = std::mem::replace(&mut self.snapshot_index, index);
+        let old_index = std::mem::replace(&mut self.snapshot_index, index);
         self.snapshot_bytes = length;
-        if older != 0 && older != index {
-            self.obsolete_files.push(snapfile::name(older));
+        if old_index != 0 && old_index != index {
+            self.obsolete_files.push(snapfile::name(old_index));
         }
     }
 
@@ -452,8 +454,8 @@ impl<D: Disk> Log<D> {
             self.append(Batch { hard_state: self.hard_state.clone(), entries: Vec::new() })?;
         }
 
-        let covered = self.segments.remove(0);
-        self.disk.remove(&covered.name())?;
+        let oldest_segment = self.segments.remove(0);
+        self.disk.remove(&oldest_segment.name())?;
         self.disk.sync_dir()?;
 
         Ok(true)
@@ -465,13 +467,13 @@ impl<D: Disk> Log<D> {
         }
 
         let (bytes, chain) = batch.encode(self.next_sequence, &self.chain, self.current().salt);
-        let written = if planted!(BatchNotSynced) {
+        let result = if planted!(BatchNotSynced) {
             self.disk.write_at(&self.current_name, self.end, &bytes)
         } else {
             self.disk.write_through(&self.current_name, self.end, &bytes)
         };
         if !planted!(SyncErrorIgnored) {
-            written?;
+            result?;
         }
 
         self.end += bytes.len() as u64;
@@ -497,14 +499,14 @@ impl<D: Disk> Log<D> {
     }
 
     /// Seals the current segment, if any, at its exact length and starts a new one.
-    fn new_segment(&mut self, at_least: u64) -> Result<(), LogError> {
+    fn new_segment(&mut self, min_batch_bytes: u64) -> Result<(), LogError> {
         if self.end > 0 {
             self.disk.truncate(&self.current_name, self.end)?;
             self.disk.sync(&self.current_name)?;
         }
 
-        let min_length =
-            segment::HEADER_BYTES as u64 + at_least.max(MIN_SEGMENT_BYTES.min(self.segment_bytes / 16));
+        let min_length = segment::HEADER_BYTES as u64
+            + min_batch_bytes.max(MIN_SEGMENT_BYTES.min(self.segment_bytes / 16));
 
         let mut segment = Segment {
             ordinal: self.segments.last().map_or(0, |last| last.ordinal + 1),
@@ -513,7 +515,7 @@ impl<D: Disk> Log<D> {
             base: self.last,
             chain: self.chain,
             salt: self.rng.random(),
-            length: self.segment_bytes.max(segment::HEADER_BYTES as u64 + at_least),
+            length: self.segment_bytes.max(segment::HEADER_BYTES as u64 + min_batch_bytes),
         };
 
         let name = segment.name();
@@ -526,13 +528,12 @@ impl<D: Disk> Log<D> {
                     let max_length = self.disk.room().unwrap_or(0).min(self.segment_bytes / 4);
                     segment.length = max_length.min(segment.length - segment.length / 8).max(min_length);
                 }
-                created => break created?,
+                result => break result?,
             }
         }
 
         self.disk.write_at(&name, 0, &segment.encode_header(&self.identity))?;
         self.disk.sync(&name)?;
-
         if !planted!(SegmentNameNotSynced) {
             self.disk.sync_dir()?;
         }

@@ -51,17 +51,22 @@ impl Members {
     /// twice, and the joint fields are set only in a joint configuration.
     pub(crate) fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
-        let distinct = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));
-        let no_zero = lists.iter().all(|list| list.first() != Some(&NodeId(0)));
+        let are_distinct = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));
+        let has_no_zero = lists.iter().all(|list| list.first() != Some(&NodeId(0)));
 
-        let learners_disjoint = self.learners.iter().all(|id| !self.is_voter(*id));
-        let next_outgoing = self
+        let are_learners_disjoint = self.learners.iter().all(|id| !self.is_voter(*id));
+        let are_next_learners_outgoing = self
             .learners_next
             .iter()
             .all(|id| self.voters_outgoing.contains(id) && !self.voters.contains(id));
-        let joint_only = self.is_joint() || !self.auto_leave;
+        let is_auto_leave_valid = self.is_joint() || !self.auto_leave;
 
-        !self.voters.is_empty() && distinct && no_zero && learners_disjoint && next_outgoing && joint_only
+        !self.voters.is_empty()
+            && are_distinct
+            && has_no_zero
+            && are_learners_disjoint
+            && are_next_learners_outgoing
+            && is_auto_leave_valid
     }
 
     /// Converts from Raft's `ConfState`. Duplicates are kept, so that `is_valid` detects them.

@@ -97,6 +97,7 @@ pub struct Replica<D: Disk> {
     wrote: bool,
     /// The log's batch count after the last call of `advance`.
     batches: u64,
+    /// Set if the leader relies on this index, but the local log no longer has it.
     rolled_back: Option<u64>,
     stopped: bool,
     started: bool,
@@ -253,9 +254,7 @@ impl<D: Disk> Replica<D> {
 
     /// Validates a peer's message and passes it to Raft.
     fn step(&mut self, from: NodeId, mut message: Message) {
-        // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends
-        // them.
-
+        // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends them.
         let kind = MessageType::from_i32(message.msg_type);
         if self.log.is_disk_full() {
             let fits_on_disk = match kind {
@@ -298,13 +297,13 @@ impl<D: Disk> Replica<D> {
         tracing::debug!(peer = %from, reason, "Raft message rejected");
     }
 
-    fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
+    fn report_snapshot(&mut self, peer: NodeId, was_delivered: bool) {
         if planted!(SnapshotNeverReported) {
             return;
         }
 
         self.housekeeping.snapshot_reported(peer);
-        let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+        let status = if was_delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(peer.0, status);
     }
 
@@ -448,11 +447,11 @@ impl<D: Disk> Replica<D> {
     }
 
     fn report_changes(&mut self) {
-        let current = (self.log.hard_state().term, self.role(), self.leader());
-        if current != self.reported_role {
-            self.reported_role = current;
+        let current_role = (self.log.hard_state().term, self.role(), self.leader());
+        if current_role != self.reported_role {
+            self.reported_role = current_role;
             self.reads.leader_changed();
-            let (term, role, leader) = current;
+            let (term, role, leader) = current_role;
             self.effects.push(Effect::RoleChanged { term, role, leader });
         }
 

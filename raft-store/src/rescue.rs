@@ -33,6 +33,7 @@ mod tests;
 pub const REVISION_JUMP: u64 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"SKNBAK01";
+/// The magic, the cluster ID and the snapshot's length.
 const HEADER_BYTES: usize = 8 + 16 + 8;
 const CHECKSUM_BYTES: usize = 4;
 /// The approximate size of a backup chunk.
@@ -101,30 +102,29 @@ impl Rescued {
     }
 
     /// Like `from_backup`, but streams `length` bytes from a reader, so the file is never fully in memory.
-    pub fn read_backup(from: impl Read + Send, length: u64) -> Result<(Rescued, ClusterId), RescueError> {
-        let damaged = |what: &str| RescueError::Damaged(what.to_owned());
-        let mut from = ChecksumReader { from, checksum: 0 };
+    pub fn read_backup(reader: impl Read + Send, length: u64) -> Result<(Rescued, ClusterId), RescueError> {
+        let damage_error = |what: &str| RescueError::Damaged(what.to_owned());
+        let mut reader = ChecksumReader { from: reader, checksum: 0 };
         let mut header = [0; HEADER_BYTES];
         let (magic, rest) = header.split_at_mut(MAGIC.len());
-        from.read_exact(magic).map_err(|_| RescueError::NotABackup)?;
-
+        reader.read_exact(magic).map_err(|_| RescueError::NotABackup)?;
         if magic != MAGIC {
             return Err(RescueError::NotABackup);
         }
 
-        from.read_exact(rest).map_err(|_| damaged("no header"))?;
+        reader.read_exact(rest).map_err(|_| damage_error("no header"))?;
         let snapshot_bytes = u64::from_le_bytes(array(&header[24..]));
         if snapshot_bytes.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
-            return Err(damaged("wrong length"));
+            return Err(damage_error("wrong length"));
         }
 
-        let state = snapshot::read(&mut from, snapshot_bytes).map_err(|error| damaged(&error.to_string()))?;
-        let sum = from.checksum;
+        let state =
+            snapshot::read(&mut reader, snapshot_bytes).map_err(|error| damage_error(&error.to_string()))?;
+        let computed_checksum = reader.checksum;
         let mut checksum = [0; CHECKSUM_BYTES];
-        from.read_exact(&mut checksum).map_err(|error| damaged(&error.to_string()))?;
-
-        if sum.to_le_bytes() != checksum {
-            return Err(damaged("checksum mismatch"));
+        reader.read_exact(&mut checksum).map_err(|error| damage_error(&error.to_string()))?;
+        if computed_checksum.to_le_bytes() != checksum {
+            return Err(damage_error("checksum mismatch"));
         }
 
         let committed = state.applied_index;
@@ -149,10 +149,10 @@ impl Rescued {
         config: Config,
         changes: &Transaction,
     ) -> Result<Replica<D>, RescueError> {
-        let cluster = self.state.version;
+        let cluster_version = self.state.version;
         let supported = config.supported;
-        if !supported.contains(cluster) {
-            return Err(OpenError::ClusterVersion { cluster, supported }.into());
+        if !supported.contains(cluster_version) {
+            return Err(OpenError::ClusterVersion { cluster: cluster_version, supported }.into());
         }
 
         let state = &mut self.state;
@@ -204,9 +204,9 @@ impl Backup {
         let mut state = view.state().clone();
         state.history.reset_to(state.revision);
 
-        let mut counted = Encoder::new(state.clone());
+        let mut counting_encoder = Encoder::new(state.clone());
         let chunk_lengths = std::iter::from_fn(|| {
-            Some(counted.next_chunk(CHUNK_BYTES).len() as u64).filter(|length| *length > 0)
+            Some(counting_encoder.next_chunk(CHUNK_BYTES).len() as u64).filter(|length| *length > 0)
         });
         let snapshot_bytes: u64 = chunk_lengths.sum();
         let header = [&MAGIC[..], &cluster.0, &snapshot_bytes.to_le_bytes()].concat();

@@ -27,6 +27,7 @@ struct DiskState {
     files: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
+    /// The directory after each name change that has not been synced.
     name_changes: Vec<BTreeMap<String, u64>>,
     next_file: u64,
     syncs: u64,
@@ -129,23 +130,23 @@ impl MemDisk {
     }
 
     /// Modifies stored bytes, and returns whether any of them changed.
-    fn change(&self, name: &str, offset: usize, count: usize, to: impl Fn(usize, u8) -> u8) -> bool {
+    fn change(&self, name: &str, offset: usize, count: usize, new_byte: impl Fn(usize, u8) -> u8) -> bool {
         let mut state = self.state();
         let Ok(inode) = state.inode("changing", name) else { return false };
 
-        let mut changed = false;
+        let mut has_changed = false;
         for (at, byte) in inode.current.iter_mut().skip(offset).take(count).enumerate() {
-            let new = to(at, *byte);
-            changed |= new != *byte;
-            *byte = new;
+            let value = new_byte(at, *byte);
+            has_changed |= value != *byte;
+            *byte = value;
         }
 
         let durable = inode.durable.iter_mut().skip(offset).take(count).enumerate();
         for (at, byte) in durable {
-            *byte = to(at, *byte);
+            *byte = new_byte(at, *byte);
         }
 
-        changed
+        has_changed
     }
 
     /// How many syncs succeeded so far.
@@ -179,8 +180,8 @@ impl DiskState {
             inode.crash(rng);
         }
 
-        let kept = rng.random_range(0..=self.name_changes.len());
-        if let Some(names) = kept.checked_sub(1).and_then(|last| self.name_changes.get(last)) {
+        let surviving_count = rng.random_range(0..=self.name_changes.len());
+        if let Some(names) = surviving_count.checked_sub(1).and_then(|last| self.name_changes.get(last)) {
             self.durable_names = names.clone();
         }
 
@@ -201,17 +202,17 @@ impl DiskState {
     }
 
     fn inode(&mut self, operation: &'static str, name: &str) -> Result<&mut Inode, DiskError> {
-        let missing = || DiskError::new(operation, name, io::ErrorKind::NotFound.into());
-        let id = self.names.get(name).copied().ok_or_else(missing)?;
-        self.files.get_mut(&id).ok_or_else(missing)
+        let not_found = || DiskError::new(operation, name, io::ErrorKind::NotFound.into());
+        let id = self.names.get(name).copied().ok_or_else(not_found)?;
+        self.files.get_mut(&id).ok_or_else(not_found)
     }
 
     fn used(&self) -> u64 {
         self.names.values().filter_map(|id| self.files.get(id)).map(|i| i.current.len() as u64).sum()
     }
 
-    fn has_space_for(&self, more: u64) -> bool {
-        self.capacity.is_none_or(|capacity| self.used() + more <= capacity)
+    fn has_space_for(&self, extra_bytes: u64) -> bool {
+        self.capacity.is_none_or(|capacity| self.used() + extra_bytes <= capacity)
     }
 
     fn step(&mut self, operation: &'static str, name: &str) -> Result<(), DiskError> {
@@ -270,6 +271,7 @@ impl Inode {
 
     fn crash(&mut self, rng: &mut SmallRng) {
         for pending in std::mem::take(&mut self.pending) {
+            // 0: lost. 1: fully written. 2: random sectors are written. 3: torn.
             let mode = rng.random_range(0..4);
             let pending = if mode == 3 { pending.torn(rng) } else { pending };
             pending.apply(&mut self.durable, |_| match mode {
@@ -402,15 +404,15 @@ impl Disk for MemDisk {
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.state();
-        let synced = state.step("sync", name).and_then(|()| state.count_sync(name));
+        let result = state.step("sync", name).and_then(|()| state.count_sync(name));
 
         let inode = state.inode("sync", name)?;
-        match &synced {
+        match &result {
             Ok(()) => inode.sync(),
             Err(_) => inode.forget_pending(),
         }
 
-        synced
+        result
     }
 
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
@@ -426,8 +428,8 @@ impl Disk for MemDisk {
         let mut state = self.state();
         state.step("renaming", from)?;
 
-        let missing = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
-        let id = state.names.remove(from).ok_or_else(missing)?;
+        let not_found = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
+        let id = state.names.remove(from).ok_or_else(not_found)?;
         state.names.insert(to.to_owned(), id);
 
         let names = state.names.clone();
@@ -439,8 +441,8 @@ impl Disk for MemDisk {
         let mut state = self.state();
         state.step("removal", name)?;
 
-        let missing = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
-        state.names.remove(name).ok_or_else(missing)?;
+        let not_found = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
+        state.names.remove(name).ok_or_else(not_found)?;
 
         let names = state.names.clone();
         state.name_changes.push(names);

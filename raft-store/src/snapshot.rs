@@ -152,10 +152,10 @@ impl Encoder {
 
     fn history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let remaining = self.state.history.all_from(after).take(self.change_count() - after);
-        for (at, change) in (after + 1..).zip(remaining) {
+        for (encoded_count, change) in (after + 1..).zip(remaining) {
             codec::encode_into(change, bytes);
             if bytes.len() >= target_bytes {
-                return Position::History(at);
+                return Position::History(encoded_count);
             }
         }
 
@@ -220,13 +220,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
 }
 
 /// Reads a state whose bytes, checksum included, are `length` long.
-pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, SnapshotError> {
+pub(crate) fn read(reader: impl Read + Send, length: u64) -> Result<State, SnapshotError> {
     if length >= PARALLEL_READ_BYTES {
-        return read_parallel(ChunkReader { from, remaining: length });
+        return read_parallel(ChunkReader { from: reader, remaining: length });
     }
 
     let mut decoder = Decoder::new();
-    let mut chunks = ChunkReader { from, remaining: length };
+    let mut chunks = ChunkReader { from: reader, remaining: length };
     let mut chunk = Vec::new();
     while chunks.read(&mut chunk)? {
         decoder.push(&chunk);
@@ -237,47 +237,49 @@ pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, Snapsho
 
 /// Like `read`, with the same result, but on three threads.
 fn read_parallel(mut chunks: ChunkReader<impl Read + Send>) -> Result<State, SnapshotError> {
-    let (full, to_decode) = sync_channel(QUEUE_DEPTH);
-    let (empty, to_fill) = sync_channel(QUEUE_DEPTH);
-    let (decoded, to_order) = sync_channel::<Vec<Entry>>(QUEUE_DEPTH);
+    // Chunks go to the decoder, their buffers return for reuse, and entries go to the tree.
+    let (chunk_sender, chunk_receiver) = sync_channel(QUEUE_DEPTH);
+    let (buffer_sender, buffer_receiver) = sync_channel(QUEUE_DEPTH);
+    let (entry_sender, entry_receiver) = sync_channel::<Vec<Entry>>(QUEUE_DEPTH);
+
     #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
-        let reading = thread::Builder::new().name("read".into()).spawn_scoped(scope, move || {
+        let reader_thread = thread::Builder::new().name("read".into()).spawn_scoped(scope, move || {
             let mut checksum = TrailingChecksum::default();
             loop {
-                let mut chunk = to_fill.try_recv().unwrap_or_default();
+                let mut chunk = buffer_receiver.try_recv().unwrap_or_default();
                 let is_last = !chunks.read(&mut chunk)?;
                 checksum.add(&chunk);
 
-                if is_last || full.send(chunk).is_err() {
+                if is_last || chunk_sender.send(chunk).is_err() {
                     return Ok::<TrailingChecksum, SnapshotError>(checksum);
                 }
             }
         });
 
-        let ordering = thread::Builder::new().name("order".into()).spawn_scoped(scope, move || {
+        let tree_thread = thread::Builder::new().name("order".into()).spawn_scoped(scope, move || {
             let mut objects = ObjectsBuilder::default();
-            for entries in to_order {
+            for entries in entry_receiver {
                 objects.add(entries);
             }
             objects
         });
 
-        let failed =
+        let spawn_error =
             |error: io::Error| SnapshotError::Read(format!("cannot start a snapshot reader thread: {error}"));
-        let reading = reading.map_err(failed)?;
-        let ordering = ordering.map_err(failed)?;
+        let reader_thread = reader_thread.map_err(spawn_error)?;
+        let tree_thread = tree_thread.map_err(spawn_error)?;
 
         let mut decoder = Decoder::new();
-        for chunk in to_decode {
+        for chunk in chunk_receiver {
             // If the thread has exited, joining it reports why.
-            let _ = decoded.send(decoder.push_for_entries(&chunk));
-            let _ = empty.try_send(chunk);
+            let _ = entry_sender.send(decoder.push_for_entries(&chunk));
+            let _ = buffer_sender.try_send(chunk);
         }
 
-        drop(decoded);
-        let objects = ordering.join().unwrap_or_else(|panic| resume_unwind(panic));
-        let checksum = reading.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        drop(entry_sender);
+        let objects = tree_thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+        let checksum = reader_thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
 
         decoder.finish_with(objects, checksum)
     })
@@ -325,10 +327,10 @@ mod tests {
     #[test]
     fn state_round_trips() {
         let state = state();
-        let again = decode(&encode(&state)).unwrap();
-        assert_eq!(encode(&again), encode(&state));
-        assert_eq!(again.hash, state.hash);
-        assert_eq!(again.history.len(), state.history.len());
+        let decoded = decode(&encode(&state)).unwrap();
+        assert_eq!(encode(&decoded), encode(&state));
+        assert_eq!(decoded.hash, state.hash);
+        assert_eq!(decoded.history.len(), state.history.len());
     }
 
     #[test]
@@ -344,27 +346,27 @@ mod tests {
             assert_eq!(chunks.collect::<Vec<_>>().concat(), whole, "chunks of {target_bytes}");
         }
 
-        let again = decode(&whole).unwrap();
-        assert_eq!(again.content, state.content);
-        assert_eq!(again.content, ContentChecksum::of(state.objects.iter()));
+        let decoded = decode(&whole).unwrap();
+        assert_eq!(decoded.content, state.content);
+        assert_eq!(decoded.content, ContentChecksum::of(state.objects.iter()));
     }
 
     #[test]
     fn equal_entries_share_memory() {
         let (state, bytes) = (state(), encode(&state()));
-        let mut other = state.objects.clone();
+        let mut other_objects = state.objects.clone();
         let changed = Entry::new(b"k0", b"another", Revision(1), Revision(2));
-        other.insert(changed);
+        other_objects.insert(changed);
 
-        let mut decoder = Decoder::sharing_with(other);
+        let mut decoder = Decoder::sharing_with(other_objects);
         for chunk in bytes.chunks(50) {
             decoder.push(chunk);
         }
 
-        let again = decoder.finish().unwrap();
-        assert_eq!(encode(&again), bytes);
+        let decoded = decoder.finish().unwrap();
+        assert_eq!(encode(&decoded), bytes);
 
-        let shared = again.objects.iter().filter(|entry| {
+        let shared = decoded.objects.iter().filter(|entry| {
             let before = state.objects.get(entry.key()).unwrap();
             std::ptr::eq(before.value(), entry.value())
         });
@@ -403,6 +405,7 @@ mod tests {
         let (fields, rest) = bytes.split_at(bytes.len() - CHECKSUM_BYTES - 4);
         assert_eq!(rest[..4], [0; 4]);
 
+        // In bincode's variable-length integers, 252 announces four bytes.
         let mut bytes = [fields, &[252], &20_000_000u32.to_le_bytes(), &[1; 40]].concat();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         let error = decode(&bytes).err().map(|error| error.to_string()).unwrap_or_default();

@@ -92,7 +92,6 @@ impl State {
         let members = self.members.voters.iter().chain(&self.members.learners).map(|id| id.0);
         let mut fields = Vec::with_capacity(256);
         fields.extend_from_slice(&self.hash);
-
         for number in numbers.into_iter().chain(members) {
             fields.extend_from_slice(&number.to_le_bytes());
         }

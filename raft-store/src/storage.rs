@@ -22,11 +22,13 @@ pub(crate) use tail::Tail;
 
 /// The log as Raft sees it.
 pub(crate) struct MemoryStorage {
+    /// The index and term of the entry that precedes `entries`.
     base: (u64, u64),
     entries: Tail,
     hard_state: HardState,
     /// The latest applied state. It is empty while entries are being applied.
     view: View,
+    /// The last encoded snapshot, with its index.
     encoded: RefCell<Option<(u64, Vec<u8>)>>,
     /// The largest state that is sent in a single snapshot message.
     max_snapshot_bytes: u64,
@@ -126,18 +128,19 @@ impl MemoryStorage {
     /// Drops the entries at and below the applied `index`, except for the last `trailing` bytes of them. Entries from
     /// `needed` on, which must still be in the log, are kept too, up to `limits::LOG_RETENTION_BYTES`.
     pub(crate) fn compact(&mut self, index: u64, trailing: u64, needed: Option<u64>) {
-        let base = self.base;
-        let after = self.bytes_after(index);
+        let old_base = self.base;
+        let unapplied_bytes = self.bytes_after(index);
 
         let needed = needed.filter(|needed| *needed <= index);
         if let Some(needed) = needed {
-            self.drop_oldest(needed - 1, after + trailing);
+            self.drop_oldest(needed - 1, unapplied_bytes + trailing);
         }
 
-        let kept = if needed.is_some() { trailing.max(limits::LOG_RETENTION_BYTES) } else { trailing };
-        self.drop_oldest(index, after + kept);
+        let retained_bytes =
+            if needed.is_some() { trailing.max(limits::LOG_RETENTION_BYTES) } else { trailing };
+        self.drop_oldest(index, unapplied_bytes + retained_bytes);
 
-        if self.base != base {
+        if self.base != old_base {
             self.encoded.replace(None);
         }
     }
@@ -226,8 +229,8 @@ impl Storage for MemoryStorage {
         match index.checked_sub(self.base.0) {
             None => Err(Error::Store(StorageError::Compacted)),
             Some(0) => Ok(self.base.1),
-            Some(ahead) => {
-                self.entries.term(ahead as usize - 1).ok_or(Error::Store(StorageError::Unavailable))
+            Some(distance) => {
+                self.entries.term(distance as usize - 1).ok_or(Error::Store(StorageError::Unavailable))
             }
         }
     }

@@ -85,15 +85,18 @@ impl View {
             old_entries.entry(change.key()).or_insert(change.before.as_ref());
         }
 
-        let changed: BTreeSet<&[u8]> = old_entries.keys().copied().collect();
-        let mut unchanged =
-            self.prefix(prefix, from).filter(move |entry| !changed.contains(entry.key())).peekable();
-        let mut before = old_entries.into_values().flatten().peekable();
+        let changed_keys: BTreeSet<&[u8]> = old_entries.keys().copied().collect();
+        let mut unchanged_entries =
+            self.prefix(prefix, from).filter(move |entry| !changed_keys.contains(entry.key())).peekable();
+        let mut restored_entries = old_entries.into_values().flatten().peekable();
 
-        Ok(std::iter::from_fn(move || match (unchanged.peek(), before.peek()) {
-            (Some(now), Some(old_entries)) if now.key() < old_entries.key() => unchanged.next(),
-            (_, Some(_)) => before.next(),
-            _ => unchanged.next(),
+        // Merge the two sorted sequences.
+        Ok(std::iter::from_fn(move || match (unchanged_entries.peek(), restored_entries.peek()) {
+            (Some(current), Some(old_entries)) if current.key() < old_entries.key() => {
+                unchanged_entries.next()
+            }
+            (_, Some(_)) => restored_entries.next(),
+            _ => unchanged_entries.next(),
         }))
     }
 
@@ -173,12 +176,12 @@ mod tests {
                 state.transact(&Transaction { compares: vec![], ops: vec![op] });
                 views.push(View::new(&state));
             }
-            let now = View::new(&state);
+            let latest_view = View::new(&state);
             let start = [b'k', from];
-            for then in &views {
-                let was = then.prefix(b"k", Some(&start)).cloned().collect::<Vec<_>>();
-                let reconstructed = now.prefix_at(b"k", Some(&start), then.revision()).unwrap().cloned().collect::<Vec<_>>();
-                prop_assert_eq!(was, reconstructed);
+            for old_view in &views {
+                let expected = old_view.prefix(b"k", Some(&start)).cloned().collect::<Vec<_>>();
+                let reconstructed = latest_view.prefix_at(b"k", Some(&start), old_view.revision()).unwrap().cloned().collect::<Vec<_>>();
+                prop_assert_eq!(expected, reconstructed);
             }
         }
     }

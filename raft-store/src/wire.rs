@@ -57,9 +57,9 @@ pub(crate) fn send(cluster: &ClusterId, cleared: Cleared) -> Effect {
 
 /// Wraps a message in an envelope. This is private so that Raft messages can only be sent as `Cleared`.
 fn envelope(cluster: &ClusterId, message: &Message) -> Vec<u8> {
-    let entries: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
-    let snapshot = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len());
-    let mut bytes = header(RAFT, cluster, NUMBERS_BYTES + entries + snapshot);
+    let entries_bytes: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
+    let snapshot_bytes = message.snapshot.as_ref().map_or(0, |snapshot_bytes| snapshot_bytes.data.len());
+    let mut bytes = header(RAFT, cluster, NUMBERS_BYTES + entries_bytes + snapshot_bytes);
     message.encode(&mut bytes).expect("a vector grows to fit the message");
     bytes
 }
@@ -94,9 +94,9 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Payload, WireE
     }
 
     let (prefix, body) = bytes.split_at(HEADER_BYTES);
-    let sender = ClusterId(array(&prefix[1..]));
+    let sender_cluster = ClusterId(array(&prefix[1..]));
     match prefix[0] {
-        RAFT | FEED if sender != *cluster => Err(WireError::OtherCluster(sender)),
+        RAFT | FEED if sender_cluster != *cluster => Err(WireError::OtherCluster(sender_cluster)),
         RAFT => Message::decode(body).map(Payload::Raft).map_err(|_| WireError::Malformed),
         FEED if body.len() < STREAM_BYTES => Err(WireError::Malformed),
         FEED => {
@@ -104,6 +104,6 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Payload, WireE
             let feed = feed::decode(body).map_err(|_| WireError::Malformed)?;
             Ok(Payload::Feed(u64::from_le_bytes(array(stream)), feed))
         }
-        other => Err(WireError::Version(other)),
+        version => Err(WireError::Version(version)),
     }
 }

@@ -109,9 +109,14 @@ impl Fixture {
     }
 
     fn transfer_leadership(&mut self, to: NodeId) {
-        let old = std::mem::replace(&mut self.status.id, to);
+        let old_leader = std::mem::replace(&mut self.status.id, to);
         self.status.peers.retain(|peer| peer.id != to);
-        self.status.peers.push(PeerStatus { id: old, matched: 100, recent_active: true, in_snapshot: false });
+        self.status.peers.push(PeerStatus {
+            id: old_leader,
+            matched: 100,
+            recent_active: true,
+            in_snapshot: false,
+        });
         self.autopilot = Autopilot::new();
     }
 
@@ -120,12 +125,12 @@ impl Fixture {
             let id = change.node();
             self.status.voters.retain(|voter| *voter != id);
 
-            let learned = self.status.learners.contains(&id);
+            let was_learner = self.status.learners.contains(&id);
             self.status.learners.retain(|learner| *learner != id);
 
             match change {
                 MemberChange::AddVoter(_) => {
-                    assert!(learned, "{id} votes without having learned");
+                    assert!(was_learner, "{id} votes without having learned");
                     self.status.voters.push(id);
                 }
                 MemberChange::AddLearner(_) => {
@@ -273,8 +278,8 @@ fn quorum_survives_successive_failures() {
     for victim in (3..=7).rev() {
         fixture.kill(victim);
         let voters = fixture.settle();
-        let living = voters.iter().filter(|id| **id < victim).count();
-        assert!(living * 2 > voters.len(), "after {victim}: {voters:?}");
+        let live_voters = voters.iter().filter(|id| **id < victim).count();
+        assert!(live_voters * 2 > voters.len(), "after {victim}: {voters:?}");
     }
 
     assert_eq!(fixture.status.voters.len(), 3);
@@ -474,16 +479,16 @@ fn late_learners_get_one_quick_retry() {
             peer.recent_active = false;
         }
 
-        let removed = fixture.within(timing::PROMOTION_MS + 1_000);
-        let Next::Change(first) = removed else { panic!("{removed:?}") };
+        let first_step = fixture.within(timing::PROMOTION_MS + 1_000);
+        let Next::Change(first_changes) = first_step else { panic!("{first_step:?}") };
 
         fixture.now += 250;
-        fixture.apply(&first);
+        fixture.apply(&first_changes);
 
-        let Next::Change(second) = fixture.evaluate() else { panic!("both go") };
-        fixture.apply(&second);
-        let again = fixture.within(timing::PROMOTION_MS + 1_000);
-        assert_eq!(again != Next::Nothing, round == 0, "{again:?}");
+        let Next::Change(second_changes) = fixture.evaluate() else { panic!("both go") };
+        fixture.apply(&second_changes);
+        let retry_step = fixture.within(timing::PROMOTION_MS + 1_000);
+        assert_eq!(retry_step != Next::Nothing, round == 0, "{retry_step:?}");
 
         if round == 0 {
             fixture.apply(&[learn(2), learn(3)]);

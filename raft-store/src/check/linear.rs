@@ -45,9 +45,9 @@ pub fn check_with_limit(operations: &[Operation], steps: usize) -> Result<bool, 
     let mut order: Vec<Operation> = operations.to_vec();
     // Operations with an unknown outcome go last, so they are tried only when nothing else fits.
     order.sort_by_key(|operation| (operation.returned == u64::MAX, operation.called, operation.returned));
-    let known = order.iter().filter(|operation| operation.returned != u64::MAX).count();
+    let completed = order.iter().filter(|operation| operation.returned != u64::MAX).count();
     let done = vec![false; order.len()];
-    Search { operations: order, completed: known, done, visited: HashSet::new(), steps }.explore()
+    Search { operations: order, completed, done, visited: HashSet::new(), steps }.explore()
 }
 
 struct Search {
@@ -66,44 +66,44 @@ impl Search {
         // next index.
         let mut chosen: Vec<(usize, u64)> = Vec::new();
         let mut value = 0;
-        let mut from = 0;
-        let mut first = 0;
+        let mut resume_at = 0;
+        let mut first_pending = 0;
         let is_completed = |operation: &Operation| usize::from(operation.returned != u64::MAX);
         let mut remaining = self.completed;
         loop {
             self.steps = self.steps.checked_sub(1).ok_or(Undecided)?;
-            while first < self.completed && self.done[first] {
-                first += 1;
+            while first_pending < self.completed && self.done[first_pending] {
+                first_pending += 1;
             }
 
             if remaining == 0 {
                 return Ok(true);
             }
 
-            match self.next(first, from, value) {
+            match self.next(first_pending, resume_at, value) {
                 Some((index, after)) => {
                     chosen.push((index, value));
                     self.done[index] = true;
                     remaining -= is_completed(&self.operations[index]);
                     value = after;
-                    from = 0;
+                    resume_at = 0;
                 }
                 None => {
                     let Some((index, before)) = chosen.pop() else { return Ok(false) };
                     self.done[index] = false;
                     remaining += is_completed(&self.operations[index]);
-                    first = first.min(index);
+                    first_pending = first_pending.min(index);
                     value = before;
-                    from = index + 1;
+                    resume_at = index + 1;
                 }
             }
         }
     }
 
     /// The first operation at or after `from` that may come next: no remaining operation returned before it was called.
-    fn next(&mut self, first: usize, from: usize, value: u64) -> Option<(usize, u64)> {
+    fn next(&mut self, first_pending: usize, from: usize, value: u64) -> Option<(usize, u64)> {
         let mut earliest_return = u64::MAX;
-        for index in first..self.completed {
+        for index in first_pending..self.completed {
             let operation = self.operations[index];
             if self.done[index] {
                 continue;
@@ -135,6 +135,7 @@ impl Search {
         None
     }
 
+    /// Records the state that follows this operation as visited. Returns false if it was visited before.
     fn is_new(&mut self, index: usize, after: u64) -> bool {
         self.done[index] = true;
         let mut bits = vec![0u64; self.done.len().div_ceil(64)];
@@ -177,19 +178,19 @@ mod tests {
     fn unknown_outcomes_keep_the_search_small() {
         use Action::*;
 
-        let mut all = Vec::new();
+        let mut history = Vec::new();
         for n in 1..2_000 {
-            all.push(op(Write(n), 10 * n, 10 * n + 5));
-            all.push(op(Read(n), 10 * n + 6, 10 * n + 7));
+            history.push(op(Write(n), 10 * n, 10 * n + 5));
+            history.push(op(Read(n), 10 * n + 6, 10 * n + 7));
             if n % 40 == 0 {
-                all.push(op(Write(1_000_000 + n), 10 * n, u64::MAX));
+                history.push(op(Write(1_000_000 + n), 10 * n, u64::MAX));
             }
         }
 
-        assert_eq!(check_with_limit(&all, 1_000_000), Ok(true));
-        all.push(op(Read(1_000_040), 25_000, 25_001));
-        assert_eq!(check_with_limit(&all, 1_000_000), Ok(true));
-        assert_eq!(check_with_limit(&all, 10), Err(Undecided));
+        assert_eq!(check_with_limit(&history, 1_000_000), Ok(true));
+        history.push(op(Read(1_000_040), 25_000, 25_001));
+        assert_eq!(check_with_limit(&history, 1_000_000), Ok(true));
+        assert_eq!(check_with_limit(&history, 10), Err(Undecided));
     }
 
     #[test]

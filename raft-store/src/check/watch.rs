@@ -50,11 +50,13 @@ impl<K: Ord, V> Default for ReferenceHistory<K, V> {
 impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> ReferenceHistory<K, V> {
     /// Records a change that a watcher received. Fails if another watcher received a different value for it.
     pub fn record(&mut self, revision: u64, key: &K, after: &Option<V>) -> Result<(), String> {
-        let known = self.changes.entry((revision, key.clone())).or_insert_with(|| after.clone());
-        if known == after {
+        let recorded_value = self.changes.entry((revision, key.clone())).or_insert_with(|| after.clone());
+        if recorded_value == after {
             return Ok(());
         }
-        Err(format!("A4: {key:?} at {revision} is {known:?} for one watcher and {after:?} for another"))
+        Err(format!(
+            "A4: {key:?} at {revision} is {recorded_value:?} for one watcher and {after:?} for another"
+        ))
     }
 
     /// The key's new value, if it changed at this revision.
@@ -75,29 +77,29 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> ReferenceHistory<K, V
         events: &[(u64, K, Option<V>)],
         until: Option<u64>,
     ) -> Result<(), String> {
-        let mut last = from;
+        let mut last_revision = from;
         for (revision, key, after) in events {
             if *revision <= from {
                 return Err(format!("A4: a watch from {from} received {key:?} at {revision}"));
             }
 
-            if *revision <= last {
+            if *revision <= last_revision {
                 return Err(format!(
-                    "A4: {key:?} at {revision} was delivered after {last}: out of order or twice"
+                    "A4: {key:?} at {revision} was delivered after {last_revision}: out of order or twice"
                 ));
             }
 
-            last = *revision;
+            last_revision = *revision;
             if self.at(*revision, key) != Some(after) {
                 return Err(format!("A4: a watch received {after:?} for {key:?} at {revision}"));
             }
         }
 
-        if until.is_some_and(|until| until < last) {
-            return Err(format!("A4: a bookmark at {until:?} after a change at {last}"));
+        if until.is_some_and(|until| until < last_revision) {
+            return Err(format!("A4: a bookmark at {until:?} after a change at {last_revision}"));
         }
 
-        let until = until.unwrap_or(last).max(from);
+        let until = until.unwrap_or(last_revision).max(from);
         let mut received = events.iter().map(|(revision, key, _)| (*revision, key)).peekable();
         for ((revision, key), after) in self.changes.iter().filter(|((at, _), _)| *at > from && *at <= until)
         {

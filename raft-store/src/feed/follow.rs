@@ -61,10 +61,12 @@ pub(crate) struct Follower {
     /// its own subscribers, until a feed starts.
     rejected_by: Option<NodeId>,
     suggested: BTreeSet<NodeId>,
+    /// When each feeder may be tried again.
     not_before: BTreeMap<NodeId, Millis>,
     /// Feeders that did not respond or stopped responding, and when each record expires.
     silent: BTreeMap<NodeId, Millis>,
     subscription: Option<Subscription>,
+    /// The feeder's state hashes at indexes that have not been applied here yet.
     expected: VecDeque<(u64, [u8; 32])>,
     /// The number of rejections since a feeder last sent anything. They delay requests until `paused_until`.
     rejections: u64,
@@ -118,9 +120,9 @@ impl Follower {
 
     /// Replaces the set of possible feeders.
     pub(crate) fn set_peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
-        let all =
+        let peers =
             suspected.iter().map(|peer| (*peer, true)).chain(answering.iter().map(|peer| (*peer, false)));
-        self.peers = all.filter(|(peer, _)| *peer != self.me).collect();
+        self.peers = peers.filter(|(peer, _)| *peer != self.me).collect();
     }
 
     /// The feeder, its latest status and when that arrived. `None` before its first message.
@@ -189,16 +191,16 @@ impl Follower {
         self.record_silence(now);
         let backoff_ms =
             self.leave_backoff_ms(now, status).or(should_switch.then_some(timing::FEED_RETRY_MS));
-        let left = backoff_ms.and_then(|backoff_ms| self.leave(now, backoff_ms));
+        let old_feed = backoff_ms.and_then(|backoff_ms| self.leave(now, backoff_ms));
 
         // Other feeders may be briefly behind. Until they catch up, do not fall back to the leader.
         if should_switch && let Some(leader) = leader {
             self.not_before.insert(leader, Millis(now.0 + timing::FEEDER_BACKOFF_MS));
         }
 
-        let needs_feeder = self.subscription.is_none() && needs_feed(status, left.is_some());
-        let subscribed = if needs_feeder { self.subscribe_to_best(now, voters, leader) } else { None };
-        FeederChange { left, subscribed }
+        let needs_feeder = self.subscription.is_none() && needs_feed(status, old_feed.is_some());
+        let new_feed = if needs_feeder { self.subscribe_to_best(now, voters, leader) } else { None };
+        FeederChange { left: old_feed, subscribed: new_feed }
     }
 
     /// Records that the leader's log no longer has the next entry that this replica needs. The leader repeats
@@ -261,12 +263,12 @@ impl Follower {
         // Add jitter, so that nodes that joined together do not switch together: a node that has left its
         // feeder briefly cannot feed others.
         let jitter_ms = crate::replica::mix(self.seed ^ self.last_stream) % timing::FEEDER_SWITCH_DELAY_MS;
-        let settled = now.since(subscription.started) >= timing::FEEDER_SWITCH_DELAY_MS + jitter_ms
+        let has_settled = now.since(subscription.started) >= timing::FEEDER_SWITCH_DELAY_MS + jitter_ms
             && now >= self.next_switch;
         let is_responsive = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
         let is_backing_off = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
 
-        settled
+        has_settled
             && self.better_feeders(leader, voters).any(|peer| is_responsive(peer) && !is_backing_off(peer))
     }
 
@@ -423,9 +425,9 @@ impl Follower {
 
     /// Records that the feeder's state differs from this replica's at `index`, and avoids that feeder for a long time.
     pub(crate) fn record_divergence(&mut self, now: Millis, index: u64) -> Option<(NodeId, u64)> {
-        let left = self.leave(now, timing::FEEDER_BAN_MS)?;
-        self.diverged = Some((left.0, index));
-        Some(left)
+        let old_feed = self.leave(now, timing::FEEDER_BAN_MS)?;
+        self.diverged = Some((old_feed.0, index));
+        Some(old_feed)
     }
 
     /// Leaves a feeder that sent unusable data, and avoids it for a long time.
@@ -442,11 +444,11 @@ impl Follower {
 
     /// Whether the state hash at an applied index matches the feeder's. True if the feeder's is unknown.
     pub(crate) fn check_hash(&mut self, index: u64, hash: [u8; 32]) -> bool {
-        while let Some((expected, theirs)) = self.expected.front().copied()
-            && expected <= index
+        while let Some((expected_index, feeder_hash)) = self.expected.front().copied()
+            && expected_index <= index
         {
             self.expected.pop_front();
-            if expected == index && theirs != hash {
+            if expected_index == index && feeder_hash != hash {
                 return false;
             }
         }
@@ -487,19 +489,19 @@ pub(crate) fn check_batch(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory
     }
 
     // Skip entries that are already committed locally, and check only the last of them.
-    let known = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
-    if known > 0 {
-        index += known as u64;
-        anchor_term = batch.entries[known - 1].term;
+    let committed_count = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
+    if committed_count > 0 {
+        index += committed_count as u64;
+        anchor_term = batch.entries[committed_count - 1].term;
     }
 
     if index > log.last_index() {
         return BatchCheck::Gap;
     }
 
-    let ours = log.term(index).unwrap_or(0);
-    if ours != anchor_term {
-        return match (index > log.committed, ours) {
+    let local_term = log.term(index).unwrap_or(0);
+    if local_term != anchor_term {
+        return match (index > log.committed, local_term) {
             (true, _) => BatchCheck::Gap,
             // The entry is covered by a snapshot, so it is older than anything that can still differ.
             (false, 0) => step(append(me, term, (index, anchor_term), commit, Vec::new())),
@@ -507,8 +509,8 @@ pub(crate) fn check_batch(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory
         };
     }
 
-    let rest = batch.entries.into_iter().skip(known).zip(index + 1..);
-    let entries = rest.map(|(entry, index)| entry.into_entry(index)).collect();
+    let new_entries = batch.entries.into_iter().skip(committed_count).zip(index + 1..);
+    let entries = new_entries.map(|(entry, index)| entry.into_entry(index)).collect();
     step(append(me, term, (index, anchor_term), commit, entries))
 }
 
@@ -539,7 +541,7 @@ pub(crate) fn append(
 
 impl LogPosition {
     /// Whether the other side's hash at this position matches or is unknown.
-    pub(crate) fn matches_hash(&self, theirs: Option<[u8; 32]>) -> bool {
-        theirs.is_none_or(|theirs| theirs == self.hash)
+    pub(crate) fn matches_hash(&self, peer_hash: Option<[u8; 32]>) -> bool {
+        peer_hash.is_none_or(|peer_hash| peer_hash == self.hash)
     }
 }

@@ -29,8 +29,8 @@ impl RecentHashes {
 
     /// The hash after the entry at `index`, if it is remembered.
     pub(crate) fn at(&self, index: u64) -> Option<[u8; 32]> {
-        let back = usize::try_from(self.last.checked_sub(index)?).ok()?;
-        let at = self.hashes.len().checked_sub(back + 1)?;
-        self.hashes.get(at).copied()
+        let distance = usize::try_from(self.last.checked_sub(index)?).ok()?;
+        let position = self.hashes.len().checked_sub(distance + 1)?;
+        self.hashes.get(position).copied()
     }
 }

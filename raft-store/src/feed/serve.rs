@@ -178,9 +178,9 @@ impl Feeder {
         let is_receiving = |(id, subscriber): &(&NodeId, &Subscriber)| {
             subscriber.is_in_snapshot() && !context.members.contains(**id)
         };
-        let members = self.subscribers.keys().filter(|id| context.members.contains(**id)).count();
+        let member_count = self.subscribers.keys().filter(|id| context.members.contains(**id)).count();
         base_limit(context)
-            + members
+            + member_count
             + self.subscribers.iter().filter(is_receiving).count().min(limits::SNAPSHOT_TRANSFERS)
     }
 
@@ -188,9 +188,9 @@ impl Feeder {
     /// waiting for a snapshot does not count as lagging, unless its disk had no space.
     fn evict_lagging(&mut self, now: Millis, context: &FeederContext<'_>) -> bool {
         let is_lagging = |(id, subscriber): &(&NodeId, &Subscriber)| {
-            let late = subscriber.is_disk_full
+            let is_late = subscriber.is_disk_full
                 || now.since(subscriber.last_caught_up) >= timing::SUBSCRIBER_EVICTION_MS;
-            late && !context.members.contains(**id)
+            is_late && !context.members.contains(**id)
         };
         let slowest = self
             .subscribers
@@ -211,8 +211,9 @@ impl Feeder {
 
     /// Handles a subscriber's acknowledgement.
     pub(crate) fn handle_ack(&mut self, now: Millis, from: NodeId, stream: u64, (index, fits): (u64, bool)) {
-        let known = |subscriber: &&mut Subscriber| subscriber.stream == stream && index < TERM_INDEX_LIMIT;
-        let Some(subscriber) = self.subscribers.get_mut(&from).filter(known) else { return };
+        let is_valid_ack =
+            |subscriber: &&mut Subscriber| subscriber.stream == stream && index < TERM_INDEX_LIMIT;
+        let Some(subscriber) = self.subscribers.get_mut(&from).filter(is_valid_ack) else { return };
 
         subscriber.last_received = now;
         if index > subscriber.acked {
@@ -255,8 +256,8 @@ impl Feeder {
         else {
             return;
         };
-        subscriber.last_received = now;
 
+        subscriber.last_received = now;
         let Some(transfer) = subscriber.transfer.as_mut().filter(|transfer| transfer.index() == index) else {
             return;
         };
@@ -334,6 +335,7 @@ impl Feeder {
                     transfer.messages(now, context.status, context.chunk_bytes).into_iter().map(Arc::new),
                 );
             }
+
             if bodies.is_empty() && now.since(subscriber.last_sent) >= timing::FEED_HEARTBEAT_MS {
                 bodies.push(subscriber.heartbeat(context));
             }
@@ -358,30 +360,30 @@ impl Feeder {
         });
         self.stale_since = if context.is_current { None } else { self.stale_since.or(Some(now)) };
 
-        let stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
-        let (keep, reason) = if stale {
+        let is_stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
+        let (limit, reason) = if is_stale {
             (0, RejectReason::Behind)
         } else {
             (self.subscriber_limit(context), RejectReason::Full)
         };
 
         let mut messages = std::mem::take(&mut self.evictions);
-        let surplus = self.subscribers.len().saturating_sub(keep);
+        let surplus = self.subscribers.len().saturating_sub(limit);
         if surplus == 0 {
             return messages;
         }
 
         // Keep snapshot receivers until they catch up, because they would have to start over elsewhere.
         let is_evictable = |(id, subscriber): &(&NodeId, &Subscriber)| {
-            stale || !(subscriber.is_in_snapshot() || context.members.contains(**id))
+            is_stale || !(subscriber.is_in_snapshot() || context.members.contains(**id))
         };
-        let ranked = |(id, subscriber): (&NodeId, &Subscriber)| (subscriber.rank(context.applied.index), *id);
-        let mut candidates: Vec<_> = self.subscribers.iter().filter(is_evictable).map(ranked).collect();
+        let with_rank =
+            |(id, subscriber): (&NodeId, &Subscriber)| (subscriber.rank(context.applied.index), *id);
+        let mut candidates: Vec<_> = self.subscribers.iter().filter(is_evictable).map(with_rank).collect();
 
         // Prefer to keep caught-up subscribers, which can serve the evicted ones and are suggested to them.
         // The oldest subscribers feed the most nodes.
         candidates.sort_unstable();
-
         let candidates = candidates.into_iter().rev().take(surplus);
         let evicted: Vec<_> =
             candidates.filter_map(|(_, id)| Some((id, self.subscribers.remove(&id)?))).collect();
@@ -423,8 +425,8 @@ impl Subscriber {
 
     /// Whether other nodes can be redirected to this subscriber.
     fn has_caught_up(&self, applied: u64) -> bool {
-        let near = self.acked > 0 && self.acked + limits::SUBSCRIBER_LAG_ENTRIES >= applied;
-        near && !self.is_in_snapshot() && !self.is_stuck
+        let is_near = self.acked > 0 && self.acked + limits::SUBSCRIBER_LAG_ENTRIES >= applied;
+        is_near && !self.is_in_snapshot() && !self.is_stuck
     }
 
     /// The sort key for keeping subscribers: caught-up ones first, oldest first, then the others by their progress.
@@ -434,8 +436,8 @@ impl Subscriber {
 
     /// The rejection message that ends this feed.
     fn rejection(&self, to: NodeId, reason: RejectReason, others: &[NodeId]) -> Outgoing {
-        let refused = FeedMessage::Rejected { reason, others: others.to_vec() };
-        Outgoing { to, stream: self.stream, body: Arc::new(encode(&refused)) }
+        let message = FeedMessage::Rejected { reason, others: others.to_vec() };
+        Outgoing { to, stream: self.stream, body: Arc::new(encode(&message)) }
     }
 
     fn has_credit(&self) -> bool {
@@ -505,15 +507,15 @@ impl Subscriber {
 
     /// Builds the next batches, as far as the log has the entries and flow control allows.
     fn batches(&mut self, context: &FeederContext<'_>, cache: &mut BatchCache) -> Vec<Body> {
-        let mut out = Vec::new();
+        let mut bodies = Vec::new();
         while self.transfer.is_none() && self.has_credit() && self.next <= last_sendable_index(context) {
             let Some((end, body)) = batch(context, self.next, cache) else { break };
             self.in_flight.push_back((end, body.len() as u64));
             self.next = end + 1;
-            out.push(body);
+            bodies.push(body);
         }
 
-        out
+        bodies
     }
 
     /// Whether the entries that the subscriber needs next have been compacted away.
@@ -527,16 +529,17 @@ impl Subscriber {
         let transfer = SnapshotTransfer::new(now, context.log.state_to_feed());
         self.next = transfer.index() + 1;
         self.in_flight.clear();
+        // `update_progress` lowers this to the applied index once the transfer has ended.
         self.catch_up_index = Some(u64::MAX);
         self.transfer = Some(transfer);
     }
 
     /// A heartbeat: an empty batch, which also reveals whether earlier batches were lost.
     fn heartbeat(&self, context: &FeederContext<'_>) -> Body {
-        let last = self.next - 1;
-        let known = self.transfer.is_none() && last <= context.applied.index;
-        let term = if known { context.log.term_of(last) } else { None };
-        let after = term.map_or((0, 0), |term| (last, term));
+        let last_sent_index = self.next - 1;
+        let is_applied = self.transfer.is_none() && last_sent_index <= context.applied.index;
+        let term = if is_applied { context.log.term_of(last_sent_index) } else { None };
+        let after = term.map_or((0, 0), |term| (last_sent_index, term));
         Arc::new(encode(&FeedMessage::Batch(Batch {
             status: context.status,
             after,
@@ -577,8 +580,8 @@ fn has_position(position: &LogPosition, context: &FeederContext<'_>) -> bool {
 /// Whether the subscriber's position is known to conflict with the local term or hash at that index.
 fn has_diverged(position: &LogPosition, context: &FeederContext<'_>) -> bool {
     let term = context.log.term_of(position.index);
-    let last = (position.index == context.applied.index).then_some(context.applied.hash);
-    let hash = context.recent.at(position.index).or(last);
+    let applied_hash = (position.index == context.applied.index).then_some(context.applied.hash);
+    let hash = context.recent.at(position.index).or(applied_hash);
     position.index > 0 && (term.is_some_and(|term| term != position.term) || !position.matches_hash(hash))
 }
 

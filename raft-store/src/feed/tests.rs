@@ -32,14 +32,15 @@ fn batch(after: (u64, u64), terms: &[u64]) -> Batch {
 
 /// A log that starts after index 10, term 2, with entries of these terms.
 fn log(terms: &[u64], committed: u64) -> RaftLog<MemoryStorage> {
-    let held = entries(terms).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
+    let log_entries = entries(terms).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
     let state = State { applied_index: 10, applied_term: 2, ..State::first(NodeId(9)) };
-    let memory = MemoryStorage::new((10, 2), held.collect(), HardState::default(), state);
+    let memory = MemoryStorage::new((10, 2), log_entries.collect(), HardState::default(), state);
     let mut log = RaftLog::new(memory, crate::raft_log_drain::logger());
     log.committed = committed;
     log
 }
 
+/// The resulting append as (index, log term, entry count, commit, term), or the reason why there is none.
 fn check(batch: Batch, log: &RaftLog<MemoryStorage>) -> Result<(u64, u64, usize, u64, u64), String> {
     match check_batch(batch, 9, 3, log) {
         BatchCheck::Step(message) => {
@@ -52,9 +53,9 @@ fn check(batch: Batch, log: &RaftLog<MemoryStorage>) -> Result<(u64, u64, usize,
 #[test]
 fn batch_becomes_an_append_with_the_higher_term() {
     let log = log(&[3, 3], 12);
-    let mut fed = batch((12, 3), &[3, 4]);
-    fed.status.commit = 90;
-    assert_eq!(check(fed, &log), Ok((12, 3, 2, 14, 5)));
+    let mut incoming = batch((12, 3), &[3, 4]);
+    incoming.status.commit = 90;
+    assert_eq!(check(incoming, &log), Ok((12, 3, 2, 14, 5)));
 }
 
 #[test]
@@ -84,19 +85,19 @@ fn gap_is_distinguished_from_divergence() {
 fn invalid_terms_and_indexes_are_rejected() {
     let log = log(&[3, 3], 12);
     let assert_invalid = |change: fn(&mut Batch)| {
-        let mut fed = batch((12, 3), &[3, 4]);
-        change(&mut fed);
-        assert_eq!(check(fed, &log), Err("Invalid".into()));
+        let mut incoming = batch((12, 3), &[3, 4]);
+        change(&mut incoming);
+        assert_eq!(check(incoming, &log), Err("Invalid".into()));
     };
 
-    assert_invalid(|fed| fed.status.term = 0);
-    assert_invalid(|fed| fed.status.term = u64::MAX);
-    assert_invalid(|fed| fed.status.commit = 13);
-    assert_invalid(|fed| fed.after.1 = 0);
-    assert_invalid(|fed| fed.after = (0, 3));
-    assert_invalid(|fed| fed.entries[1].term = 2);
-    assert_invalid(|fed| fed.entries[1].term = 6);
-    assert_invalid(|fed| fed.entries[0].kind = 9);
+    assert_invalid(|incoming| incoming.status.term = 0);
+    assert_invalid(|incoming| incoming.status.term = u64::MAX);
+    assert_invalid(|incoming| incoming.status.commit = 13);
+    assert_invalid(|incoming| incoming.after.1 = 0);
+    assert_invalid(|incoming| incoming.after = (0, 3));
+    assert_invalid(|incoming| incoming.entries[1].term = 2);
+    assert_invalid(|incoming| incoming.entries[1].term = 6);
+    assert_invalid(|incoming| incoming.entries[0].kind = 9);
 }
 
 const OBSERVER: ReplicaStatus =
@@ -113,15 +114,15 @@ fn feeder_order_is_voters_observers_then_leader() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
 
-    let mut asked = Vec::new();
+    let mut feeders_tried = Vec::new();
     while let Some((feeder, _)) = follower.select_feeder(Millis(1), OBSERVER, &voters).subscribed {
-        asked.push(feeder.0);
+        feeders_tried.push(feeder.0);
         follower.handle_rejection(Millis(1), RejectReason::Full, vec![]);
     }
 
-    assert_eq!(asked, [2, 3, 8, 1], "all ask the same voter first");
-    follower.set_peers(&[NodeId(1)], &[2, 3].map(NodeId));
+    assert_eq!(feeders_tried, [2, 3, 8, 1], "all ask the same voter first");
 
+    follower.set_peers(&[NodeId(1)], &[2, 3].map(NodeId));
     let (first, _) = follower.select_feeder(Millis(9_000), OBSERVER, &voters).subscribed.unwrap();
     follower.handle_rejection(Millis(9_000), RejectReason::Full, vec![]);
     let (second, _) = follower.select_feeder(Millis(9_000), OBSERVER, &voters).subscribed.unwrap();
@@ -152,24 +153,24 @@ fn switch_to_the_first_voter_waits_for_its_penalty() {
     follower.select_feeder(Millis(0), OBSERVER, &voters).subscribed.unwrap();
 
     // The first voter ignores the subscription, but keeps responding to gossip.
-    let next =
+    let subscription =
         follower.select_feeder(Millis(timing::FEEDER_TIMEOUT_MS), OBSERVER, &voters).subscribed.unwrap();
-    assert_eq!(next.0, NodeId(3));
+    assert_eq!(subscription.0, NodeId(3));
 
-    let mut moved = None;
+    let mut switched_at = None;
     for now in (1..30).map(|second| Millis(second * 1_000)) {
         follower.record_status(now, feeder_status(3));
         if follower
             .select_feeder(now, OBSERVER, &voters)
             .subscribed
-            .is_some_and(|(asked, _)| asked == NodeId(2))
+            .is_some_and(|(feeder, _)| feeder == NodeId(2))
         {
-            moved = Some(now.0);
+            switched_at = Some(now.0);
             break;
         }
     }
 
-    assert!(moved.is_some_and(|at| at > timing::FEEDER_PENALTY_MS), "{moved:?}");
+    assert!(switched_at.is_some_and(|at| at > timing::FEEDER_PENALTY_MS), "{switched_at:?}");
 }
 
 #[test]
@@ -208,8 +209,8 @@ fn voter_subscribes_only_while_the_leader_is_silent() {
     assert!(follower.select_feeder(Millis(9_300), member(2_200), &[]).left.is_none());
     assert!(follower.select_feeder(Millis(9_400), member(50), &[]).left.is_some());
 
-    let leads = ReplicaStatus { is_leader: true, ..OBSERVER };
-    assert!(follower.select_feeder(Millis(99_000), leads, &[]).subscribed.is_none());
+    let leader_status = ReplicaStatus { is_leader: true, ..OBSERVER };
+    assert!(follower.select_feeder(Millis(99_000), leader_status, &[]).subscribed.is_none());
 }
 
 #[test]
@@ -223,8 +224,8 @@ fn diverged_feeder_is_banned_and_reported() {
     assert_eq!(follower.diverged, Some((feeder, 20)));
 
     for _ in 0..20 {
-        if let Some((asked, _)) = follower.select_feeder(Millis(30_000), OBSERVER, &[]).subscribed {
-            assert_ne!(asked, feeder);
+        if let Some((candidate, _)) = follower.select_feeder(Millis(30_000), OBSERVER, &[]).subscribed {
+            assert_ne!(candidate, feeder);
             follower.handle_rejection(Millis(30_000), RejectReason::Behind, vec![]);
         }
     }
@@ -239,8 +240,10 @@ struct Store {
 impl Store {
     /// Entries 11 to 10 + n of term 3, all applied but the last.
     fn with(n: usize) -> Store {
-        let held = entries(&vec![3; n]).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
-        let log = MemoryStorage::new((10, 2), held.collect(), HardState::default(), State::first(NodeId(1)));
+        let log_entries =
+            entries(&vec![3; n]).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
+        let log =
+            MemoryStorage::new((10, 2), log_entries.collect(), HardState::default(), State::first(NodeId(1)));
         Store { log, recent: RecentHashes::default(), members: Members::default() }
     }
 
@@ -277,8 +280,8 @@ fn feeder_sends_applied_entries_or_a_snapshot() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(12, 3)), &context).unwrap();
     let [FeedMessage::Batch(batch)] = &poll_messages(&mut feeder, 1, &context)[..] else { panic!() };
-
     assert_eq!((batch.after, batch.end()), ((12, 3), 14));
+
     feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, LogPosition::default()), &context).unwrap();
     assert!(matches!(&poll_messages(&mut feeder, 1, &context)[..], [FeedMessage::Chunk(_), ..]));
 }
@@ -319,7 +322,6 @@ fn subscriber_ahead_is_accepted_if_the_log_matches() {
         Err(RejectReason::Behind),
         "the entry has another term"
     );
-
     assert_eq!(subscribe(at(16, 3), &store.context(12)), Err(RejectReason::Behind), "not here yet, or lost");
     assert_eq!(subscribe(at(14, 3), &store.context(12)), Ok(()));
 
@@ -334,10 +336,10 @@ fn subscriber_ahead_is_accepted_if_the_log_matches() {
         "nor when it is applied"
     );
 
-    let fed = poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS + 2, &store.context(15));
+    let messages = poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS + 2, &store.context(15));
     assert!(
-        matches!(&fed[..], [FeedMessage::Batch(batch)] if batch.after == (14, 3) && batch.end() == 15),
-        "{fed:?}"
+        matches!(&messages[..], [FeedMessage::Batch(batch)] if batch.after == (14, 3) && batch.end() == 15),
+        "{messages:?}"
     );
 }
 
@@ -360,11 +362,11 @@ fn rejected_subscriber_backs_off() {
 fn failed_switches_from_the_leader_back_off() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
-    let mut asked = BTreeMap::<u64, u64>::new();
+    let mut requests_by_minute = BTreeMap::<u64, u64>::new();
     for now in (100..=300_000).step_by(100) {
         while let Some((feeder, _)) = follower.select_feeder(Millis(now), OBSERVER, &voters).subscribed {
             if feeder != NodeId(1) {
-                *asked.entry(now / 60_000).or_default() += 1;
+                *requests_by_minute.entry(now / 60_000).or_default() += 1;
                 follower.handle_rejection(Millis(now), RejectReason::Behind, vec![]);
             }
         }
@@ -372,8 +374,8 @@ fn failed_switches_from_the_leader_back_off() {
         follower.record_status(Millis(now), feeder_status(3));
     }
 
-    let a_minute: Vec<u64> = asked.into_values().collect();
-    assert!(a_minute[0] > 3 * a_minute[4] && a_minute[4] < 15, "{a_minute:?}");
+    let request_counts: Vec<u64> = requests_by_minute.into_values().collect();
+    assert!(request_counts[0] > 3 * request_counts[4] && request_counts[4] < 15, "{request_counts:?}");
 }
 
 #[test]
@@ -402,16 +404,16 @@ fn suggested_feeders_are_tried_first() {
     let voters = [1, 2, 3].map(NodeId);
     follower.set_peers(&[1, 2, 3, 5, 6, 7, 8, 9].map(NodeId), &[]);
 
-    let mut asked = Vec::new();
+    let mut feeders_tried = Vec::new();
     for _ in 0..4 {
-        asked.extend(
+        feeders_tried.extend(
             follower.select_feeder(Millis(1), OBSERVER, &voters).subscribed.map(|(feeder, _)| feeder.0),
         );
         follower.handle_rejection(Millis(1), RejectReason::Full, [5, 7].map(NodeId).to_vec());
     }
 
-    asked.sort_unstable();
-    assert_eq!(asked, [2, 3, 5, 7]);
+    feeders_tried.sort_unstable();
+    assert_eq!(feeders_tried, [2, 3, 5, 7]);
 }
 
 #[test]
@@ -425,15 +427,18 @@ fn rejected_batches_are_resent_with_backoff() {
     feeder.handle_ack(Millis(200), NodeId(9), 1, (11, false));
     feeder.handle_ack(Millis(201), NodeId(9), 1, (11, false));
     let [FeedMessage::Batch(batch)] = &poll_messages(&mut feeder, 202, &context)[..] else { panic!() };
-
     assert_eq!(batch.after, (11, 3));
+
     feeder.handle_ack(Millis(203), NodeId(9), 1, (11, false));
     assert_eq!(poll_messages(&mut feeder, 204, &context), []);
 
     feeder.handle_ack(Millis(210), NodeId(9), 1, (14, true));
-    let [FeedMessage::Batch(beat)] = &poll_messages(&mut feeder, 500, &context)[..] else { panic!() };
-
-    assert_eq!((beat.after, beat.entries.len()), ((14, 3), 0), "a heartbeat names the last entry sent");
+    let [FeedMessage::Batch(heartbeat)] = &poll_messages(&mut feeder, 500, &context)[..] else { panic!() };
+    assert_eq!(
+        (heartbeat.after, heartbeat.entries.len()),
+        ((14, 3), 0),
+        "a heartbeat names the last entry sent"
+    );
     assert!(
         poll_messages(&mut feeder, 500 + timing::SUBSCRIBER_TIMEOUT_MS, &context).is_empty(),
         "a silent subscriber is dropped"
@@ -443,13 +448,13 @@ fn rejected_batches_are_resent_with_backoff() {
 
 #[test]
 fn bytes_in_flight_are_limited() {
-    let big = |index: u64| {
+    let large_entry = |index: u64| {
         let entry = FeedEntry { kind: 0, term: 3, data: vec![0; 900 << 10], context: vec![] };
         entry.into_entry(index)
     };
     let log = MemoryStorage::new(
         (10, 2),
-        (11..31).map(big).collect(),
+        (11..31).map(large_entry).collect(),
         HardState::default(),
         State::first(NodeId(1)),
     );
@@ -459,14 +464,17 @@ fn bytes_in_flight_are_limited() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(10, 2)), &context).unwrap();
 
-    let bytes =
+    let total_bytes =
         |sent: Vec<super::serve::Outgoing>| sent.iter().map(|message| message.body.len() as u64).sum::<u64>();
-    let first = bytes(feeder.poll(Millis(1), &context));
-    assert!((limits::FEED_CREDIT_BYTES..limits::FEED_CREDIT_BYTES + (1 << 20)).contains(&first), "{first}");
-    assert_eq!(bytes(feeder.poll(Millis(2), &context)), 0);
+    let first_bytes = total_bytes(feeder.poll(Millis(1), &context));
+    assert!(
+        (limits::FEED_CREDIT_BYTES..limits::FEED_CREDIT_BYTES + (1 << 20)).contains(&first_bytes),
+        "{first_bytes}"
+    );
+    assert_eq!(total_bytes(feeder.poll(Millis(2), &context)), 0);
 
     feeder.handle_ack(Millis(3), NodeId(9), 1, (12, true));
-    assert!(bytes(feeder.poll(Millis(2 + timing::FEED_BATCH_DELAY_MS), &context)) > 0);
+    assert!(total_bytes(feeder.poll(Millis(2 + timing::FEED_BATCH_DELAY_MS), &context)) > 0);
 }
 
 #[test]
@@ -481,27 +489,30 @@ fn entries_are_batched_and_sends_are_staggered() {
     assert_eq!(feeder.due(), None);
 
     feeder.flush(NodeId(8), 1, 13);
-    let hurried = poll_messages(&mut feeder, 1_001, &store.context(13));
-    assert!(matches!(&hurried[..], [FeedMessage::Batch(batch)] if batch.end() == 13), "a read waits for it");
+    let flushed_messages = poll_messages(&mut feeder, 1_001, &store.context(13));
+    assert!(
+        matches!(&flushed_messages[..], [FeedMessage::Batch(batch)] if batch.end() == 13),
+        "a read waits for it"
+    );
     assert!(feeder.due().is_some());
 
     feeder.handle_ack(Millis(1_001), NodeId(8), 1, (13, true));
-    let mut fed = BTreeMap::new();
+    let mut batches_by_time = BTreeMap::new();
     let mut now = 1_001;
     while let Some(due) = feeder.due() {
         assert!(now <= due.0 && due.0 <= 1_001 + 2 * timing::FEED_BATCH_DELAY_MS);
         now = due.0;
         let batches = poll_messages(&mut feeder, now, &store.context(18));
         assert!(
-            batches.iter().all(|feed| matches!(feed, FeedMessage::Batch(batch) if batch.end() == 18)),
+            batches.iter().all(|message| matches!(message, FeedMessage::Batch(batch) if batch.end() == 18)),
             "{batches:?}"
         );
         assert!(!batches.is_empty());
 
-        *fed.entry(now).or_insert(0) += batches.len();
+        *batches_by_time.entry(now).or_insert(0) += batches.len();
     }
 
-    assert_eq!(fed.values().sum::<usize>(), 8);
+    assert_eq!(batches_by_time.values().sum::<usize>(), 8);
     assert_eq!(poll_messages(&mut feeder, now + 1, &store.context(19)), []);
     assert!(feeder.due().is_some());
 
@@ -510,7 +521,10 @@ fn entries_are_batched_and_sends_are_staggered() {
     }
 
     assert_eq!(feeder.due(), None, "nobody waits: a driver would not sleep for a time that has passed");
-    assert!(fed.len() >= 4 && fed.values().all(|fed| *fed <= 2), "{fed:?}");
+    assert!(
+        batches_by_time.len() >= 4 && batches_by_time.values().all(|batches_by_time| *batches_by_time <= 2),
+        "{batches_by_time:?}"
+    );
 }
 
 #[test]
@@ -524,8 +538,8 @@ fn snapshot_chunks_in_flight_are_limited() {
     let mut now = 1;
     let mut chunks = 0;
     while !partial.is_complete() {
-        for feed in poll_messages(&mut feeder, now, &context) {
-            let FeedMessage::Chunk(chunk) = feed else { panic!("{feed:?}") };
+        for message in poll_messages(&mut feeder, now, &context) {
+            let FeedMessage::Chunk(chunk) = message else { panic!("{message:?}") };
             assert!(
                 chunk.is_valid() && chunk.number < partial.chunks_written() + limits::INFLIGHT_CHUNKS as u64
             );
@@ -563,7 +577,6 @@ fn duplicate_subscription_starts_no_second_snapshot() {
     };
     assert_eq!(subscribe(&mut feeder, 2), limits::INFLIGHT_CHUNKS);
     assert_eq!(subscribe(&mut feeder, 2), 0, "it came twice");
-
     assert_eq!(subscribe(&mut feeder, 1), 0, "it came late");
     assert_eq!(subscribe(&mut feeder, 3), limits::INFLIGHT_CHUNKS);
 }
@@ -575,23 +588,24 @@ fn snapshot_restarts_if_the_receiver_lost_chunks() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
-    let first = |feeder: &mut Feeder, now: u64| {
-        let number = |feed| if let FeedMessage::Chunk(chunk) = feed { Some(chunk.number) } else { None };
+    let first_chunk_number = |feeder: &mut Feeder, now: u64| {
+        let number =
+            |message| if let FeedMessage::Chunk(chunk) = message { Some(chunk.number) } else { None };
         poll_messages(feeder, now, &context).into_iter().find_map(number)
     };
-    assert_eq!(first(&mut feeder, 1), Some(0));
+    assert_eq!(first_chunk_number(&mut feeder, 1), Some(0));
 
     feeder.handle_chunk_ack(Millis(2), NodeId(9), 1, (1, 2, ChunkResponse::More));
-    assert_eq!(first(&mut feeder, 2), Some(4));
+    assert_eq!(first_chunk_number(&mut feeder, 2), Some(4));
 
     feeder.handle_chunk_ack(Millis(3), NodeId(9), 1, (1, 0, ChunkResponse::Missing));
-    assert_eq!(first(&mut feeder, 3), None, "it may be a delayed response");
+    assert_eq!(first_chunk_number(&mut feeder, 3), None, "it may be a delayed response");
 
     let now = 2 + timing::CHUNK_RETRANSMIT_MS;
-    assert_eq!(first(&mut feeder, now), Some(2), "chunks in flight are resent");
+    assert_eq!(first_chunk_number(&mut feeder, now), Some(2), "chunks in flight are resent");
 
     feeder.handle_chunk_ack(Millis(now + 1), NodeId(9), 1, (1, 0, ChunkResponse::Missing));
-    assert_eq!(first(&mut feeder, now + 1), Some(0));
+    assert_eq!(first_chunk_number(&mut feeder, now + 1), Some(0));
 }
 
 #[test]
@@ -601,39 +615,44 @@ fn lost_chunks_are_resent_and_stalls_restart() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
-    let numbers = |messages: Vec<FeedMessage>| -> Vec<u64> {
-        let number = |feed| if let FeedMessage::Chunk(chunk) = feed { Some(chunk.number) } else { None };
+    let chunk_numbers = |messages: Vec<FeedMessage>| -> Vec<u64> {
+        let number =
+            |message| if let FeedMessage::Chunk(chunk) = message { Some(chunk.number) } else { None };
         messages.into_iter().filter_map(number).collect()
     };
-    assert_eq!(numbers(poll_messages(&mut feeder, 1, &context)), [0, 1, 2, 3]);
+    assert_eq!(chunk_numbers(poll_messages(&mut feeder, 1, &context)), [0, 1, 2, 3]);
 
     feeder.handle_chunk_ack(Millis(2), NodeId(9), 1, (1, 1, ChunkResponse::More));
-    assert_eq!(numbers(poll_messages(&mut feeder, 2, &context)), [4]);
+    assert_eq!(chunk_numbers(poll_messages(&mut feeder, 2, &context)), [4]);
 
     feeder.handle_chunk_ack(Millis(3), NodeId(9), 1, (1, 1, ChunkResponse::Missing));
-    assert_eq!(numbers(poll_messages(&mut feeder, 4, &context)), [], "retransmission is delayed");
-    assert_eq!(numbers(poll_messages(&mut feeder, 2 + timing::RETRANSMIT_DELAY_MS, &context)), [1, 2, 3, 4]);
+    assert_eq!(chunk_numbers(poll_messages(&mut feeder, 4, &context)), [], "retransmission is delayed");
+    assert_eq!(
+        chunk_numbers(poll_messages(&mut feeder, 2 + timing::RETRANSMIT_DELAY_MS, &context)),
+        [1, 2, 3, 4]
+    );
 
     let mut now = 200;
     let mut sent = Vec::new();
     while now < 100 + timing::TRANSFER_STALL_MS {
         feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
-        sent.extend(numbers(poll_messages(&mut feeder, now, &context)));
+        sent.extend(chunk_numbers(poll_messages(&mut feeder, now, &context)));
         now += 25;
     }
 
     assert!(sent.contains(&1) && sent.ends_with(&[0, 1, 2, 3]), "{sent:?}");
+
     feeder.handle_chunk_ack(Millis(now), NodeId(9), 1, (1, 0, ChunkResponse::DiskFull));
-    assert_eq!(numbers(poll_messages(&mut feeder, now, &context)), [], "the receiver's disk is full");
+    assert_eq!(chunk_numbers(poll_messages(&mut feeder, now, &context)), [], "the receiver's disk is full");
     assert_eq!(feeder.needed_indexes().min(), Some(1), "it needs the compacted start of the log");
 
     now += 2_000;
     feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
     now += 2_000;
     feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
-    assert_eq!(numbers(poll_messages(&mut feeder, now, &context)), []);
+    assert_eq!(chunk_numbers(poll_messages(&mut feeder, now, &context)), []);
     assert_eq!(
-        numbers(poll_messages(&mut feeder, now + 1_100, &context)),
+        chunk_numbers(poll_messages(&mut feeder, now + 1_100, &context)),
         [0, 1, 2, 3],
         "retried after a delay"
     );

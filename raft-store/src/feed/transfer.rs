@@ -53,21 +53,21 @@ impl SnapshotTransfer {
         self.last_entry.0
     }
 
-    /// Handles an acknowledgement of `chunks` chunks. `gap` means that the receiver got a chunk out of order.
-    pub(super) fn handle_ack(&mut self, now: Millis, chunks: u64, gap: bool) {
+    /// Handles an acknowledgement of `chunks` chunks. `has_gap` means that the receiver got a chunk out of order.
+    pub(super) fn handle_ack(&mut self, now: Millis, chunks: u64, has_gap: bool) {
         while self.first_unacked < chunks && self.in_flight.pop_front().is_some() {
             self.first_unacked += 1;
             self.last_progress = now;
             self.retransmit_delay_ms = timing::CHUNK_RETRANSMIT_MS;
         }
 
-        if gap && self.first_unacked == chunks {
+        if has_gap && self.first_unacked == chunks {
             // Retransmit soon, but not once for every chunk that follows the missing one.
             self.retransmit_delay_ms = self.retransmit_delay_ms.min(timing::RETRANSMIT_DELAY_MS);
         }
 
         // Right after progress, a lower count may only be a delayed response.
-        self.has_lost_chunks |= gap
+        self.has_lost_chunks |= has_gap
             && chunks < self.first_unacked
             && now.since(self.last_progress) >= timing::CHUNK_RETRANSMIT_MS;
     }
@@ -104,18 +104,18 @@ impl SnapshotTransfer {
             (wait_ms.max(timing::CHUNK_RETRANSMIT_MS) * 2).min(timing::MAX_RETRANSMIT_DELAY_MS);
         self.last_retransmit = now;
 
-        let numbered = (self.first_unacked..).zip(&self.in_flight);
-        numbered.map(|(number, data)| self.message(status, number, data)).collect()
+        let numbered_chunks = (self.first_unacked..).zip(&self.in_flight);
+        numbered_chunks.map(|(number, data)| self.message(status, number, data)).collect()
     }
 
     fn next_chunk(&mut self, number: u64, chunk_bytes: usize) -> Vec<u8> {
         while self.encoded.len() <= chunk_bytes {
-            let more = self.encoder.next_chunk(chunk_bytes);
-            if more.is_empty() {
+            let bytes = self.encoder.next_chunk(chunk_bytes);
+            if bytes.is_empty() {
                 self.total_chunks = Some(number + 1);
                 return std::mem::take(&mut self.encoded);
             }
-            self.encoded.extend_from_slice(&more);
+            self.encoded.extend_from_slice(&bytes);
         }
 
         let rest = self.encoded.split_off(chunk_bytes);

@@ -54,21 +54,21 @@ type Failure = (&'static str, io::Error);
 impl Write {
     fn perform(&mut self) -> Result<(), Failure> {
         let bytes = &self.buffer[self.begin..self.begin + self.length];
-        let written = match &self.direct {
+        let result = match &self.direct {
             Some(direct) => direct.write_all_at(bytes, self.offset),
             None => self.file.write_all_at(bytes, self.offset),
         };
 
-        let written = match written {
+        let result = match result {
             // The device has larger sectors, or the filesystem accepts `O_DIRECT` on open but not on write.
             Err(error) if self.direct.is_some() && Errno::from_io_error(&error) == Some(Errno::INVAL) => {
                 self.is_direct_rejected = true;
                 self.file.write_all_at(bytes, self.offset)
             }
-            written => written,
+            result => result,
         };
 
-        written.map_err(|error| ("writing", error))?;
+        result.map_err(|error| ("writing", error))?;
         self.file.sync_data().map_err(|error| ("sync", error))
     }
 }
@@ -190,11 +190,11 @@ mod tests {
         fixture.writes.write(SECTOR as u64, &[6; SECTOR]).unwrap();
         fixture.writes.write(0, &[5; SECTOR]).unwrap();
 
-        let mut mixed = [7; SECTOR];
-        mixed[100..150].fill(8);
+        let mut mixed_sector = [7; SECTOR];
+        mixed_sector[100..150].fill(8);
         assert_eq!(
             [fixture.sector(0), fixture.sector(1), fixture.sector(2), fixture.sector(3)],
-            [[5; SECTOR], [6; SECTOR], mixed, [9; SECTOR]]
+            [[5; SECTOR], [6; SECTOR], mixed_sector, [9; SECTOR]]
         );
         assert_eq!(fixture.file.metadata().unwrap().len(), 8 * SECTOR as u64);
     }
@@ -216,22 +216,22 @@ mod tests {
         fixture.writes.finish(write, result).unwrap();
         assert!(fixture.writes.is_direct_unsupported);
 
-        let mut written = [4; SECTOR];
-        written[..8].fill(0);
-        assert_eq!(fixture.sector(0), written);
+        let mut expected_sector = [4; SECTOR];
+        expected_sector[..8].fill(0);
+        assert_eq!(fixture.sector(0), expected_sector);
 
-        let next = fixture.writes.prepare(0, &[5; SECTOR]).unwrap();
-        assert!(next.direct.is_none());
+        let next_write = fixture.writes.prepare(0, &[5; SECTOR]).unwrap();
+        assert!(next_write.direct.is_none());
     }
 
     #[test]
     fn failed_sync_is_reported() {
         // `fdatasync` fails with `EINVAL` on a device that cannot be synced.
         let null = Arc::new(File::options().write(true).open("/dev/null").unwrap());
-        let mut writes = DurableWriter::default();
-        writes.set_target("log", Path::new("/nowhere"), null);
+        let mut writer = DurableWriter::default();
+        writer.set_target("log", Path::new("/nowhere"), null);
 
-        let error = writes.write(0, &[0; SECTOR]).unwrap_err().to_string();
+        let error = writer.write(0, &[0; SECTOR]).unwrap_err().to_string();
         assert!(error.contains("sync of log failed"), "{error}");
     }
 }

@@ -45,6 +45,7 @@ fn joining() -> Replica<MemDisk> {
     Replica::create_joining(MemDisk::new(), config(2)).unwrap()
 }
 
+/// Delivers a message, and returns 1 if it was rejected and 0 if it was accepted.
 fn deliver(replica: &mut Replica<MemDisk>, from: u64, message: &Message) -> u64 {
     let before = replica.status().refused_messages;
     replica.handle(Millis(2), Input::Message { from: NodeId(from), bytes: envelope(message) });
@@ -56,7 +57,7 @@ fn local_and_misaddressed_messages_are_rejected() {
     let mut replica = leader();
     let term = replica.status().term;
 
-    let local = [
+    let local_kinds = [
         MessageType::MsgHup,
         MessageType::MsgBeat,
         MessageType::MsgPropose,
@@ -66,7 +67,7 @@ fn local_and_misaddressed_messages_are_rejected() {
         MessageType::MsgTransferLeader,
     ];
 
-    for kind in local {
+    for kind in local_kinds {
         assert_eq!(deliver(&mut replica, 2, &message(kind, 2, 1, term)), 1, "{kind:?}");
     }
 
@@ -81,9 +82,10 @@ fn local_and_misaddressed_messages_are_rejected() {
 #[test]
 fn wrong_cluster_or_version_is_rejected() {
     let mut replica = leader();
-    let good = envelope(&message(MessageType::MsgHeartbeatResponse, 2, 1, 2));
+    let valid_bytes = envelope(&message(MessageType::MsgHeartbeatResponse, 2, 1, 2));
+    // The envelope starts with a version byte and the 16 bytes of the cluster ID.
     for at in 0..17 {
-        let mut bytes = good.clone();
+        let mut bytes = valid_bytes.clone();
         bytes[at] ^= 8;
         replica.handle(Millis(2), Input::Message { from: NodeId(2), bytes });
     }
@@ -112,7 +114,7 @@ fn invalid_read_index_requests_are_rejected() {
     request.entries = vec![Entry { data: b"anything".to_vec(), ..Entry::default() }];
     assert_eq!(deliver(&mut replica, 2, &request), 1);
 
-    let context = |asker| ReadContext { requester: NodeId(asker), boot: 1, counter: 1 }.encode();
+    let context = |requester| ReadContext { requester: NodeId(requester), boot: 1, counter: 1 }.encode();
     request.entries[0].data = context(3);
     assert_eq!(deliver(&mut replica, 2, &request), 1, "another's context");
 
@@ -131,7 +133,7 @@ fn inconsistent_append_is_rejected() {
     };
 
     let mut replica = joining();
-    let wrong = [
+    let invalid_messages = [
         append(7, 0, vec![entry(8, 5)]),
         append(0, 3, vec![entry(1, 5)]),
         append(0, 0, vec![entry(2, 5)]),
@@ -143,7 +145,7 @@ fn inconsistent_append_is_rejected() {
         append(u64::MAX - 1, 5, vec![]),
     ];
 
-    for message in &wrong {
+    for message in &invalid_messages {
         assert_eq!(deliver(&mut replica, 1, message), 1, "{message:?}");
     }
 
@@ -153,13 +155,14 @@ fn inconsistent_append_is_rejected() {
 
 #[test]
 fn heartbeat_beyond_the_log_never_reaches_raft() {
-    let beyond = |from, to| Message { commit: 10, ..message(MessageType::MsgHeartbeat, from, to, 5) };
+    let heartbeat_beyond_log =
+        |from, to| Message { commit: 10, ..message(MessageType::MsgHeartbeat, from, to, 5) };
     let mut replica = leader();
-    assert_eq!(deliver(&mut replica, 2, &beyond(2, 1)), 1, "from a learner: refused");
-
+    assert_eq!(deliver(&mut replica, 2, &heartbeat_beyond_log(2, 1)), 1, "from a learner: refused");
     replica.advance(Millis(3)).unwrap();
+
     let mut replica = joining();
-    deliver(&mut replica, 1, &beyond(1, 2));
+    deliver(&mut replica, 1, &heartbeat_beyond_log(1, 2));
     let fatal = replica.advance(Millis(4)).unwrap_err();
     assert!(
         matches!(fatal, Fatal::RolledBack { last: 0, promised: 10 }),
@@ -170,7 +173,7 @@ fn heartbeat_beyond_the_log_never_reaches_raft() {
 
 #[test]
 fn invalid_snapshots_are_rejected() {
-    let good = State::first(NodeId(2));
+    let state = State::first(NodeId(2));
     let conf = |voters: &[u64]| ConfState { voters: voters.to_vec(), ..ConfState::default() };
     let snapshot = |data: Vec<u8>, conf_state, index, term| {
         let metadata = SnapshotMetadata { conf_state: Some(conf_state), index, term };
@@ -178,13 +181,13 @@ fn invalid_snapshots_are_rejected() {
         Message { snapshot, ..message(MessageType::MsgSnapshot, 1, 2, 5) }
     };
 
-    let data = snapshot::encode(&good);
-    let mut flipped = data.clone();
-    flipped[10] ^= 1;
+    let data = snapshot::encode(&state);
+    let mut corrupt_data = data.clone();
+    corrupt_data[10] ^= 1;
 
     let mut replica = joining();
-    let wrong = [
-        snapshot(flipped, conf(&[2]), 1, 1),
+    let invalid_messages = [
+        snapshot(corrupt_data, conf(&[2]), 1, 1),
         snapshot(data.clone(), conf(&[2, 3]), 1, 1),
         snapshot(data.clone(), conf(&[2]), 2, 1),
         snapshot(data.clone(), conf(&[2, 2]), 1, 1),
@@ -193,7 +196,7 @@ fn invalid_snapshots_are_rejected() {
         message(MessageType::MsgSnapshot, 1, 2, 5),
     ];
 
-    for message in &wrong {
+    for message in &invalid_messages {
         assert_eq!(deliver(&mut replica, 1, message), 1, "{:?}", message.snapshot);
     }
 
@@ -209,26 +212,26 @@ fn real_messages() -> &'static [Vec<u8>] {
 }
 
 fn record_messages() -> Vec<Vec<u8>> {
-    let mut one = leader();
-    let mut two = joining();
-    let mut seen = Vec::new();
+    let mut leader_node = leader();
+    let mut joining_node = joining();
+    let mut messages = Vec::new();
     for step in 10..60 {
-        for (from, replica) in [(1, &mut one), (2, &mut two)] {
+        for (from, replica) in [(1, &mut leader_node), (2, &mut joining_node)] {
             replica.handle(Millis(step * 25), Input::Tick);
             for effect in replica.advance(Millis(step * 25)).unwrap() {
                 if let Effect::Send { bytes, .. } = effect {
-                    seen.push((from, bytes));
+                    messages.push((from, bytes));
                 }
             }
         }
 
-        for (from, bytes) in seen.iter().rev().take(4).cloned().collect::<Vec<_>>() {
-            let to = if from == 1 { &mut two } else { &mut one };
+        for (from, bytes) in messages.iter().rev().take(4).cloned().collect::<Vec<_>>() {
+            let to = if from == 1 { &mut joining_node } else { &mut leader_node };
             to.handle(Millis(step * 25), Input::Message { from: NodeId(from), bytes });
         }
     }
 
-    seen.into_iter().map(|(_, bytes)| bytes).collect()
+    messages.into_iter().map(|(_, bytes)| bytes).collect()
 }
 
 proptest! {

@@ -34,8 +34,8 @@ pub(crate) struct Header {
 
 /// The on-disk size of a batch with a body of this length. Batches never share a sector, so a torn write
 /// cannot damage earlier ones (docs/decisions/0124).
-pub(crate) fn span(body: usize) -> usize {
-    (HEADER_BYTES + body).next_multiple_of(SECTOR)
+pub(crate) fn span(body_length: usize) -> usize {
+    (HEADER_BYTES + body_length).next_multiple_of(SECTOR)
 }
 
 impl Header {
@@ -51,30 +51,33 @@ impl Batch {
     }
 
     pub(crate) fn encoded_length(&self) -> usize {
-        let entries: usize = self.entries.iter().map(|entry| 4 + entry.encoded_len()).sum();
-        span(HARD_STATE_BYTES + 4 + entries)
+        // The entry count and each entry's length take 4 bytes each.
+        let entries_length: usize = self.entries.iter().map(|entry| 4 + entry.encoded_len()).sum();
+        span(HARD_STATE_BYTES + 4 + entries_length)
     }
 
     /// The batch's bytes and the chain after it.
-    pub(crate) fn encode(&self, sequence: u64, before: &Chain, salt: u32) -> (Vec<u8>, Chain) {
+    pub(crate) fn encode(&self, sequence: u64, chain_before: &Chain, salt: u32) -> (Vec<u8>, Chain) {
         let mut bytes = Vec::with_capacity(self.encoded_length());
         bytes.resize(HEADER_BYTES, 0);
         self.encode_body(&mut bytes);
 
         let length = bytes.len() - HEADER_BYTES;
         let body_checksum = checksum(salt, &bytes[HEADER_BYTES..]);
-        let after = before.extended(sequence, &bytes[HEADER_BYTES..]);
+        let chain_after = chain_before.extended(sequence, &bytes[HEADER_BYTES..]);
+
+        // The header: magic, header checksum, sequence number, body length, body checksum and previous chain.
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
         bytes[16..20].copy_from_slice(&(length as u32).to_le_bytes());
         bytes[20..24].copy_from_slice(&body_checksum.to_le_bytes());
-        bytes[24..56].copy_from_slice(&before.0);
+        bytes[24..56].copy_from_slice(&chain_before.0);
 
         let header_checksum = checksum(salt, &bytes[8..HEADER_BYTES]);
         bytes[4..8].copy_from_slice(&header_checksum.to_le_bytes());
         bytes.resize(span(length), 0);
 
-        (bytes, after)
+        (bytes, chain_after)
     }
 
     fn encode_body(&self, bytes: &mut Vec<u8>) {
@@ -91,9 +94,9 @@ impl Batch {
     }
 
     fn decode_body(body: &[u8]) -> Option<Batch> {
-        let number = |n: usize| u64::from_le_bytes(array(&body[8 * n..8 * n + 8]));
+        let nth_u64 = |n: usize| u64::from_le_bytes(array(&body[8 * n..8 * n + 8]));
         let count = u32::from_le_bytes(array(body.get(HARD_STATE_BYTES..HARD_STATE_BYTES + 4)?));
-        let hard_state = HardState { term: number(0), vote: number(1), commit: number(2) };
+        let hard_state = HardState { term: nth_u64(0), vote: nth_u64(1), commit: nth_u64(2) };
 
         let mut rest = &body[HARD_STATE_BYTES + 4..];
         let mut entries = Vec::new();
@@ -120,15 +123,15 @@ impl Chain {
 /// Decodes the header at the start of `bytes`. `None` if it is truncated or invalid.
 pub(crate) fn decode_header(bytes: &[u8], salt: u32) -> Option<Header> {
     let header = bytes.get(..HEADER_BYTES)?;
-    let word = |at: usize| u32::from_le_bytes(array(&header[at..at + 4]));
-    if word(0) != MAGIC || word(4) != checksum(salt, &header[8..]) {
+    let u32_at = |at: usize| u32::from_le_bytes(array(&header[at..at + 4]));
+    if u32_at(0) != MAGIC || u32_at(4) != checksum(salt, &header[8..]) {
         return None;
     }
 
     Some(Header {
         sequence: u64::from_le_bytes(array(&header[8..16])),
-        length: word(16) as usize,
-        body_checksum: word(20),
+        length: u32_at(16) as usize,
+        body_checksum: u32_at(20),
         chain_before: Chain(array(&header[24..56])),
     })
 }
@@ -167,10 +170,10 @@ pub(crate) fn with_valid_checksums(bytes: &[u8], salt: u32) -> Vec<u8> {
 }
 
 /// Like `with_valid_checksums`, but also sets the sequence number and chain, for `crate::fuzzing`.
-pub(crate) fn with_valid_chain(bytes: &[u8], sequence: u64, before: &Chain, salt: u32) -> Vec<u8> {
+pub(crate) fn with_valid_chain(bytes: &[u8], sequence: u64, chain_before: &Chain, salt: u32) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
-    bytes[24..56].copy_from_slice(&before.0);
+    bytes[24..56].copy_from_slice(&chain_before.0);
     with_valid_checksums(&bytes, salt)
 }
 

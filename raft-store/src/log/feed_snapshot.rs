@@ -43,7 +43,7 @@ impl<D: Disk> Log<D> {
 
         let file = match TemporaryFile::create(&mut self.disk, TEMPORARY) {
             Err(error) if error.is_full() => return Ok(false),
-            created => created?,
+            result => result?,
         };
         self.feed_snapshot = Some(FeedSnapshotFile { index, is_complete: false, file });
 
@@ -56,16 +56,16 @@ impl<D: Disk> Log<D> {
         let Some(mut snapshot) = self.feed_snapshot.take() else { return Ok(false) };
         // Leave space for another log segment, which may be needed during the transfer.
         let has_space = self.has_free_space(bytes.len() as u64 + self.segment_bytes);
-        let written = if has_space { snapshot.file.write(&mut self.disk, bytes) } else { Ok(()) };
+        let write_result = if has_space { snapshot.file.write(&mut self.disk, bytes) } else { Ok(()) };
 
-        let is_full = matches!(&written, Err(error) if error.is_full());
+        let is_full = matches!(&write_result, Err(error) if error.is_full());
         if !has_space || is_full {
             self.failed_transfer_bytes = snapshot.file.length + bytes.len() as u64;
             self.disk.remove(TEMPORARY)?;
             return Ok(false);
         }
 
-        written?;
+        write_result?;
         if snapshot.file.length - snapshot.file.verified >= step_bytes {
             snapshot.file.sync_and_verify(&mut self.disk)?;
         }

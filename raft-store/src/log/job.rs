@@ -107,13 +107,13 @@ impl<D: Disk> LogSlot<D> {
 
     /// Returns `None` if a job has the log already.
     pub(crate) fn lend(&mut self, work: Work) -> Option<DiskJob<D>> {
-        let lent = LogSlot::Lent {
+        let placeholder = LogSlot::Lent {
             hard_state: self.hard_state().clone(),
             is_disk_full: self.is_disk_full(),
             snapshot_bytes: self.snapshot_bytes(),
         };
 
-        match std::mem::replace(self, lent) {
+        match std::mem::replace(self, placeholder) {
             LogSlot::Idle(log) => Some(DiskJob { log, work }),
             LogSlot::Lent { .. } => None,
         }

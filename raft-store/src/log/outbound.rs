@@ -26,23 +26,23 @@ impl Cleared {
     /// limit, so everything that a follower is missing could end up in one message, which the follower would
     /// reject as too large.
     pub(crate) fn split(self, max_bytes: u64) -> Vec<Cleared> {
-        let Cleared(mut rest) = self;
+        let Cleared(mut current_part) = self;
         let mut parts = Vec::new();
         let mut bytes = 0;
-        for entry in std::mem::take(&mut rest.entries) {
+        for entry in std::mem::take(&mut current_part.entries) {
             bytes += length(&entry);
             if bytes > max_bytes
-                && let Some(last) = rest.entries.last()
+                && let Some(last) = current_part.entries.last()
             {
-                let next = part_after(&rest, last);
-                parts.push(Cleared(std::mem::replace(&mut rest, next)));
+                let next_part = part_after(&current_part, last);
+                parts.push(Cleared(std::mem::replace(&mut current_part, next_part)));
                 bytes = length(&entry);
             }
 
-            rest.entries.push(entry);
+            current_part.entries.push(entry);
         }
 
-        parts.push(Cleared(rest));
+        parts.push(Cleared(current_part));
         parts
     }
 }

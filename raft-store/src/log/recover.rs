@@ -120,7 +120,9 @@ pub(crate) struct RecoveredLog {
     pub(crate) next_sequence: u64,
     pub(crate) chain: Chain,
     pub(crate) boot: u64,
+    /// The index and term of the last entry.
     pub(crate) last: (u64, u64),
+    /// The index and term of the entry that precedes `entries`.
     pub(crate) base: (u64, u64),
     pub(crate) entries: Tail,
     pub(crate) hard_state: HardState,
@@ -145,8 +147,8 @@ impl RecoveredLog {
 
 /// Fails if the disk contains a store.
 pub(crate) fn expect_empty<D: Disk>(disk: &D) -> Result<(), OpenError> {
-    let ours = |name: &String| segment::ordinal(name).is_some() || snapfile::index(name).is_some();
-    match disk.list()?.into_iter().find(ours) {
+    let is_store_file = |name: &String| segment::ordinal(name).is_some() || snapfile::index(name).is_some();
+    match disk.list()?.into_iter().find(is_store_file) {
         Some(file) => Err(OpenError::NotEmpty { file }),
         None => Ok(()),
     }
@@ -160,29 +162,31 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Reco
 
     let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
-    let mut stale = std::mem::take(&mut replay.stale);
+    let mut stale_files = std::mem::take(&mut replay.stale);
     let mut recovered = if replay.log.segments.is_empty() {
         Err(missing_log_error(&snapshot))
     } else {
         replay.finish(snapshot)
     };
 
+    // A damaged store is left unchanged.
     if matches!(&recovered, Err(error) if !matches!(error, OpenError::Empty)) {
         return recovered;
     }
 
     let index = recovered.as_ref().map_or(0, |recovered| recovered.snapshot_index);
-    stale.extend(names.iter().filter(|name| is_leftover(name, index)).cloned());
+    stale_files.extend(names.iter().filter(|name| is_leftover(name, index)).cloned());
 
     if let Ok(recovered) = &mut recovered {
-        recovered.obsolete_files = defer_large_deletions(disk, &mut stale)?;
+        recovered.obsolete_files = defer_large_deletions(disk, &mut stale_files)?;
         recovered.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
     }
 
-    remove_leftovers(disk, stale)?;
+    remove_leftovers(disk, stale_files)?;
     recovered
 }
 
+/// The file name, batch sequence number and state of the newest snapshot, if there is one.
 type Snapshot = Option<(String, u64, State)>;
 
 /// Reads the snapshot and the log after it. If the snapshot is large, the log is read on another thread.
@@ -193,19 +197,19 @@ fn read_snapshot_and_log<'a, D: Disk>(
     ordinals: &[u64],
 ) -> Result<(Snapshot, Result<Replay<'a>, OpenError>), OpenError> {
     let index = names.iter().filter_map(|name| snapfile::index(name)).max();
-    let log = || {
+    let read_log = || {
         let covered = index.map(|index| covered(disk, identity, ordinals, index)).transpose()?;
         replay(disk, identity, ordinals, covered.unwrap_or_default())
     };
 
     let length = index.map(|index| disk.length(&snapfile::name(index))).transpose()?.unwrap_or(0);
     if length < snapshot::PARALLEL_READ_BYTES {
-        return Ok((read_snapshot(disk, identity, index)?, log()));
+        return Ok((read_snapshot(disk, identity, index)?, read_log()));
     }
 
     #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
-        let log = thread::Builder::new().name("log".into()).spawn_scoped(scope, log);
+        let log = thread::Builder::new().name("log".into()).spawn_scoped(scope, read_log);
         let log = log.map_err(|error| DiskError::new("reading", "log reader", error))?;
         let snapshot = read_snapshot(disk, identity, index);
         let log = log.join().unwrap_or_else(|panic| resume_unwind(panic));
@@ -226,10 +230,10 @@ fn covered<D: Disk>(
         let mut bytes = [0; segment::HEADER_BYTES];
         let count = disk.read_at(&name, 0, &mut bytes)?;
         let is_ours = check_owner(identity, segment::KIND, &name, &bytes[..count]).is_ok();
-        let valid =
+        let valid_header =
             Segment::decode_header(&bytes[..count]).filter(|header| is_ours && header.ordinal == ordinal);
 
-        valid.map(|header| Ok(Segment { length: disk.length(&name)?, ..header })).transpose()
+        valid_header.map(|header| Ok(Segment { length: disk.length(&name)?, ..header })).transpose()
     };
 
     let mut segments = Vec::new();
@@ -238,15 +242,15 @@ fn covered<D: Disk>(
         segments.push(segment);
     }
 
-    let follows = |pair: &&[Segment]| {
+    let is_consecutive = |pair: &&[Segment]| {
         let oldest = &pair[0];
         let next = &pair[1];
         next.ordinal == oldest.ordinal + 1 && next.first_sequence >= oldest.first_sequence
     };
 
-    let covered =
-        segments.windows(2).take_while(|pair| follows(pair) && pair[1].begins_within(index)).count();
-    segments.truncate(covered);
+    let covered_count =
+        segments.windows(2).take_while(|pair| is_consecutive(pair) && pair[1].begins_within(index)).count();
+    segments.truncate(covered_count);
 
     Ok(segments)
 }
@@ -266,12 +270,11 @@ fn replay<'a, D: Disk>(
             replay.replay_segment(disk, *ordinal, Some(*ordinal) == last)?;
         }
 
-        let found = &mut replay.log;
-        let has_batch =
-            found.segments.first().is_some_and(|first| first.first_sequence < found.next_sequence);
+        let log = &mut replay.log;
+        let has_batch = log.segments.first().is_some_and(|first| first.first_sequence < log.next_sequence);
         if has_batch || covered.is_empty() {
-            covered.append(&mut found.segments);
-            found.segments = covered;
+            covered.append(&mut log.segments);
+            log.segments = covered;
             return Ok(replay);
         }
 
@@ -280,21 +283,24 @@ fn replay<'a, D: Disk>(
 }
 
 /// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental deletion.
-fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
+fn defer_large_deletions<D: Disk>(
+    disk: &mut D,
+    stale_files: &mut Vec<String>,
+) -> Result<Vec<String>, DiskError> {
     let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::DELETE_STEP_BYTES);
     let mut obsolete_files = Vec::new();
 
     // The temporary name will be reused. The rename replaces any existing file of the other name.
-    if stale.iter().any(|name| name == snapfile::TEMPORARY) && is_big(disk, snapfile::TEMPORARY)? {
+    if stale_files.iter().any(|name| name == snapfile::TEMPORARY) && is_big(disk, snapfile::TEMPORARY)? {
         disk.rename(snapfile::TEMPORARY, snapfile::OLD)?;
-        stale.retain(|name| name != snapfile::TEMPORARY && name != snapfile::OLD);
+        stale_files.retain(|name| name != snapfile::TEMPORARY && name != snapfile::OLD);
         obsolete_files.push(snapfile::OLD.to_owned());
     }
 
-    for name in std::mem::take(stale) {
+    for name in std::mem::take(stale_files) {
         // Segments and partial snapshots from a feed are deleted immediately, because their names will be reused.
         let may_wait = name == snapfile::OLD || snapfile::index(&name).is_some();
-        if may_wait && is_big(disk, &name)? { obsolete_files.push(name) } else { stale.push(name) }
+        if may_wait && is_big(disk, &name)? { obsolete_files.push(name) } else { stale_files.push(name) }
     }
 
     obsolete_files.sort();
@@ -316,21 +322,21 @@ fn missing_log_error(snapshot: &Snapshot) -> OpenError {
 
 /// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file
 /// that the new one supersedes is about to be removed.
-fn remove_leftovers<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
+fn remove_leftovers<D: Disk>(disk: &mut D, stale_files: Vec<String>) -> Result<(), OpenError> {
     disk.sync_dir()?;
-    if stale.is_empty() {
+    if stale_files.is_empty() {
         return Ok(());
     }
 
-    for name in &stale {
+    for name in &stale_files {
         disk.remove(name)?;
     }
     Ok(disk.sync_dir()?)
 }
 
-fn is_leftover(name: &str, snapshot: u64) -> bool {
+fn is_leftover(name: &str, snapshot_index: u64) -> bool {
     [snapfile::TEMPORARY, snapfile::OLD, feed_snapshot::TEMPORARY, segment::TEMPORARY].contains(&name)
-        || snapfile::index(name).is_some_and(|index| index != snapshot)
+        || snapfile::index(name).is_some_and(|index| index != snapshot_index)
 }
 
 struct Replay<'a> {
@@ -379,8 +385,8 @@ impl Replay<'_> {
             log.chain = header.chain;
             log.base = header.base;
         } else {
-            let follows = log.segments.last().is_some_and(|last| last.ordinal + 1 == header.ordinal);
-            if !follows || header.first_sequence != log.next_sequence || header.chain != log.chain {
+            let is_consecutive = log.segments.last().is_some_and(|last| last.ordinal + 1 == header.ordinal);
+            if !is_consecutive || header.first_sequence != log.next_sequence || header.chain != log.chain {
                 return Err(corrupt(
                     name,
                     0,
@@ -408,30 +414,30 @@ impl Replay<'_> {
         bytes: &[u8],
         is_last: bool,
     ) -> Result<usize, OpenError> {
-        let mut at = segment::HEADER_BYTES;
-        while at < bytes.len() {
-            let rest = &bytes[at..];
+        let mut offset = segment::HEADER_BYTES;
+        while offset < bytes.len() {
+            let rest = &bytes[offset..];
             if let Some((span, batch, chain)) = self.next_batch(rest, header) {
-                self.apply_batch(name, at, batch, chain)?;
-                at += span;
+                self.apply_batch(name, offset, batch, chain)?;
+                offset += span;
                 continue;
             }
 
             if is_last && rest.iter().all(|byte| *byte == 0) {
-                return Ok(at);
+                return Ok(offset);
             }
             if !is_last && !planted!(CorruptionTreatedAsTornWrite) {
-                return Err(corrupt(name, at, "a batch is corrupted and later segments follow it"));
+                return Err(corrupt(name, offset, "a batch is corrupted and later segments follow it"));
             }
             if !planted!(CorruptionTreatedAsTornWrite) {
-                classify_tail(name, at, rest, header, self.log.next_sequence)?;
+                classify_tail(name, offset, rest, header, self.log.next_sequence)?;
             }
 
-            self.log.torn_write = Some((name.to_owned(), at as u64));
-            return Ok(at);
+            self.log.torn_write = Some((name.to_owned(), offset as u64));
+            return Ok(offset);
         }
 
-        Ok(at)
+        Ok(offset)
     }
 
     fn next_batch(&self, rest: &[u8], segment: &Segment) -> Option<(usize, Batch, Chain)> {
@@ -456,8 +462,8 @@ impl Replay<'_> {
                 log.last = log.base;
             }
 
-            let follows = entry.index > log.base.0 && entry.index <= log.last.0 + 1;
-            if !follows || entry.term < log.base.1 || entry.index <= log.hard_state.commit {
+            let continues_log = entry.index > log.base.0 && entry.index <= log.last.0 + 1;
+            if !continues_log || entry.term < log.base.1 || entry.index <= log.hard_state.commit {
                 return Err(corrupt(name, at, "an entry does not follow the previous entries"));
             }
 
@@ -476,18 +482,22 @@ impl Replay<'_> {
     /// Combines the log with the snapshot.
     fn finish(self, snapshot: Snapshot) -> Result<RecoveredLog, OpenError> {
         let mut log = self.log;
-        let end = log.segments.last().map(Segment::name).unwrap_or_default();
+        let last_segment_name = log.segments.last().map(Segment::name).unwrap_or_default();
 
         let Some((file, sequence, state)) = snapshot else {
             return if log.base == (0, 0) && log.entries.is_empty() {
                 Ok(log)
             } else {
-                Err(corrupt(&end, 0, "the snapshot that this log continues is missing"))
+                Err(corrupt(&last_segment_name, 0, "the snapshot that this log continues is missing"))
             };
         };
 
         if log.next_sequence <= sequence {
-            return Err(corrupt(&end, 0, "batches that were synced before the snapshot are missing"));
+            return Err(corrupt(
+                &last_segment_name,
+                0,
+                "batches that were synced before the snapshot are missing",
+            ));
         }
 
         let index = state.applied_index;
@@ -516,7 +526,7 @@ impl Replay<'_> {
         }
 
         if log.hard_state.commit > log.last.0 {
-            return Err(corrupt(&end, 0, "committed entries are missing"));
+            return Err(corrupt(&last_segment_name, 0, "committed entries are missing"));
         }
 
         log.snapshot_index = index;
@@ -536,7 +546,7 @@ impl RecoveredLog {
     fn term_at(&self, index: u64) -> Option<u64> {
         match index.checked_sub(self.base.0)? {
             0 => Some(self.base.1),
-            ahead => self.entries.term(ahead as usize - 1),
+            distance => self.entries.term(distance as usize - 1),
         }
     }
 
@@ -561,27 +571,31 @@ fn classify_tail(
     at: usize,
     rest: &[u8],
     segment: &Segment,
-    expected: u64,
+    expected_sequence: u64,
 ) -> Result<(), OpenError> {
     let salt = segment.salt;
     if let Some(header) = batch::decode_header(rest, salt) {
-        let beyond = rest.get(header.span()..).unwrap_or_default();
-        return if header.sequence != expected {
+        let trailing_bytes = rest.get(header.span()..).unwrap_or_default();
+        return if header.sequence != expected_sequence {
             Err(corrupt(name, at, "a batch has the wrong sequence number"))
         } else if batch::decode(&header, rest, salt).is_some() {
             Err(corrupt(name, at, "a batch does not continue the checksum chain"))
-        } else if beyond.iter().any(|byte| *byte != 0) {
+        } else if trailing_bytes.iter().any(|byte| *byte != 0) {
             Err(corrupt(name, at, "a batch is corrupted and later batches follow it"))
         } else {
             Ok(())
         };
     }
 
-    let later = (SECTOR..rest.len()).step_by(SECTOR).any(|offset| {
+    let has_later_batch = (SECTOR..rest.len()).step_by(SECTOR).any(|offset| {
         let tail = &rest[offset..];
-        batch::decode_header(tail, salt).is_some_and(|header| header.sequence > expected)
+        batch::decode_header(tail, salt).is_some_and(|header| header.sequence > expected_sequence)
     });
-    if later { Err(corrupt(name, at, "a batch is corrupted and later batches follow it")) } else { Ok(()) }
+    if has_later_batch {
+        Err(corrupt(name, at, "a batch is corrupted and later batches follow it"))
+    } else {
+        Ok(())
+    }
 }
 
 fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> Result<Snapshot, OpenError> {
@@ -605,8 +619,8 @@ fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> 
             Err(OpenError::OtherVersion { file, version: u32::from(version) })
         }
         // A read error does not mean that the file is corrupted.
-        Err(snapshot::SnapshotError::Read(why)) => {
-            Err(DiskError::new("reading", &file, io::Error::other(why)).into())
+        Err(snapshot::SnapshotError::Read(reason)) => {
+            Err(DiskError::new("reading", &file, io::Error::other(reason)).into())
         }
         Err(_) => Err(corrupt(&file, snapfile::HEADER_BYTES, "the snapshot's checksum or body is invalid")),
     }

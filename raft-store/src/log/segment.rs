@@ -9,6 +9,7 @@ pub(crate) const HEADER_BYTES: usize = SECTOR;
 pub(crate) const KIND: FileKind = FileKind { magic: b"skeinlog", version: 3 };
 /// The temporary name under which the previous run's last segment is rewritten.
 pub(crate) const TEMPORARY: &str = "log.new";
+/// The identity prefix, six numbers and the chain.
 const FIELDS_BYTES: usize = PREFIX_BYTES + 6 * 8 + 32;
 
 /// One log file.
@@ -53,8 +54,8 @@ impl Segment {
     }
 
     /// Whether a snapshot at this index covers all segments before this one.
-    pub(crate) fn begins_within(&self, snapshot: u64) -> bool {
-        self.base.0 <= snapshot
+    pub(crate) fn begins_within(&self, snapshot_index: u64) -> bool {
+        self.base.0 <= snapshot_index
     }
 
     pub(crate) fn encode_header(&self, identity: &Identity) -> Vec<u8> {
@@ -79,21 +80,21 @@ impl Segment {
     pub(crate) fn decode_header(bytes: &[u8]) -> Option<Segment> {
         let header = bytes.get(..HEADER_BYTES)?;
         let (fields, rest) = header.split_at(FIELDS_BYTES);
-
         let (checksum, padding) = rest.split_at(4);
+
         if crc32c::crc32c(fields) != u32::from_le_bytes(array(checksum))
             || padding.iter().any(|byte| *byte != 0)
         {
             return None;
         }
 
-        let number = |n: usize| u64::from_le_bytes(array(&fields[PREFIX_BYTES + 8 * n..]));
+        let nth_u64 = |n: usize| u64::from_le_bytes(array(&fields[PREFIX_BYTES + 8 * n..]));
         Some(Segment {
-            ordinal: number(0),
-            first_sequence: number(1),
-            boot: number(2),
-            base: (number(3), number(4)),
-            salt: number(5) as u32,
+            ordinal: nth_u64(0),
+            first_sequence: nth_u64(1),
+            boot: nth_u64(2),
+            base: (nth_u64(3), nth_u64(4)),
+            salt: nth_u64(5) as u32,
             chain: Chain(array(&fields[PREFIX_BYTES + 48..])),
             length: bytes.len() as u64,
         })

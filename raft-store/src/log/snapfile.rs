@@ -20,6 +20,7 @@ const PACE: usize = 16;
 const MAX_STEP_FACTOR: usize = 16;
 /// The maximum buffer size. Memory allocated for a whole long step would never be returned to the system.
 const MAX_BUFFER_BYTES: usize = 1 << 20;
+/// The identity prefix, the batch sequence number and a checksum.
 pub(super) const HEADER_BYTES: usize = PREFIX_BYTES + 8 + 4;
 
 pub(crate) fn name(index: u64) -> String {
@@ -126,9 +127,9 @@ impl SnapshotWriter {
     /// The size of the next step, at least `min_bytes` bytes. It scales with the log's growth, so that the log
     /// that startup must read stays small relative to the snapshot.
     pub(super) fn pace(&mut self, min_bytes: usize, log_bytes: u64) -> usize {
-        let grown = log_bytes.saturating_sub(std::mem::replace(&mut self.last_log_bytes, log_bytes));
-        let wanted = usize::try_from(grown).unwrap_or(usize::MAX).saturating_mul(PACE);
-        wanted.clamp(min_bytes, min_bytes.saturating_mul(MAX_STEP_FACTOR))
+        let log_growth = log_bytes.saturating_sub(std::mem::replace(&mut self.last_log_bytes, log_bytes));
+        let step_bytes = usize::try_from(log_growth).unwrap_or(usize::MAX).saturating_mul(PACE);
+        step_bytes.clamp(min_bytes, min_bytes.saturating_mul(MAX_STEP_FACTOR))
     }
 
     /// Writes, syncs and verifies about `bytes` bytes. Returns the snapshot's length once it is complete and in place.

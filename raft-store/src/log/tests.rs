@@ -32,8 +32,8 @@ fn reopen(disk: &MemDisk) -> Result<recover::RecoveredLog, OpenError> {
     recover(&mut disk.clone(), &OURS)
 }
 
-fn indexes(found: &recover::RecoveredLog) -> Vec<u64> {
-    found.entries.from(0).map(|entry| entry.index).collect()
+fn indexes(recovered: &recover::RecoveredLog) -> Vec<u64> {
+    recovered.entries.from(0).map(|entry| entry.index).collect()
 }
 
 fn newest_segment(disk: &MemDisk) -> String {
@@ -45,11 +45,12 @@ fn persisted_entries_are_recovered() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 60));
     disk.crash(1);
-    let found = reopen(&disk).unwrap();
-    assert_eq!(indexes(&found), (2..=60).collect::<Vec<_>>());
-    assert_eq!(found.hard_state, HardState { term: 2, vote: 9, commit: 59 });
-    assert!(found.segments.len() > 2, "several segments");
-    assert_eq!(found.torn_write, None);
+
+    let recovered = reopen(&disk).unwrap();
+    assert_eq!(indexes(&recovered), (2..=60).collect::<Vec<_>>());
+    assert_eq!(recovered.hard_state, HardState { term: 2, vote: 9, commit: 59 });
+    assert!(recovered.segments.len() > 2, "several segments");
+    assert_eq!(recovered.torn_write, None);
 }
 
 #[test]
@@ -58,9 +59,10 @@ fn replaced_tail_is_recovered() {
     let mut log = log_with(&disk, 10);
     log.append(batch(9, vec![entry(10, 3, 10), entry(11, 3, 10)])).unwrap();
     drop(log);
-    let found = reopen(&disk).unwrap();
-    assert_eq!(found.last, (11, 3));
-    assert_eq!(found.entries.from(0).find(|entry| entry.index == 10).map(|entry| entry.term), Some(3));
+
+    let recovered = reopen(&disk).unwrap();
+    assert_eq!(recovered.last, (11, 3));
+    assert_eq!(recovered.entries.from(0).find(|entry| entry.index == 10).map(|entry| entry.term), Some(3));
 }
 
 #[test]
@@ -73,15 +75,15 @@ fn torn_last_batch_is_discarded() {
 
         disk.fail_sync(None);
         disk.crash(seed);
-        let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-        assert!(found.last == (5, 2) || found.last == (6, 2), "seed {seed}: {:?}", found.last);
+        let recovered = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert!(recovered.last == (5, 2) || recovered.last == (6, 2), "seed {seed}: {:?}", recovered.last);
 
         // The truncated log can be continued.
-        let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
-        let next = log.last.0 + 1;
-        log.append(batch(5, vec![entry(next, 2, 10)])).unwrap();
+        let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
+        let next_index = log.last.0 + 1;
+        log.append(batch(5, vec![entry(next_index, 2, 10)])).unwrap();
         drop(log);
-        assert_eq!(reopen(&disk).unwrap().last, (next, 2), "seed {seed}");
+        assert_eq!(reopen(&disk).unwrap().last, (next_index, 2), "seed {seed}");
     }
 }
 
@@ -91,8 +93,8 @@ fn forged_batch_in_a_value_is_ignored() {
     let mut log = log_with(&disk, 5);
 
     // The best forgery that a client can make: a batch that is valid except for the salt.
-    let (forged, _) = batch(5, vec![entry(7, 2, 10)]).encode(99, &log.chain, 0);
-    let data: Vec<u8> = forged.iter().copied().cycle().take(forged.len() * 8).collect();
+    let (forged_batch, _) = batch(5, vec![entry(7, 2, 10)]).encode(99, &log.chain, 0);
+    let data: Vec<u8> = forged_batch.iter().copied().cycle().take(forged_batch.len() * 8).collect();
     let (bytes, _) = batch(5, vec![Entry { data, ..entry(6, 2, 0) }]).encode(
         log.next_sequence,
         &log.chain,
@@ -101,9 +103,9 @@ fn forged_batch_in_a_value_is_ignored() {
 
     let name = newest_segment(&disk);
     // Only the later part of the write reached the disk.
-    let mut torn = bytes;
-    torn[..64].fill(0);
-    log.disk.write_at(&name, log.end, &torn).unwrap();
+    let mut torn_bytes = bytes;
+    torn_bytes[..64].fill(0);
+    log.disk.write_at(&name, log.end, &torn_bytes).unwrap();
     drop(log);
     assert_eq!(reopen(&disk).unwrap().last, (5, 2));
 }
@@ -114,16 +116,23 @@ fn damage_before_a_valid_batch_is_corruption() {
     drop(log_with(&disk, 8));
 
     let name = newest_segment(&disk);
-    let before = disk.read(&name).unwrap();
-    let first = segment::HEADER_BYTES;
-    for offset in [first, first + 5, first + 20, first + 30, first + 70, first + 100] {
+    let original_bytes = disk.read(&name).unwrap();
+    let first_batch = segment::HEADER_BYTES;
+    for offset in [
+        first_batch,
+        first_batch + 5,
+        first_batch + 20,
+        first_batch + 30,
+        first_batch + 70,
+        first_batch + 100,
+    ] {
         disk.flip(&name, offset, 0x40);
         let error = reopen(&disk).err().unwrap();
         assert!(matches!(&error, OpenError::Corrupt { file, .. } if *file == name), "{offset}: {error}");
         assert!(error.to_string().contains("skein node reset"), "{error}");
 
         disk.flip(&name, offset, 0x40);
-        assert_eq!(disk.read(&name).unwrap(), before);
+        assert_eq!(disk.read(&name).unwrap(), original_bytes);
     }
 }
 
@@ -207,16 +216,16 @@ fn feed_snapshot_is_verified() {
 fn batches_lost_before_a_snapshot_are_corruption() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
-    let early = disk.image();
+    let early_image = disk.image();
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     log.append(batch(5, vec![entry(6, 2, 40)])).unwrap();
     save_snapshot(&mut log, &state, 5).unwrap();
 
-    let newer = disk.read(&snapfile::name(5)).unwrap();
-    let mut mixed = early.clone();
-    mixed.create(&snapfile::name(5), 0).unwrap();
-    mixed.write_at(&snapfile::name(5), 0, &newer).unwrap();
-    assert!(matches!(reopen(&mixed), Err(OpenError::Corrupt { .. })));
+    let newer_snapshot = disk.read(&snapfile::name(5)).unwrap();
+    let mut mixed_disk = early_image.clone();
+    mixed_disk.create(&snapfile::name(5), 0).unwrap();
+    mixed_disk.write_at(&snapfile::name(5), 0, &newer_snapshot).unwrap();
+    assert!(matches!(reopen(&mixed_disk), Err(OpenError::Corrupt { .. })));
 }
 
 #[test]
@@ -231,25 +240,25 @@ fn obsolete_snapshot_is_deleted_incrementally() {
         disk.clone().create(name, BIG).unwrap();
     }
 
-    let found = reopen(&disk).unwrap();
+    let recovered = reopen(&disk).unwrap();
     assert!(!disk.list().unwrap().iter().any(|name| name == snapfile::TEMPORARY), "its name is free");
 
-    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
-    let snapshots = || disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).count();
-    assert_eq!(snapshots(), 3);
+    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
+    let snapshot_count = || disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).count();
+    assert_eq!(snapshot_count(), 3);
 
-    let mut used = disk.used();
-    for left in [3, 3, 2, 2, 2, 1] {
+    let mut used_bytes = disk.used();
+    for expected_count in [3, 3, 2, 2, 2, 1] {
         log.continue_snapshot(100, true).unwrap();
-        assert!(used - disk.used() <= snapfile::DELETE_STEP_BYTES, "no more than that at once");
-        used = disk.used();
-        assert_eq!(snapshots(), left);
+        assert!(used_bytes - disk.used() <= snapfile::DELETE_STEP_BYTES, "no more than that at once");
+        used_bytes = disk.used();
+        assert_eq!(snapshot_count(), expected_count);
     }
 
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 5).unwrap();
     log.continue_snapshot(100, true).unwrap();
-    assert_eq!((snapshots(), reopen(&disk).unwrap().snapshot_index), (1, 5));
+    assert_eq!((snapshot_count(), reopen(&disk).unwrap().snapshot_index), (1, 5));
 }
 
 #[test]
@@ -257,21 +266,21 @@ fn snapshot_steps_grow_with_the_log() {
     let mut disk = MemDisk::new();
     let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(1) };
     let state = State::first(NodeId(1));
-    let mut writing = snapfile::SnapshotWriter::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
-    assert_eq!(writing.pace(100, 1_000), 100, "it progresses while the log is idle");
-    assert_eq!(writing.pace(100, 1_005), 100);
-    assert_eq!(writing.pace(100, 1_055), 800);
-    assert_eq!(writing.pace(100, 9_000), 1_600, "a step's size is limited");
+    let mut writer = snapfile::SnapshotWriter::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
+    assert_eq!(writer.pace(100, 1_000), 100, "it progresses while the log is idle");
+    assert_eq!(writer.pace(100, 1_005), 100);
+    assert_eq!(writer.pace(100, 1_055), 800);
+    assert_eq!(writer.pace(100, 9_000), 1_600, "a step's size is limited");
 }
 
 /// A state that is large enough to be read on several threads.
 fn large_state(applied_index: u64) -> State {
-    let many = (0..500u64).map(|n| {
+    let entries = (0..500u64).map(|n| {
         let revision = crate::ids::Revision(n);
         let key = format!("k{n:03}");
         crate::state::Entry::new(key.as_bytes(), &[7; 100], revision, revision)
     });
-    State { applied_index, applied_term: 2, objects: many.collect(), ..State::first(NodeId(9)) }
+    State { applied_index, applied_term: 2, objects: entries.collect(), ..State::first(NodeId(9)) }
 }
 
 #[test]
@@ -284,24 +293,24 @@ fn read_error_is_not_corruption() {
         save_snapshot(&mut log, &state, 40).unwrap();
         drop(log);
 
-        let before = disk.image();
-        let same = |name: &String| disk.read(name).unwrap() == before.read(name).unwrap();
+        let original_image = disk.image();
+        let is_unchanged = |name: &String| disk.read(name).unwrap() == original_image.read(name).unwrap();
         for reads in 0.. {
             disk.fail_read(Some(reads));
-            let found = reopen(&disk);
-            let failed = disk.failed_at().is_some();
+            let recovered = reopen(&disk);
+            let has_failed = disk.failed_at().is_some();
             disk.fail_read(None);
 
-            if !failed {
-                assert_eq!(found.unwrap().last, (40, 2), "no read failed, so all are tried");
+            if !has_failed {
+                assert_eq!(recovered.unwrap().last, (40, 2), "no read failed, so all are tried");
                 break;
             }
 
-            match found {
+            match recovered {
                 Err(OpenError::Disk(error)) => files.insert(error.file),
                 other => panic!("read {reads}: {:?}", other.err()),
             };
-            assert!(disk.list().unwrap().iter().all(same), "nothing was changed");
+            assert!(disk.list().unwrap().iter().all(is_unchanged), "nothing was changed");
         }
     }
 
@@ -322,10 +331,10 @@ fn snapshot_size_is_known_after_a_restart() {
     assert!(!log.wants_snapshot(1_000, 6), "an eighth of it is more");
 
     drop(log);
-    let found = reopen(&disk).unwrap();
-    assert_eq!(found.snapshot_bytes, length);
+    let recovered = reopen(&disk).unwrap();
+    assert_eq!(recovered.snapshot_bytes, length);
 
-    let log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
+    let log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
     assert!(!log.wants_snapshot(1_000, 6), "and after a start");
 }
 
@@ -335,33 +344,34 @@ fn covered_segments_are_skipped_and_deleted_later() {
     let mut log = log_with(&disk, 60);
     let state = State { applied_index: 55, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 60).unwrap();
-    let covered = log.segments.iter().zip(&log.segments[1..]).filter(|(_, next)| next.base.0 <= 55).count();
-    assert!(covered > 2);
+    let covered_count =
+        log.segments.iter().zip(&log.segments[1..]).filter(|(_, next)| next.base.0 <= 55).count();
+    assert!(covered_count > 2);
 
     let names: Vec<String> = log.segments.iter().map(Segment::name).collect();
     drop(log);
 
-    for name in &names[..covered] {
+    for name in &names[..covered_count] {
         disk.flip(name, segment::HEADER_BYTES + 30, 4);
     }
 
-    let found = reopen(&disk).unwrap();
-    assert_eq!(indexes(&found), (56..=60).collect::<Vec<_>>());
-    assert_eq!(found.hard_state, HardState { term: 2, vote: 9, commit: 60 });
-    assert!(found.log_bytes < 3 * SEGMENT, "covered segments do not trigger a snapshot");
+    let recovered = reopen(&disk).unwrap();
+    assert_eq!(indexes(&recovered), (56..=60).collect::<Vec<_>>());
+    assert_eq!(recovered.hard_state, HardState { term: 2, vote: 9, commit: 60 });
+    assert!(recovered.log_bytes < 3 * SEGMENT, "covered segments do not trigger a snapshot");
 
-    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
+    let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap();
     assert_eq!(log.segments.len(), names.len() + 1, "they are still known");
 
-    for _ in 0..=covered {
+    for _ in 0..=covered_count {
         log.continue_snapshot(100, true).unwrap();
     }
 
-    assert!(!disk.list().unwrap().contains(&names[covered - 1]));
+    assert!(!disk.list().unwrap().contains(&names[covered_count - 1]));
     assert_eq!(reopen(&disk).unwrap().last, (60, 2));
 
     // The first segment that is still needed is verified as usual.
-    disk.flip(&names[covered], segment::HEADER_BYTES + 30, 4);
+    disk.flip(&names[covered_count], segment::HEADER_BYTES + 30, 4);
     assert!(matches!(reopen(&disk), Err(OpenError::Corrupt { .. })));
 }
 
@@ -375,14 +385,14 @@ fn hard_state_is_recovered_from_covered_segments() {
 
     // Two restarts without writes: the newest segments are empty, and the snapshot covers all others.
     for seed in [6, 7] {
-        let found = reopen(&disk).unwrap();
-        assert_eq!((found.hard_state.term, found.hard_state.vote, found.last), (2, 9, (60, 2)));
-        drop(Log::start(disk.clone(), OURS, SEGMENT, seed, found).unwrap());
+        let recovered = reopen(&disk).unwrap();
+        assert_eq!((recovered.hard_state.term, recovered.hard_state.vote, recovered.last), (2, 9, (60, 2)));
+        drop(Log::start(disk.clone(), OURS, SEGMENT, seed, recovered).unwrap());
     }
 
-    let found = reopen(&disk).unwrap();
-    assert_eq!((found.hard_state.term, found.hard_state.vote, found.last), (2, 9, (60, 2)));
-    assert!(found.entries.is_empty());
+    let recovered = reopen(&disk).unwrap();
+    assert_eq!((recovered.hard_state.term, recovered.hard_state.vote, recovered.last), (2, 9, (60, 2)));
+    assert!(recovered.entries.is_empty());
 }
 
 #[test]
@@ -390,16 +400,16 @@ fn foreign_files_are_rejected() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
 
-    let other = |identity| recover(&mut disk.clone(), &identity).err().unwrap();
-    let cluster = other(Identity { cluster: ClusterId([2; 16]), ..OURS });
-    assert!(matches!(cluster, OpenError::OtherCluster { .. }), "{cluster}");
+    let open_error_as = |identity| recover(&mut disk.clone(), &identity).err().unwrap();
+    let cluster_error = open_error_as(Identity { cluster: ClusterId([2; 16]), ..OURS });
+    assert!(matches!(cluster_error, OpenError::OtherCluster { .. }), "{cluster_error}");
 
-    let node = other(Identity { node: NodeId(8), ..OURS });
-    assert!(matches!(node, OpenError::OtherNode { .. }), "{node}");
+    let node_error = open_error_as(Identity { node: NodeId(8), ..OURS });
+    assert!(matches!(node_error, OpenError::OtherNode { .. }), "{node_error}");
 
     let name = newest_segment(&disk);
     let mut header = disk.read(&name).unwrap()[..segment::HEADER_BYTES].to_vec();
-    let mut of_version = |version: u32| {
+    let mut open_error_with_version = |version: u32| {
         header[8..12].copy_from_slice(&version.to_le_bytes());
         segment::fix_checksum(&mut header);
         disk.clone().write_at(&name, 0, &header).unwrap();
@@ -407,10 +417,10 @@ fn foreign_files_are_rejected() {
     };
 
     for version in [2, 4] {
-        let other = of_version(version);
+        let error = open_error_with_version(version);
         assert!(
-            matches!(other, OpenError::OtherVersion { version: found, .. } if found == version),
-            "{other}"
+            matches!(error, OpenError::OtherVersion { version: found, .. } if found == version),
+            "{error}"
         );
     }
 }
@@ -499,8 +509,8 @@ proptest! {
 
 /// Checks that the log is either rejected or a prefix of what was written.
 fn check_prefix(disk: &MemDisk) {
-    if let Ok(found) = reopen(disk) {
-        let expected = (2..).take(found.entries.len()).map(|index| entry(index, 2, 40));
-        assert!(found.entries.from(0).eq(expected));
+    if let Ok(recovered) = reopen(disk) {
+        let expected = (2..).take(recovered.entries.len()).map(|index| entry(index, 2, 40));
+        assert!(recovered.entries.from(0).eq(expected));
     }
 }

@@ -16,22 +16,22 @@ use crate::members::Members;
 impl<D: Disk> Replica<D> {
     /// Applies the committed entries, as far as they may be.
     pub(super) fn apply_committed(&mut self) -> Result<(), Fatal> {
-        let blocked = self.unapplied.iter().position(|entry| self.awaits_stored_commit(entry));
-        let count = blocked.unwrap_or(self.unapplied.len());
+        let first_blocked = self.unapplied.iter().position(|entry| self.awaits_stored_commit(entry));
+        let count = first_blocked.unwrap_or(self.unapplied.len());
         if count == 0 {
             return Ok(());
         }
 
-        let rest = self.unapplied.split_off(count);
-        let entries = std::mem::replace(&mut self.unapplied, rest);
+        let blocked_entries = self.unapplied.split_off(count);
+        let entries = std::mem::replace(&mut self.unapplied, blocked_entries);
 
         // Drop our own view first, so that the state is copied on write only if another view still shares it.
         self.node.mut_store().release_state();
-        let applied = entries.iter().try_for_each(|entry| self.apply_one(entry));
+        let result = entries.iter().try_for_each(|entry| self.apply_one(entry));
         self.share_state();
 
         self.node.advance_apply_to(self.state.applied_index);
-        applied
+        result
     }
 
     /// Whether the entry is a membership change that the commit index on disk does not cover. raft-rs computes
@@ -90,7 +90,8 @@ impl<D: Disk> Replica<D> {
             return Err(Fatal::Command { index, source: CodecError::ClusterVersion { needed, newest } });
         }
 
-        let begins_epoch = matches!(command, Command::Epoch { term: begun } if begun == self.node.raft.term);
+        let begins_epoch =
+            matches!(command, Command::Epoch { term: epoch_term } if epoch_term == self.node.raft.term);
         let outcome = self.state.apply(index, term, command, &entry.data);
 
         if begins_epoch {

@@ -38,8 +38,8 @@ impl<D: Disk> Replica<D> {
     /// When to send the commit index, unless new entries carry it first. After an isolated command it is due
     /// immediately.
     pub(super) fn commit_notice_due(&self) -> Option<Millis> {
-        let wait = if self.commit_notice.is_streaming { self.config.stream_ms } else { 0 };
-        self.has_unsent_commit().then_some(Millis(self.commit_notice.last_proposal.0 + wait))
+        let wait_ms = if self.commit_notice.is_streaming { self.config.stream_ms } else { 0 };
+        self.has_unsent_commit().then_some(Millis(self.commit_notice.last_proposal.0 + wait_ms))
     }
 
     /// Sends the commit index now, if it has advanced.

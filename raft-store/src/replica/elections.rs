@@ -31,6 +31,7 @@ pub(super) struct Elections {
 /// round and rarely changes.
 struct CachedTimeout {
     ticks: usize,
+    /// The term, role and leader ID.
     raft_state: (u64, StateRole, u64),
     members: Arc<Members>,
 }
@@ -130,9 +131,9 @@ impl<D: Disk> Replica<D> {
         elections.attempts += u64::from(is_candidate(raft_state.1) && !was_candidate);
         elections.leader = leader.or(elections.leader);
 
-        let draw = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
+        let random = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
         let slot = election_slot(&self.state.members.voters, elections.leader, self.config.id);
-        let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, slot, draw);
+        let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, slot, random);
         self.node.raft.set_randomized_election_timeout(ticks);
         elections.cached = Some(CachedTimeout { ticks, raft_state, members: self.state.members.clone() });
     }
@@ -142,10 +143,14 @@ fn is_candidate(role: StateRole) -> bool {
     matches!(role, StateRole::Candidate | StateRole::PreCandidate)
 }
 
-/// The slot of `me` and the number of slots. `None` for a non-voter or the last leader.
-pub(super) fn election_slot(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
+/// The slot of `own_id` and the number of slots. `None` for a non-voter or the last leader.
+pub(super) fn election_slot(
+    voters: &[NodeId],
+    leader: Option<NodeId>,
+    own_id: NodeId,
+) -> Option<(usize, usize)> {
     let position = |id: NodeId| voters.iter().position(|voter| *voter == id);
-    let own_position = position(me)?;
+    let own_position = position(own_id)?;
     let count = voters.len();
     match leader.and_then(position) {
         Some(leader_position) if leader_position == own_position => None,
@@ -157,17 +162,19 @@ pub(super) fn election_slot(voters: &[NodeId], leader: Option<NodeId>, me: NodeI
 /// Picks a timeout in `min..max` ticks. One tick is left unused between slots, because the voters' ticks are
 /// not aligned. `min` itself is avoided if possible: a voter whose ticks are offset from ours would still
 /// trust the leader, and ignore the request.
-fn ticks(min: usize, max: usize, slot: Option<(usize, usize)>, draw: u64) -> usize {
-    let first = if max - min > 1 { min + 1 } else { min };
-    let range = max - first;
-    let (from, to) = match slot {
-        Some((slot, slots)) if slots <= range => (range * slot / slots, range * (slot + 1) / slots),
-        _ => (0, range),
+fn ticks(min: usize, max: usize, slot: Option<(usize, usize)>, random: u64) -> usize {
+    let first_tick = if max - min > 1 { min + 1 } else { min };
+    let tick_count = max - first_tick;
+    let (slot_start, slot_end) = match slot {
+        Some((slot, slots)) if slots <= tick_count => {
+            (tick_count * slot / slots, tick_count * (slot + 1) / slots)
+        }
+        _ => (0, tick_count),
     };
-    let is_last = first + to == max;
-    let to = if !is_last && to - from > 1 { to - 1 } else { to };
+    let is_last_slot = first_tick + slot_end == max;
+    let slot_end = if !is_last_slot && slot_end - slot_start > 1 { slot_end - 1 } else { slot_end };
 
-    first + from + (draw % (to - from) as u64) as usize
+    first_tick + slot_start + (random % (slot_end - slot_start) as u64) as usize
 }
 
 #[cfg(test)]
@@ -212,19 +219,19 @@ mod tests {
     #[test]
     fn slots_are_one_tick_apart() {
         for slots in 1..=5 {
-            let mut next = MIN + 1;
+            let mut next_start = MIN + 1;
             for slot in 0..slots {
-                let mut drawn: Vec<usize> =
+                let mut timeouts: Vec<usize> =
                     (0..1000).map(|draw| ticks(MIN, MAX, Some((slot, slots)), draw)).collect();
-                drawn.sort_unstable();
-                drawn.dedup();
-                assert_eq!(drawn.first(), Some(&next), "slot {slot} of {slots}");
+                timeouts.sort_unstable();
+                timeouts.dedup();
+                assert_eq!(timeouts.first(), Some(&next_start), "slot {slot} of {slots}");
 
-                next += drawn.len() + 1;
-                assert_eq!(drawn.last(), Some(&(next - 2)));
+                next_start += timeouts.len() + 1;
+                assert_eq!(timeouts.last(), Some(&(next_start - 2)));
             }
 
-            assert_eq!(next, MAX + 1);
+            assert_eq!(next_start, MAX + 1);
         }
     }
 

@@ -30,19 +30,20 @@ impl Expiry {
         }
 
         self.last_check = now;
-        let changed = self.seen.and_then(|seen| {
-            let changes = state.history.after(seen).ok()?;
+        let changed_keys = self.seen.and_then(|revision| {
+            let changes = state.history.after(revision).ok()?;
             let has_ttl = |key: &&[u8]| state.ttls.contains_key(*key) || self.due.contains_key(*key);
             let keys = changes.map(Change::key).filter(has_ttl);
             Some(keys.map(Key::from).collect::<Vec<Key>>())
         });
 
-        let keys = match changed {
+        let keys = match changed_keys {
             Some(keys) => keys,
             None => {
+                // A new leader, or one whose history was compacted, starts over with all keys that have a TTL.
                 *self = Expiry { last_check: now, ..Expiry::default() };
-                let counted = if planted!(InheritedTtlsIgnored) { 0 } else { state.ttls.len() };
-                state.ttls.keys().take(counted).cloned().collect()
+                let key_count = if planted!(InheritedTtlsIgnored) { 0 } else { state.ttls.len() };
+                state.ttls.keys().take(key_count).cloned().collect()
             }
         };
 
@@ -56,19 +57,20 @@ impl Expiry {
 
     fn track(&mut self, now: Millis, state: &State, key: Key) {
         let entry = state.ttls.get(&key).zip(state.get(&key.0));
-        let known = self.due.get(&key);
-        if known.map(|(_, revision)| *revision) == entry.map(|(_, entry)| entry.mod_revision()) {
+        let deadline = self.due.get(&key);
+        if deadline.map(|(_, revision)| *revision) == entry.map(|(_, entry)| entry.mod_revision()) {
             return;
         }
 
-        let before = self.due.remove(&key).map(|(at, _)| at);
-        if let Some(at) = before {
+        let old_deadline = self.due.remove(&key).map(|(at, _)| at);
+        if let Some(at) = old_deadline {
             self.queue.remove(&(at, key.clone()));
         }
 
         if let Some((seconds, entry)) = entry {
-            let restarted = Millis(now.0 + u64::from(*seconds) * 1_000);
-            let at = if planted!(TtlNotRestarted) { before.unwrap_or(restarted) } else { restarted };
+            let new_deadline = Millis(now.0 + u64::from(*seconds) * 1_000);
+            let at =
+                if planted!(TtlNotRestarted) { old_deadline.unwrap_or(new_deadline) } else { new_deadline };
             self.due.insert(key.clone(), (at, entry.mod_revision()));
             self.queue.insert((at, key));
         }
@@ -77,16 +79,18 @@ impl Expiry {
     /// Returns the expired keys. They stay queued until they are deleted, so a lost proposal is retried at
     /// the next check.
     fn expired_keys(&self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
-        let mut bytes = 0;
-        let mut values = 0;
+        let mut key_bytes = 0;
+        let mut value_bytes = 0;
         let fits = |(at, key): &&(Millis, Key)| {
-            bytes += key.0.len() + size_of::<Revision>();
-            values += state.get(&key.0).map_or(0, |entry| entry.value().len());
-            *at <= now && bytes <= limits::EXPIRE_KEY_BYTES && values <= limits::EXPIRE_VALUE_BYTES
+            key_bytes += key.0.len() + size_of::<Revision>();
+            value_bytes += state.get(&key.0).map_or(0, |entry| entry.value().len());
+            *at <= now && key_bytes <= limits::EXPIRE_KEY_BYTES && value_bytes <= limits::EXPIRE_VALUE_BYTES
         };
 
-        let due = self.queue.iter().take_while(fits);
-        due.filter_map(|(_, key)| self.due.get(key).map(|(_, revision)| (key.clone(), *revision))).collect()
+        let expired = self.queue.iter().take_while(fits);
+        expired
+            .filter_map(|(_, key)| self.due.get(key).map(|(_, revision)| (key.clone(), *revision)))
+            .collect()
     }
 }
 
@@ -265,10 +269,10 @@ mod tests {
             fixture.run(100);
         }
 
-        let written = fixture.replica.status().last_index;
+        let last_index = fixture.replica.status().last_index;
         // Longer than the history's retention, so a compaction would be due too.
         fixture.run(500_000);
-        assert_eq!(fixture.replica.status().last_index, written);
+        assert_eq!(fixture.replica.status().last_index, last_index);
 
         fixture.disk.set_capacity(None);
         fixture.run(15_000);

@@ -160,6 +160,7 @@ impl<D: Disk> Replica<D> {
         if self.writes.running_ms(self.now) < timing::SLOW_SYNC_MS || !self.follower.is_from(from, stream) {
             return;
         }
+
         let status = match message {
             FeedMessage::Batch(batch) if batch.is_valid() => batch.status,
             FeedMessage::Chunk(chunk) if chunk.is_valid() => chunk.status,
@@ -212,8 +213,8 @@ impl<D: Disk> Replica<D> {
 
     /// Sends an observer the read index that Raft confirmed for it.
     pub(super) fn send_read_index(&mut self, context: ReadContext, index: u64) {
-        let ReadContext { requester: asker, boot, counter } = context;
-        self.send_feed(asker, 0, &FeedMessage::ReadIndexResponse { boot, counter, index });
+        let ReadContext { requester, boot, counter } = context;
+        self.send_feed(requester, 0, &FeedMessage::ReadIndexResponse { boot, counter, index });
     }
 
     /// Whether this replica is a voter or learner according to its own log.
@@ -239,17 +240,16 @@ impl<D: Disk> Replica<D> {
 
         let raft = &self.node.raft;
         let index = self.durable_commit();
-
         if batch.is_status_only() {
             return self.send_feed(from, stream, &FeedMessage::Ack { index, fits: true });
         }
 
-        let expected = batch.hash.map(|hash| (batch.end(), hash));
+        let expected_hash = batch.hash.map(|hash| (batch.end(), hash));
         let bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
         match follow::check_batch(batch, raft.id, raft.term, &raft.raft_log) {
             BatchCheck::Step(message) => {
                 self.follower.record_batch(bytes);
-                if let Some((end, hash)) = expected.filter(|(end, _)| *end > self.state.applied_index) {
+                if let Some((end, hash)) = expected_hash.filter(|(end, _)| *end > self.state.applied_index) {
                     self.follower.expect_hash(end, hash);
                 }
                 self.step_feed_append(*message, status);
@@ -273,11 +273,11 @@ impl<D: Disk> Replica<D> {
             self.reject(NodeId(feed::FEED_NODE_ID), &error.to_string());
         }
 
-        let member = self.is_member();
+        let is_member = self.is_member();
         let raft = &mut self.node.raft;
         let is_unchanged = raft.term == term && was_follower;
-        raft.leader_id = if member && is_unchanged { leader } else { raft::INVALID_ID };
-        raft.election_elapsed = if member && !is_unchanged { raft.election_elapsed } else { elapsed };
+        raft.leader_id = if is_member && is_unchanged { leader } else { raft::INVALID_ID };
+        raft.election_elapsed = if is_member && !is_unchanged { raft.election_elapsed } else { elapsed };
         self.learn_leader(status);
     }
 
@@ -316,10 +316,10 @@ impl<D: Disk> Replica<D> {
     fn replica_status(&self) -> ReplicaStatus {
         let id = self.config.id;
         let members = &self.state.members;
-        let remaining = [&members.voters, &members.learners, &members.learners_next];
+        let incoming_members = [&members.voters, &members.learners, &members.learners_next];
         ReplicaStatus {
             is_leader: self.is_leader(),
-            is_member: remaining.iter().any(|list| list.contains(&id)),
+            is_member: incoming_members.iter().any(|list| list.contains(&id)),
             silent_ms: self
                 .now
                 .since(self.last_leader_contact.unwrap_or(self.first_tick.unwrap_or(self.now))),
@@ -333,8 +333,8 @@ impl<D: Disk> Replica<D> {
         let status = self.replica_status();
         let hops_over_feed = || {
             let (_, status, _) = self.follower.feeder_status()?;
-            let near = status.hops + 1 < limits::FEED_HOPS && !self.follower.is_lagging(self.now);
-            (near && self.is_feeder_current()).then_some(status.hops + 1)
+            let is_near = status.hops + 1 < limits::FEED_HOPS && !self.follower.is_lagging(self.now);
+            (is_near && self.is_feeder_current()).then_some(status.hops + 1)
         };
 
         // A member that hears from the leader but needs a snapshot is not current.
@@ -361,12 +361,13 @@ impl<D: Disk> Replica<D> {
         LogPosition { index: state.applied_index, term: state.applied_term, hash: state.hash }
     }
 
+    /// The voters to suggest as feeders, with the leader last.
     fn other_voters(&self) -> Vec<NodeId> {
         let id = self.config.id;
         let leader = self.leader();
         let voters = self.state.members.voters.iter().copied().filter(|voter| *voter != id);
-        let (leading, others): (Vec<_>, Vec<_>) = voters.partition(|voter| Some(*voter) == leader);
-        others.into_iter().chain(leading).take(limits::SUGGESTED_FEEDERS).collect()
+        let (leaders, others): (Vec<_>, Vec<_>) = voters.partition(|voter| Some(*voter) == leader);
+        others.into_iter().chain(leaders).take(limits::SUGGESTED_FEEDERS).collect()
     }
 
     fn with_feeder<T>(&mut self, work: impl FnOnce(&mut Feeder, &FeederContext<'_>) -> T) -> T {

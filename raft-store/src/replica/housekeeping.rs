@@ -35,11 +35,11 @@ pub(super) struct Housekeeping {
 }
 
 impl Housekeeping {
-    pub(super) fn new(applied_before: u64) -> Housekeeping {
+    pub(super) fn new(catch_up_index: u64) -> Housekeeping {
         Housekeeping {
             ticked: false,
             may_step: false,
-            applied_before,
+            applied_before: catch_up_index,
             samples: VecDeque::new(),
             snapshots_in_flight: BTreeMap::new(),
             snapshot_notices: BTreeMap::new(),
@@ -57,8 +57,8 @@ impl Housekeeping {
     }
 
     /// If a new leader replaced the log's tail with a shorter one, the removed entries were never applied.
-    pub(super) fn log_ends_at(&mut self, last: u64) {
-        self.applied_before = self.applied_before.min(last.max(1));
+    pub(super) fn log_ends_at(&mut self, last_index: u64) {
+        self.applied_before = self.applied_before.min(last_index.max(1));
     }
 
     pub(super) fn is_caught_up(&self, applied: u64) -> bool {
@@ -79,19 +79,19 @@ impl Housekeeping {
     }
 
     pub(super) fn overdue_snapshots(&mut self, now: Millis) -> Vec<NodeId> {
-        let is_overdue = |_: &NodeId, sent: &mut Millis| now.since(*sent) >= timing::SNAPSHOT_REPORT_MS;
+        let is_overdue = |_: &NodeId, sent_at: &mut Millis| now.since(*sent_at) >= timing::SNAPSHOT_REPORT_MS;
         self.snapshots_in_flight.extract_if(.., is_overdue).map(|(peer, _)| peer).collect()
     }
 
     /// Whether to notify a peer that it needs a snapshot. Raft requests one at every append, but one notice
     /// per heartbeat is enough.
     pub(super) fn claim_snapshot_notice(&mut self, peer: NodeId, now: Millis) -> bool {
-        let due =
+        let is_due =
             self.snapshot_notices.get(&peer).is_none_or(|at| now.since(*at) >= timing::HEARTBEAT_MS / 2);
-        if due {
+        if is_due {
             self.snapshot_notices.insert(peer, now);
         }
-        due
+        is_due
     }
 
     /// Whether a peer was recently notified that it needs a snapshot.
@@ -125,7 +125,7 @@ impl<D: Disk> Replica<D> {
         let starts_snapshot = may_step
             && !log.is_disk_full()
             && log.wants_snapshot(self.config.snapshot_every_bytes, self.state.applied_index);
-        let steps = starts_snapshot || (may_step && log.has_snapshot_work());
+        let takes_step = starts_snapshot || (may_step && log.has_snapshot_work());
 
         let has_ticked = std::mem::take(&mut self.housekeeping.ticked);
         let is_commit_due = (has_ticked && self.writes.has_time_to_spare(self.now))
@@ -134,7 +134,7 @@ impl<D: Disk> Replica<D> {
         let stores_commit = is_commit_due && !is_batch_queued && commit > log.hard_state().commit;
 
         let restores_reserve = std::mem::take(&mut self.slow_disk.is_reserve_due);
-        if !steps && !stores_commit && !restores_reserve {
+        if !takes_step && !stores_commit && !restores_reserve {
             return None;
         }
 
@@ -147,7 +147,7 @@ impl<D: Disk> Replica<D> {
             commit: stores_commit.then_some(commit),
             restores_reserve,
             snapshot: starts_snapshot.then(|| Box::new(self.state.clone())),
-            step: steps.then_some(step),
+            step: takes_step.then_some(step),
         })
     }
 
@@ -155,10 +155,10 @@ impl<D: Disk> Replica<D> {
     /// offered the newly applied entries.
     pub(super) fn compact_memory_log(&mut self) {
         let applied = self.state.applied_index;
-        let trailing = self.config.trailing_bytes.max(self.log.snapshot_bytes() / TRAILING_DIVISOR);
-        if self.node.store().needs_compaction(applied, trailing) {
-            let needed = self.needed_by_others();
-            self.node.mut_store().compact(applied, trailing, needed);
+        let trailing_bytes = self.config.trailing_bytes.max(self.log.snapshot_bytes() / TRAILING_DIVISOR);
+        if self.node.store().needs_compaction(applied, trailing_bytes) {
+            let first_needed_index = self.needed_by_others();
+            self.node.mut_store().compact(applied, trailing_bytes, first_needed_index);
         }
     }
 
@@ -171,14 +171,14 @@ impl<D: Disk> Replica<D> {
             return self.housekeeping.last_response.clear();
         }
 
-        let me = self.config.id.0;
+        let own_id = self.config.id.0;
         let now = self.now;
-        let others = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
+        let others = self.node.raft.prs().iter().filter(|(id, _)| **id != own_id);
 
         // A new leader does not know which peers were responsive, so it assumes that all were.
-        let active = others.filter(|(_, peer)| peer.recent_active || !was_leader);
+        let active_peers = others.filter(|(_, peer)| peer.recent_active || !was_leader);
         let last_response = &mut self.housekeeping.last_response;
-        last_response.extend(active.map(|(id, _)| (*id, now)));
+        last_response.extend(active_peers.map(|(id, _)| (*id, now)));
         last_response.retain(|_, at| now.since(*at) < timing::PEER_RETENTION_MS);
     }
 
@@ -188,7 +188,7 @@ impl<D: Disk> Replica<D> {
         let last_response = &self.housekeeping.last_response;
         let peers =
             self.node.raft.prs().iter().filter(|(id, _)| self.is_leader() && **id != self.config.id.0);
-        let needed = peers.filter_map(|(id, peer)| match peer.state {
+        let needed_indexes = peers.filter_map(|(id, peer)| match peer.state {
             // Keep the entries after the snapshot until its result is known. Installing it may take long.
             ProgressState::Snapshot => Some(peer.pending_snapshot + 1),
             _ if !last_response.contains_key(id) => None,
@@ -198,7 +198,7 @@ impl<D: Disk> Replica<D> {
             _ => Some(peer.matched + 1),
         });
 
-        needed.chain(self.feeder.needed_indexes()).filter(|index| *index > base).min()
+        needed_indexes.chain(self.feeder.needed_indexes()).filter(|index| *index > base).min()
     }
 
     /// On the leader, proposes compacting the history by age.

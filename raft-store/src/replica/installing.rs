@@ -105,6 +105,7 @@ impl<D: Disk> Replica<D> {
         else {
             return Ok(self.log.blocking().discard_feed_snapshot()?);
         };
+
         if !partial.has_pending() {
             self.partial_snapshot = Some(partial);
             return Ok(());
@@ -112,8 +113,8 @@ impl<D: Disk> Replica<D> {
 
         let (from, stream) = partial.source();
         let (index, _) = partial.last_entry();
-        let written = self.write_chunks(&mut partial)?;
-        if !written {
+        let has_space = self.write_chunks(&mut partial)?;
+        if !has_space {
             self.reject(from, "not enough disk space for the replicated snapshot");
             self.send_feed(
                 from,
@@ -201,9 +202,9 @@ impl<D: Disk> Replica<D> {
         }
 
         let leader = self.node.raft.leader_id;
-        let current = self.node.raft.hard_state();
-        let term = current.term.max(term).max(applied_term);
-        let vote = if term == current.term { current.vote } else { raft::INVALID_ID };
+        let old_hard_state = self.node.raft.hard_state();
+        let term = old_hard_state.term.max(term).max(applied_term);
+        let vote = if term == old_hard_state.term { old_hard_state.vote } else { raft::INVALID_ID };
         let hard_state = HardState { term, vote, commit: index };
         self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
 

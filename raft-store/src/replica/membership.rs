@@ -26,9 +26,9 @@ struct Change {
 }
 
 impl Membership {
-    /// Returns the pending change's ID if it was proposed in a term other than `leading`.
-    pub(super) fn take_lost(&mut self, leading: Option<u64>) -> Option<ProposalId> {
-        self.change.take_if(|change| Some(change.term) != leading).map(|change| change.id)
+    /// Returns the pending change's ID if it was proposed in a term other than `leader_term`.
+    pub(super) fn take_lost(&mut self, leader_term: Option<u64>) -> Option<ProposalId> {
+        self.change.take_if(|change| Some(change.term) != leader_term).map(|change| change.id)
     }
 }
 
@@ -61,9 +61,9 @@ impl<D: Disk> Replica<D> {
             return Err(Outcome::Refused(Refusal::ChangeInProgress));
         }
 
-        let named: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
+        let nodes: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
         let (voters, learners) = members_after(&members.voters, &members.learners, changes);
-        if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) || voters.is_empty()
+        if nodes.len() != changes.len() || nodes.is_empty() || nodes.contains(&NodeId(0)) || voters.is_empty()
         {
             Err(Outcome::Refused(Refusal::BadChange))
         } else if !voters.contains(&self.config.id) && !planted!(LeaderRemovesItself) {
@@ -102,11 +102,11 @@ impl<D: Disk> Replica<D> {
     /// Called after a membership entry is applied. The change is complete once the configuration is no longer
     /// joint.
     pub(super) fn members_applied(&mut self, index: u64, term: u64) {
-        let joint = self.state.members.is_joint();
+        let is_joint = self.state.members.is_joint();
         let Some(change) = &mut self.membership.change else { return };
 
         change.entered |= change.index == index && change.term == term;
-        if change.entered && !joint {
+        if change.entered && !is_joint {
             let id = change.id;
             self.membership.change = None;
             let outcome = self.members_changed();
@@ -116,8 +116,8 @@ impl<D: Disk> Replica<D> {
 
     /// Fails a change that raft-rs silently replaced with an empty entry.
     pub(super) fn change_superseded(&mut self, index: u64, term: u64) {
-        let ours = |change: &mut Change| change.index == index && change.term == term;
-        if let Some(change) = self.membership.change.take_if(ours) {
+        let is_replaced = |change: &mut Change| change.index == index && change.term == term;
+        if let Some(change) = self.membership.change.take_if(is_replaced) {
             self.respond(Some(change.id), Outcome::Refused(Refusal::Overtaken));
         }
     }

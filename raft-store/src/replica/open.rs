@@ -70,19 +70,19 @@ impl<D: Disk> Replica<D> {
             recovered.hard_state.clone(),
             state,
         );
-        let last = recovered.last.0;
+        let last_index = recovered.last.0;
         let log = Log::start(disk, identity, config.segment_bytes, config.seed, recovered)?;
 
-        Self::begin(log, memory, config, last)
+        Self::begin(log, memory, config, last_index)
     }
 
-    fn create(disk: D, config: Config, first: Option<State>) -> Result<Self, OpenError> {
+    fn create(disk: D, config: Config, initial_state: Option<State>) -> Result<Self, OpenError> {
         let identity = identity(&config)?;
         recover::expect_empty(&disk)?;
 
-        let log = Log::create(disk, identity, config.segment_bytes, config.seed, first.as_ref())?;
+        let log = Log::create(disk, identity, config.segment_bytes, config.seed, initial_state.as_ref())?;
         let mut recovered = RecoveredLog::empty();
-        let state = first.unwrap_or_default();
+        let state = initial_state.unwrap_or_default();
         if state.applied_index > 0 {
             recovered.begin_at(&state);
         }
@@ -91,7 +91,7 @@ impl<D: Disk> Replica<D> {
         Self::begin(log, memory, config, recovered.last.0)
     }
 
-    fn begin(log: Log<D>, memory: MemoryStorage, config: Config, last: u64) -> Result<Self, OpenError> {
+    fn begin(log: Log<D>, memory: MemoryStorage, config: Config, last_index: u64) -> Result<Self, OpenError> {
         let memory = memory.with_max_snapshot_bytes(config.snapshot_message_bytes);
         let state = memory.view().state().clone();
 
@@ -104,7 +104,7 @@ impl<D: Disk> Replica<D> {
             reads: Reads::new(config.id, log.boot()),
             proposals: Proposals::default(),
             membership: Membership::default(),
-            housekeeping: Housekeeping::new(last),
+            housekeeping: Housekeeping::new(last_index),
             expiry: Default::default(),
             slow_disk: Default::default(),
             commit_notice: Default::default(),

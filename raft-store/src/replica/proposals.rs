@@ -16,8 +16,11 @@ use crate::limits;
 /// Queued and pending proposals.
 #[derive(Default)]
 pub(super) struct Proposals {
+    /// Encoded commands that Raft has not seen yet. Internal ones have no ID.
     queue: Vec<(Option<ProposalId>, Vec<u8>)>,
+    /// The term and ID of each proposal in the log, by index.
     pending: BTreeMap<u64, (u64, ProposalId)>,
+    /// The last term for which this replica proposed an epoch.
     epoch_term: u64,
     /// The last log index after the replica last proposed an internal command.
     internal_end: u64,
@@ -27,7 +30,7 @@ impl Proposals {
     /// Removes and returns the proposal for an applied entry. `None` if an entry from another term replaced it.
     pub(super) fn take_applied(&mut self, index: u64, term: u64) -> Option<ProposalId> {
         match self.pending.get(&index) {
-            Some((proposed, id)) if *proposed == term || planted!(ResultMatchedByIndex) => {
+            Some((proposed_term, id)) if *proposed_term == term || planted!(ResultMatchedByIndex) => {
                 let id = *id;
                 self.pending.remove(&index);
                 Some(id)
@@ -36,10 +39,10 @@ impl Proposals {
         }
     }
 
-    /// Removes and returns all proposals from terms other than `leading`.
-    fn take_lost(&mut self, leading: Option<u64>) -> Vec<ProposalId> {
-        let is_lost = |_: &u64, proposed: &mut (u64, ProposalId)| {
-            Some(proposed.0) != leading && !planted!(ResultMatchedByIndex)
+    /// Removes and returns all proposals from terms other than `leader_term`.
+    fn take_lost(&mut self, leader_term: Option<u64>) -> Vec<ProposalId> {
+        let is_lost = |_: &u64, proposal: &mut (u64, ProposalId)| {
+            Some(proposal.0) != leader_term && !planted!(ResultMatchedByIndex)
         };
         self.pending.extract_if(.., is_lost).map(|(_, (_, id))| id).collect()
     }
@@ -103,14 +106,14 @@ impl<D: Disk> Replica<D> {
     }
 
     fn propose_within_budget(&mut self, queue: Vec<(Option<ProposalId>, Vec<u8>)>) {
-        let mut used = self.node.raft.uncommitted_size() as u64;
+        let mut used_bytes = self.node.raft.uncommitted_size() as u64;
         let mut accepted = Vec::with_capacity(queue.len());
         for (id, data) in queue {
             let size = data.len() as u64;
             // Raft accepts any size when nothing is uncommitted. Otherwise it rejects the whole message if
             // that exceeds the limit.
-            if used == 0 || used + size <= limits::UNCOMMITTED_BYTES || id.is_none() {
-                used += size;
+            if used_bytes == 0 || used_bytes + size <= limits::UNCOMMITTED_BYTES || id.is_none() {
+                used_bytes += size;
                 accepted.push((id, data));
             } else {
                 self.respond(id, Outcome::Refused(Refusal::Busy));
@@ -140,7 +143,7 @@ impl<D: Disk> Replica<D> {
         }
 
         let from = self.node.raft.id;
-        let before = self.node.raft.raft_log.last_index();
+        let last_index = self.node.raft.raft_log.last_index();
 
         let kind = MessageType::MsgPropose as i32;
         let message = Message { msg_type: kind, from, entries, ..Message::default() };
@@ -159,20 +162,21 @@ impl<D: Disk> Replica<D> {
         self.commit_notice.sent(self.node.raft.raft_log.committed);
 
         let term = self.node.raft.term;
-        let first = before + 1;
-        let awaited = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
-        self.proposals.pending.extend(awaited);
+        let first_index = last_index + 1;
+        let pending =
+            ids.into_iter().zip(first_index..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
+        self.proposals.pending.extend(pending);
     }
 
     /// Reports `Lost` for requests that were pending when leadership was lost.
     pub(super) fn fail_lost_requests(&mut self) {
-        let leading = self.is_leader().then_some(self.node.raft.term);
-        for id in self.proposals.take_lost(leading) {
-            let done = Outcome::Applied { revision: self.state.revision, changed: true };
-            self.respond(Some(id), if planted!(LostReportedAsApplied) { done } else { Outcome::Lost });
+        let leader_term = self.is_leader().then_some(self.node.raft.term);
+        for id in self.proposals.take_lost(leader_term) {
+            let success = Outcome::Applied { revision: self.state.revision, changed: true };
+            self.respond(Some(id), if planted!(LostReportedAsApplied) { success } else { Outcome::Lost });
         }
 
-        if let Some(id) = self.membership.take_lost(leading) {
+        if let Some(id) = self.membership.take_lost(leader_term) {
             self.respond(Some(id), Outcome::Lost);
         }
     }

@@ -40,6 +40,7 @@ impl ReadContext {
     }
 }
 
+/// One read index request, and the reads that wait for it with their arrival times.
 struct Round {
     context: ReadContext,
     reads: Vec<(ReadId, Millis)>,
@@ -62,8 +63,8 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn new(requester: NodeId, boot: u64) -> Reads {
-        let next = ReadContext { requester, boot, counter: 0 };
-        Reads { next, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
+        let next_context = ReadContext { requester, boot, counter: 0 };
+        Reads { next: next_context, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
     pub(super) fn enqueue(&mut self, id: ReadId, now: Millis) {
@@ -106,20 +107,21 @@ impl Reads {
         let contexts = states.iter().map(|state| (ReadContext::decode(&state.request_ctx), state.index));
         let answers: Vec<(ReadContext, u64)> =
             contexts.filter_map(|(context, index)| Some((context?, index))).collect();
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (own_states, other_states): (Vec<_>, Vec<_>) =
             answers.into_iter().partition(|(context, _)| context.requester == self.next.requester);
 
-        for (context, index) in own {
+        for (context, index) in own_states {
             self.confirm(context, index);
         }
 
-        others
+        other_states
     }
 
     /// Records the read index for the request with this context.
     pub(super) fn confirm(&mut self, context: ReadContext, index: u64) {
         if let Some(round) = self.rounds.iter_mut().find(|round| round.context == context) {
             round.index.get_or_insert(index);
+            // Adapt the retry timeout to twice the observed round trip.
             self.backoff =
                 (2 * self.now.since(round.started)).div_ceil(timing::READ_RETRY_MS).clamp(1, MAX_BACKOFF);
         }
@@ -136,29 +138,34 @@ impl Reads {
     }
 
     /// Retries unanswered requests, and fails reads that have timed out.
-    pub(super) fn tick(&mut self, now: Millis, factor: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn tick(&mut self, now: Millis, timeout_factor: u64, effects: &mut Vec<Effect>) {
         self.now = now;
         if self.waiting.is_empty() && self.rounds.is_empty() {
             return;
         }
 
-        let is_due =
-            |round: &Round| now.since(round.started) >= timing::READ_RETRY_MS * round.backoff.max(factor);
-        let due = self.rounds.iter().filter(|round| round.index.is_none() && is_due(round));
-        self.backoff =
-            due.map(|round| 2 * round.backoff.max(factor)).fold(self.backoff, u64::max).min(MAX_BACKOFF);
+        let is_due = |round: &Round| {
+            now.since(round.started) >= timing::READ_RETRY_MS * round.backoff.max(timeout_factor)
+        };
+        let due_rounds = self.rounds.iter().filter(|round| round.index.is_none() && is_due(round));
+        self.backoff = due_rounds
+            .map(|round| 2 * round.backoff.max(timeout_factor))
+            .fold(self.backoff, u64::max)
+            .min(MAX_BACKOFF);
         self.retry(is_due);
 
-        let is_late = |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * factor;
-        let late = |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
-        let mut failed = late(&mut self.waiting);
+        let is_late =
+            |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * timeout_factor;
+        let take_late_reads =
+            |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
+        let mut failed_reads = take_late_reads(&mut self.waiting);
         for round in &mut self.rounds {
-            failed.extend(late(&mut round.reads));
+            failed_reads.extend(take_late_reads(&mut round.reads));
         }
 
         self.rounds.retain(|round| !round.reads.is_empty());
         let reason = ReadFailure::Timeout;
-        effects.extend(failed.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));
+        effects.extend(failed_reads.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));
     }
 
     /// Retries all requests, because raft-rs silently drops them when the leader changes.
@@ -174,8 +181,8 @@ impl Reads {
         self.waiting.extend(rounds.into_iter().flat_map(|round| round.reads));
     }
 
-    fn retry(&mut self, due: impl Fn(&Round) -> bool) {
-        let abandoned = self.rounds.extract_if(.., |round| round.index.is_none() && due(round));
-        self.waiting.extend(abandoned.flat_map(|round| round.reads));
+    fn retry(&mut self, is_due: impl Fn(&Round) -> bool) {
+        let abandoned_rounds = self.rounds.extract_if(.., |round| round.index.is_none() && is_due(round));
+        self.waiting.extend(abandoned_rounds.flat_map(|round| round.reads));
     }
 }

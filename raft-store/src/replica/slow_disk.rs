@@ -93,8 +93,10 @@ impl<D: Disk> Replica<D> {
     /// if there is enough headroom. Otherwise two full disks out of three would keep a leader from serving reads and
     /// from replacing those voters. Returns whether to accept the append; one without entries is always accepted.
     pub(super) fn trim_for_full_disk(&self, entries: &mut Vec<Entry>) -> bool {
-        let Some(last) = entries.iter().rposition(is_internal_entry) else { return entries.is_empty() };
-        entries.truncate(last + 1);
+        let Some(last_internal) = entries.iter().rposition(is_internal_entry) else {
+            return entries.is_empty();
+        };
+        entries.truncate(last_internal + 1);
         let bytes = entries.iter().map(prost::Message::encoded_len).sum();
         entries.iter().all(is_internal_entry) || self.log.idle().is_some_and(|log| log.has_headroom(bytes))
     }
@@ -161,11 +163,11 @@ impl<D: Disk> Replica<D> {
             self.slow_disk.transfers_while_full = 0;
         }
 
-        let unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
+        let is_unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
         let backoff_ms = timing::LEADER_TRANSFER_BACKOFF_MS
             << self.slow_disk.transfers_while_full.min(MAX_BACKOFF_DOUBLINGS);
         let is_backoff_over = self.slow_disk.last_transfer.is_none_or(|at| self.now.since(at) >= backoff_ms);
-        if unfit
+        if is_unfit
             && is_backoff_over
             && self.is_established()
             && !self.state.members.is_joint()
@@ -240,21 +242,21 @@ mod tests {
         replica.advance(Millis(1)).unwrap();
 
         let mut now = 10;
-        let mut written = 0;
-        let refused = loop {
+        let mut write_count = 0;
+        let refusal = loop {
             now += 25;
             replica.handle(Millis(now), Input::Tick);
 
-            match propose(&mut replica, now, written) {
-                Outcome::Applied { .. } => written += 1,
+            match propose(&mut replica, now, write_count) {
+                Outcome::Applied { .. } => write_count += 1,
                 other => break other,
             }
 
-            assert!(written < 1_000, "the disk never fills");
+            assert!(write_count < 1_000, "the disk never fills");
         };
 
-        assert_eq!(refused, Outcome::Refused(Refusal::DiskFull));
-        assert!(written > 50 && replica.is_disk_full());
+        assert_eq!(refusal, Outcome::Refused(Refusal::DiskFull));
+        assert!(write_count > 50 && replica.is_disk_full());
 
         for _ in 0..400 {
             now += 25;
@@ -265,7 +267,7 @@ mod tests {
         assert!(replica.is_disk_full());
         let mut copy = Replica::open(disk.image(), config()).unwrap();
         copy.advance(Millis(1)).unwrap();
-        assert_eq!(copy.view().len() as u64, written - 1, "all that was acknowledged is there");
+        assert_eq!(copy.view().len() as u64, write_count - 1, "all that was acknowledged is there");
 
         disk.set_capacity(None);
         for _ in 0..50 {
@@ -274,7 +276,7 @@ mod tests {
             replica.advance(Millis(now)).unwrap();
         }
 
-        assert!(matches!(propose(&mut replica, now, written), Outcome::Applied { .. }));
+        assert!(matches!(propose(&mut replica, now, write_count), Outcome::Applied { .. }));
     }
 
     #[test]
@@ -286,9 +288,9 @@ mod tests {
         let mut replica = Replica::create_first(disk.clone(), config()).unwrap();
         replica.advance(Millis(1)).unwrap();
 
-        let mut written = 0;
-        while matches!(propose(&mut replica, 10 + written, written), Outcome::Applied { .. }) {
-            written += 1;
+        let mut write_count = 0;
+        while matches!(propose(&mut replica, 10 + write_count, write_count), Outcome::Applied { .. }) {
+            write_count += 1;
         }
 
         for boot in 2..8 {
@@ -299,13 +301,13 @@ mod tests {
             replica =
                 Replica::open(disk.clone(), config()).unwrap_or_else(|error| panic!("boot {boot}: {error}"));
             replica.advance(Millis(1)).unwrap();
-            assert_eq!(replica.view().len() as u64, written - 1, "all that was acknowledged is there");
+            assert_eq!(replica.view().len() as u64, write_count - 1, "all that was acknowledged is there");
             assert!(replica.is_disk_full());
 
             let copy = disk.image();
             copy.lose_unsynced();
-            let after_a_power_cut = Replica::open(copy, config());
-            assert!(after_a_power_cut.is_ok(), "the truncation is durable: {:?}", after_a_power_cut.err());
+            let reopen_result = Replica::open(copy, config());
+            assert!(reopen_result.is_ok(), "the truncation is durable: {:?}", reopen_result.err());
         }
     }
 

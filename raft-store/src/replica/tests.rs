@@ -41,27 +41,28 @@ fn deliver(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -
     message.encode(&mut bytes).unwrap();
 
     let now = replica.now;
-    let refused = replica.rejected_messages;
+    let rejected_before = replica.rejected_messages;
     replica.handle(now, Input::Message { from: PEER, bytes });
-    assert_eq!(replica.rejected_messages, refused, "{message:?} is valid");
+    assert_eq!(replica.rejected_messages, rejected_before, "{message:?} is valid");
 
     replica.advance(now).unwrap()
 }
 
 fn sent(effects: &[Effect], kind: MessageType) -> Vec<Message> {
     let message = |effect: &Effect| match effect {
+        // Skip the envelope's version byte and cluster ID.
         Effect::Send { bytes, .. } => Message::decode(&bytes[17..]).ok(),
         _ => None,
     };
     effects.iter().filter_map(message).filter(|message| message.msg_type == kind as i32).collect()
 }
 
-fn refused(effects: &[Effect], why: Refusal) -> Vec<u64> {
-    let refused = |effect: &Effect| match effect {
-        Effect::Answer { id, outcome } => (*outcome == Outcome::Refused(why)).then_some(id.0),
+fn refused(effects: &[Effect], refusal: Refusal) -> Vec<u64> {
+    let refused_id = |effect: &Effect| match effect {
+        Effect::Answer { id, outcome } => (*outcome == Outcome::Refused(refusal)).then_some(id.0),
         _ => None,
     };
-    effects.iter().filter_map(refused).collect()
+    effects.iter().filter_map(refused_id).collect()
 }
 
 fn transact(compares: Vec<Compare>, ops: Vec<Op>) -> Command {
@@ -88,16 +89,19 @@ fn uncommitted_bytes_are_limited() {
     };
 
     // Fifteen values fit, including their overhead, even within one round.
-    let fit = (limits::UNCOMMITTED_BYTES / (limits::VALUE_BYTES as u64 + 1)) as usize;
-    assert_eq!(propose(1..=20, limits::VALUE_BYTES), (fit as u64 + 1..=20).collect::<Vec<_>>());
+    let capacity = (limits::UNCOMMITTED_BYTES / (limits::VALUE_BYTES as u64 + 1)) as usize;
+    assert_eq!(propose(1..=20, limits::VALUE_BYTES), (capacity as u64 + 1..=20).collect::<Vec<_>>());
     assert_eq!(propose(21..=21, limits::VALUE_BYTES), [21], "nor in another one");
     assert_eq!(propose(22..=22, 1_000), [], "a small one still fits");
 
-    let last = replica.status().last_index;
-    let effects =
-        deliver(&mut replica, MessageType::MsgAppendResponse, Message { index: last, ..Message::default() });
-    let answered = effects.iter().filter(|effect| matches!(effect, Effect::Answer { .. })).count();
-    assert_eq!(answered, fit + 1, "they are committed");
+    let last_index = replica.status().last_index;
+    let effects = deliver(
+        &mut replica,
+        MessageType::MsgAppendResponse,
+        Message { index: last_index, ..Message::default() },
+    );
+    let answer_count = effects.iter().filter(|effect| matches!(effect, Effect::Answer { .. })).count();
+    assert_eq!(answer_count, capacity + 1, "they are committed");
 
     replica.handle(Millis(3), Input::Propose { id: ProposalId(23), command: put("k", limits::VALUE_BYTES) });
     assert_eq!(refused(&replica.advance(Millis(3)).unwrap(), Refusal::Busy), [], "there is room again");
@@ -136,41 +140,48 @@ fn state_limit_rejects_new_client_keys_first() {
     };
 
     answer(None, vec![]);
-    let full = Outcome::Refused(Refusal::Full);
+    let state_full = Outcome::Refused(Refusal::Full);
     let put = |n: usize, length: usize| put_op(&format!("k{n}"), length);
     let delete = |n: usize| Op::Delete { key: format!("k{n}").as_str().into() };
-    let added = (0..1_000).take_while(|n| answer(None, vec![put(*n, 1_000)]) != full).count();
-    assert_eq!(added, 120_000 / 1_060 + 1, "as many as fit, and the one that comes to the bound");
+    let added_count = (0..1_000).take_while(|n| answer(None, vec![put(*n, 1_000)]) != state_full).count();
+    assert_eq!(added_count, 120_000 / 1_060 + 1, "as many as fit, and the one that comes to the bound");
 
     // Existing keys may exceed the limit by a twelfth, and a leader's decisions by another twelfth.
-    let grown = (0..added).take_while(|n| answer(None, vec![put(*n, 2_000)]) != full).count();
-    assert_eq!(grown, 10);
+    let grown_count =
+        (0..added_count).take_while(|n| answer(None, vec![put(*n, 2_000)]) != state_full).count();
+    assert_eq!(grown_count, 10);
 
-    let more = (0..1_000).take_while(|n| answer(Some(epoch), vec![put(1_000 + n, 1_000)]) != full).count();
-    assert_eq!(more, 9);
-    assert_ne!(answer(None, vec![delete(0), put(5_000, 1_000)]), full, "one for another, which is smaller");
-    assert_eq!(answer(None, vec![put(5_001, 1)]), full);
+    let leader_added_count =
+        (0..1_000).take_while(|n| answer(Some(epoch), vec![put(1_000 + n, 1_000)]) != state_full).count();
+    assert_eq!(leader_added_count, 9);
+    assert_ne!(
+        answer(None, vec![delete(0), put(5_000, 1_000)]),
+        state_full,
+        "one for another, which is smaller"
+    );
+    assert_eq!(answer(None, vec![put(5_001, 1)]), state_full);
 
     for n in 1..21 {
-        assert_ne!(answer(None, vec![delete(n)]), full);
+        assert_ne!(answer(None, vec![delete(n)]), state_full);
     }
 
-    assert_ne!(answer(None, vec![put(5_001, 1)]), full, "there is room again");
+    assert_ne!(answer(None, vec![put(5_001, 1)]), state_full, "there is room again");
 }
 
 #[test]
 fn oversized_and_internal_commands_are_rejected() {
     let mut replica = leader(MemberChange::AddLearner(PEER));
-    let before = replica.status().last_index;
+    let last_index = replica.status().last_index;
 
-    let many = vec![Compare { key: "k".into(), expect: Expect::Present }; limits::TRANSACTION_PARTS + 1];
-    let thrice = ["a", "b", "c"].map(|key| put_op(key, limits::VALUE_BYTES - 1_000));
+    let too_many_compares =
+        vec![Compare { key: "k".into(), expect: Expect::Present }; limits::TRANSACTION_PARTS + 1];
+    let three_large_puts = ["a", "b", "c"].map(|key| put_op(key, limits::VALUE_BYTES - 1_000));
     let refusals = [
         (put("", 1), Refusal::TooLarge),
         (put(&"k".repeat(limits::KEY_BYTES + 1), 1), Refusal::TooLarge),
         (put("k", limits::VALUE_BYTES + 1), Refusal::TooLarge),
-        (transact(many, vec![]), Refusal::TooLarge),
-        (transact(vec![], thrice.to_vec()), Refusal::TooLarge),
+        (transact(too_many_compares, vec![]), Refusal::TooLarge),
+        (transact(vec![], three_large_puts.to_vec()), Refusal::TooLarge),
         (Command::Epoch { term: 99 }, Refusal::NotForDrivers),
     ];
 
@@ -179,11 +190,11 @@ fn oversized_and_internal_commands_are_rejected() {
         assert_eq!(refused(&replica.advance(Millis(2)).unwrap(), refusal), [n]);
     }
 
-    assert_eq!(replica.status().last_index, before);
+    assert_eq!(replica.status().last_index, last_index);
     let longest = put(&"k".repeat(limits::KEY_BYTES), limits::VALUE_BYTES);
     replica.handle(Millis(2), Input::Propose { id: ProposalId(9), command: longest });
     replica.advance(Millis(2)).unwrap();
-    assert_eq!(replica.status().last_index, before + 1, "the longest that there may be");
+    assert_eq!(replica.status().last_index, last_index + 1, "the longest that there may be");
 }
 
 #[test]
@@ -220,46 +231,45 @@ fn waiting_reads_share_one_round() {
         heartbeats.into_iter().map(|message| message.context).collect::<Vec<_>>()
     };
 
-    let first = read(0..200);
-    assert_eq!(first.len(), 1, "one request for all of them");
+    let first_contexts = read(0..200);
+    assert_eq!(first_contexts.len(), 1, "one request for all of them");
 
-    let later = read(200..300);
-    assert_eq!(later.len(), 1);
-    assert_ne!(first, later, "later reads get their own round");
+    let later_contexts = read(200..300);
+    assert_eq!(later_contexts.len(), 1);
+    assert_ne!(first_contexts, later_contexts, "later reads get their own round");
 
-    let mut ready = |context: &Vec<u8>| {
+    let mut confirm = |context: &Vec<u8>| {
         let message = Message { context: context.clone(), ..Message::default() };
         let effects = deliver(&mut replica, MessageType::MsgHeartbeatResponse, message);
         effects.iter().filter(|effect| matches!(effect, Effect::ReadReady { .. })).count()
     };
-    assert_eq!(ready(&first[0]), 200, "one answer serves all that it was asked for, and no other");
-    assert_eq!(ready(&later[0]), 100);
+    assert_eq!(confirm(&first_contexts[0]), 200, "one answer serves all that it was asked for, and no other");
+    assert_eq!(confirm(&later_contexts[0]), 100);
 }
 
 #[test]
 fn unreported_snapshot_times_out_and_is_resent() {
     let (mut replica, effects) = leader_with_effects(MemberChange::AddLearner(PEER));
     // The peer has none of the entries before the first append.
-    let rejected = sent(&effects, MessageType::MsgAppend)[0].index;
-    let nothing = Message { reject: true, index: rejected, ..Message::default() };
+    let rejected_index = sent(&effects, MessageType::MsgAppend)[0].index;
+    let rejection = Message { reject: true, index: rejected_index, ..Message::default() };
 
-    let bulk = |effects: &[Effect]| {
+    let count_snapshots = |effects: &[Effect]| {
         effects.iter().filter(|effect| matches!(effect, Effect::Send { bulk: true, .. })).count()
     };
-    let effects = deliver(&mut replica, MessageType::MsgAppendResponse, nothing);
-    assert_eq!(bulk(&effects), 1, "it is sent a snapshot");
+    let effects = deliver(&mut replica, MessageType::MsgAppendResponse, rejection);
+    assert_eq!(count_snapshots(&effects), 1, "it is sent a snapshot");
 
     let in_snapshot = |replica: &Replica<MemDisk>| replica.status().peers[0].in_snapshot;
-    let wait = |replica: &mut Replica<MemDisk>, now: u64| {
+    let snapshots_sent_at = |replica: &mut Replica<MemDisk>, now: u64| {
         replica.handle(Millis(now), Input::Tick);
         replica.advance(Millis(now)).unwrap();
         let effects = deliver(replica, MessageType::MsgHeartbeatResponse, Message::default());
-        bulk(&effects)
+        count_snapshots(&effects)
     };
-    assert_eq!(wait(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS - 1), 0);
-
+    assert_eq!(snapshots_sent_at(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS - 1), 0);
     assert!(in_snapshot(&replica), "it may still be on its way");
-    assert_eq!(wait(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS), 1, "another one is sent");
-    assert_eq!(wait(&mut replica, 20 + timing::SNAPSHOT_REPORT_MS), 0, "and waited for as long");
+    assert_eq!(snapshots_sent_at(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS), 1, "another one is sent");
+    assert_eq!(snapshots_sent_at(&mut replica, 20 + timing::SNAPSHOT_REPORT_MS), 0, "and waited for as long");
     assert!(in_snapshot(&replica));
 }

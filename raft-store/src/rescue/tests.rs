@@ -44,26 +44,27 @@ fn store() -> (MemDisk, View) {
 
 #[test]
 fn recovered_store_keeps_only_the_objects() {
-    let (mut disk, before) = store();
+    let (mut disk, old_view) = store();
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
-    let (committed, (last, _)) = rescued.extent();
-    assert!(committed <= last);
+    let (committed, (last_index, _)) = rescued.extent();
+    assert!(committed <= last_index);
 
-    let new = epoch_id(OLD, 1);
-    assert_ne!(new, OLD);
+    let new_cluster = epoch_id(OLD, 1);
+    assert_ne!(new_cluster, OLD);
 
-    let mut replica =
-        rescued.bootstrap_new_epoch(MemDisk::new(), config(1, new), &put("s/recovered", "by test")).unwrap();
+    let mut replica = rescued
+        .bootstrap_new_epoch(MemDisk::new(), config(1, new_cluster), &put("s/recovered", "by test"))
+        .unwrap();
     replica.advance(Millis(1)).unwrap();
 
     let view = replica.view();
     for n in 1..=20 {
-        assert_eq!(view.get(format!("k{n}").as_bytes()), before.get(format!("k{n}").as_bytes()));
+        assert_eq!(view.get(format!("k{n}").as_bytes()), old_view.get(format!("k{n}").as_bytes()));
     }
 
     assert!(view.get(b"s/recovered").is_some());
-    assert!(view.revision().0 > before.revision().0 + REVISION_JUMP);
-    assert!(view.changes(before.revision()).is_err(), "a watch from before must list again");
+    assert!(view.revision().0 > old_view.revision().0 + REVISION_JUMP);
+    assert!(view.changes(old_view.revision()).is_err(), "a watch from before must list again");
     assert!(view.changes(view.revision()).is_ok());
     assert_eq!(view.members().voters, [NodeId(1)]);
     assert_eq!(view.sessions().count(), 0);
@@ -92,21 +93,21 @@ fn uncommitted_tail_is_kept() {
 
     drop(replica);
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
-    let (committed, (last, _)) = rescued.extent();
-    assert!(committed < last, "{committed} {last}");
+    let (committed, (last_index, _)) = rescued.extent();
+    assert!(committed < last_index, "{committed} {last_index}");
     assert!(rescued.view().get(b"tail").is_some());
 }
 
 #[test]
 fn epochs_reject_each_others_files() {
     let (disk, _) = store();
-    let new = config(1, epoch_id(OLD, 1));
-    assert!(matches!(Replica::open(disk.clone(), new.clone()), Err(OpenError::OtherCluster { .. })));
+    let new_config = config(1, epoch_id(OLD, 1));
+    assert!(matches!(Replica::open(disk.clone(), new_config.clone()), Err(OpenError::OtherCluster { .. })));
 
     let rescued = Rescued::read(&mut disk.clone(), &config(1, OLD)).unwrap();
-    let fresh = MemDisk::new();
-    rescued.bootstrap_new_epoch(fresh.clone(), new, &Transaction::default()).unwrap();
-    assert!(matches!(Replica::open(fresh, config(1, OLD)), Err(OpenError::OtherCluster { .. })));
+    let new_disk = MemDisk::new();
+    rescued.bootstrap_new_epoch(new_disk.clone(), new_config, &Transaction::default()).unwrap();
+    assert!(matches!(Replica::open(new_disk, config(1, OLD)), Err(OpenError::OtherCluster { .. })));
 }
 
 #[test]
@@ -144,8 +145,8 @@ fn recovery_fails_without_state_or_on_a_conflict() {
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
     let mut changes = put("x", "y");
     changes.compares.push(Compare { key: "k1".into(), expect: Expect::Absent });
-    let refused = rescued.bootstrap_new_epoch(MemDisk::new(), config(1, epoch_id(OLD, 1)), &changes);
-    assert!(matches!(refused, Err(RescueError::Changes(_))));
+    let result = rescued.bootstrap_new_epoch(MemDisk::new(), config(1, epoch_id(OLD, 1)), &changes);
+    assert!(matches!(result, Err(RescueError::Changes(_))));
 }
 
 #[test]

@@ -60,8 +60,8 @@ pub(super) struct ObjectsBuilder {
 impl ObjectsBuilder {
     pub(super) fn add(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            let same = self.others.get(entry.key()).filter(|other| **other == entry);
-            let entry = same.cloned().unwrap_or(entry);
+            let equal_entry = self.others.get(entry.key()).filter(|other| **other == entry);
+            let entry = equal_entry.cloned().unwrap_or(entry);
             self.content.insert(&entry);
 
             if let Some(duplicate) = self.ordered.insert(entry) {
@@ -81,13 +81,13 @@ pub(super) struct TrailingChecksum {
 impl TrailingChecksum {
     /// Adds the next bytes.
     pub(super) fn add(&mut self, bytes: &[u8]) {
-        let before = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
-        let passed = before.min(self.last.len());
-        self.checksum = crc32c::crc32c_append(self.checksum, &self.last[..passed]);
-        self.last.drain(..passed);
+        let covered_length = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
+        let released_length = covered_length.min(self.last.len());
+        self.checksum = crc32c::crc32c_append(self.checksum, &self.last[..released_length]);
+        self.last.drain(..released_length);
 
-        let (before, last) = bytes.split_at(before - passed);
-        self.checksum = crc32c::crc32c_append(self.checksum, before);
+        let (covered_bytes, last) = bytes.split_at(covered_length - released_length);
+        self.checksum = crc32c::crc32c_append(self.checksum, covered_bytes);
         self.last.extend_from_slice(last);
     }
 
@@ -152,8 +152,8 @@ impl Decoder {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let end = buffer.len().saturating_sub(CHECKSUM_BYTES);
-        let used = if buffer.len() < self.wanted { 0 } else { self.consume_items(&buffer[..end]) };
-        buffer.drain(..used);
+        let consumed = if buffer.len() < self.wanted { 0 } else { self.consume_items(&buffer[..end]) };
+        buffer.drain(..consumed);
         self.buffer = buffer;
     }
 
@@ -196,18 +196,18 @@ impl Decoder {
         // Reset the threshold, so that even a few trailing bytes are detected.
         self.wanted = 0;
 
-        let mut at = 0;
+        let mut offset = 0;
         while self.error.is_none() {
-            match self.consume_item(&bytes[at..]) {
-                Ok(Decoded::Complete((), used)) if used > 0 => at += used,
+            match self.consume_item(&bytes[offset..]) {
+                Ok(Decoded::Complete((), consumed)) if consumed > 0 => offset += consumed,
                 Ok(Decoded::Complete((), _)) if matches!(self.position, Position::End) => {
-                    self.trailing += bytes.len() - at;
+                    self.trailing += bytes.len() - offset;
                     return bytes.len();
                 }
                 Ok(Decoded::Complete((), _)) => {}
                 Ok(Decoded::Incomplete(missing)) => {
-                    self.wanted = bytes.len() - at + missing + CHECKSUM_BYTES;
-                    return at;
+                    self.wanted = bytes.len() - offset + missing + CHECKSUM_BYTES;
+                    return offset;
                 }
                 Err(error) => self.error = Some(error),
             }

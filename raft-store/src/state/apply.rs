@@ -62,11 +62,11 @@ impl State {
             return Outcome::StaleEpoch { current: self.epoch };
         }
 
-        let unchanged = |key: &Key, revision: &Revision| {
+        let is_unchanged = |key: &Key, revision: &Revision| {
             let is_same = |entry: &Entry| entry.mod_revision() == *revision || planted!(ExpireUnchecked);
             self.ttls.contains_key(key) && self.get(&key.0).is_some_and(is_same)
         };
-        let expired = keys.iter().filter(|(key, revision)| unchanged(key, revision));
+        let expired = keys.iter().filter(|(key, revision)| is_unchanged(key, revision));
         let ops = expired.map(|(key, _)| Op::Delete { key: key.clone() }).collect();
 
         self.transact(&Transaction { compares: Vec::new(), ops })
@@ -89,7 +89,7 @@ impl State {
         transaction: &Transaction,
     ) -> Outcome {
         let seen = match self.sessions.get(&session) {
-            Some(open) => open.seen(sequence),
+            Some(open_session) => open_session.seen(sequence),
             None => return Outcome::UnknownSession,
         };
         match seen {
@@ -106,8 +106,8 @@ impl State {
             _ => self.transact(transaction),
         };
 
-        if let Some(open) = self.sessions.get_mut(&session) {
-            open.record(sequence, outcome.clone());
+        if let Some(open_session) = self.sessions.get_mut(&session) {
+            open_session.record(sequence, outcome.clone());
         }
 
         outcome
@@ -115,20 +115,20 @@ impl State {
 
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Outcome {
         let fails = |compare: &Compare| !self.holds(compare) && !planted!(ComparesIgnored);
-        if let Some(failed) = transaction.compares.iter().position(fails) {
-            let key = transaction.compares[failed].key.clone();
+        if let Some(failed_index) = transaction.compares.iter().position(fails) {
+            let key = transaction.compares[failed_index].key.clone();
             let actual = self.get(&key.0).map(Entry::mod_revision);
-            return Outcome::CompareFailed { index: failed as u32, key, actual };
+            return Outcome::CompareFailed { index: failed_index as u32, key, actual };
         }
 
         let mut revision = Revision(self.revision.0 + 1);
-        let before = self.history.len();
+        let history_length = self.history.len();
         for (at, op) in last_of_each_key(&transaction.ops).into_iter().enumerate() {
             revision.0 += u64::from(planted!(TransactionSplit) && at > 0);
             self.write(op, revision);
         }
 
-        if self.history.len() == before {
+        if self.history.len() == history_length {
             return self.unchanged();
         }
 
@@ -139,13 +139,13 @@ impl State {
 
     fn holds(&self, compare: &Compare) -> bool {
         match (&compare.expect, self.get(&compare.key.0)) {
-            (Expect::Absent, found) => found.is_none(),
-            (Expect::Present, found) => found.is_some(),
-            (Expect::ModRevision(expected), found) => {
-                found.is_some_and(|entry| entry.mod_revision() == *expected)
+            (Expect::Absent, current) => current.is_none(),
+            (Expect::Present, current) => current.is_some(),
+            (Expect::ModRevision(expected), current) => {
+                current.is_some_and(|entry| entry.mod_revision() == *expected)
             }
-            (Expect::CreateRevision(expected), found) => {
-                found.is_some_and(|entry| entry.create_revision() == *expected)
+            (Expect::CreateRevision(expected), current) => {
+                current.is_some_and(|entry| entry.create_revision() == *expected)
             }
         }
     }
@@ -175,9 +175,10 @@ impl State {
 
         let mut create_revision = before.as_ref().map_or(revision, Entry::create_revision);
         if planted!(CreateRevisionKept) && before.is_none() {
-            let old = self.history.all_from(0).filter(|change| change.key() == &*key.0).last();
-            create_revision =
-                old.and_then(|change| change.before.as_ref()).map_or(revision, Entry::create_revision);
+            let last_change = self.history.all_from(0).filter(|change| change.key() == &*key.0).last();
+            create_revision = last_change
+                .and_then(|change| change.before.as_ref())
+                .map_or(revision, Entry::create_revision);
         }
 
         let after = Entry::new(&key.0, &value.0, create_revision, revision);
@@ -207,10 +208,10 @@ impl State {
 }
 
 fn last_of_each_key(ops: &[Op]) -> Vec<&Op> {
-    let mut later = BTreeSet::new();
-    let mut kept: Vec<&Op> = ops.iter().rev().filter(|op| later.insert(op.key())).collect();
-    kept.reverse();
-    kept
+    let mut seen_keys = BTreeSet::new();
+    let mut last_ops: Vec<&Op> = ops.iter().rev().filter(|op| seen_keys.insert(op.key())).collect();
+    last_ops.reverse();
+    last_ops
 }
 
 #[cfg(test)]

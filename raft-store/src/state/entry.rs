@@ -26,19 +26,19 @@ pub struct Entry(Shared);
 impl Entry {
     /// An entry that was created at revision `create` and last changed at `modified`.
     pub fn new(key: &[u8], value: &[u8], create: Revision, modified: Revision) -> Entry {
-        let length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB");
-        let short = u16::try_from(length)
+        let key_length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB");
+        let short_length = u16::try_from(key_length)
             .ok()
-            .filter(|short| *short < LONG_MARKER && (create.0 | modified.0) >> 48 == 0);
+            .filter(|short_length| *short_length < LONG_MARKER && (create.0 | modified.0) >> 48 == 0);
         let mut header = [0; LONG_HEADER_BYTES];
-        header[..2].copy_from_slice(&short.unwrap_or(LONG_MARKER).to_le_bytes());
+        header[..2].copy_from_slice(&short_length.unwrap_or(LONG_MARKER).to_le_bytes());
 
-        let header = if short.is_some() {
+        let header = if short_length.is_some() {
             header[2..8].copy_from_slice(&create.0.to_le_bytes()[..6]);
             header[8..SHORT_HEADER_BYTES].copy_from_slice(&modified.0.to_le_bytes()[..6]);
             &header[..SHORT_HEADER_BYTES]
         } else {
-            header[2..6].copy_from_slice(&length.to_le_bytes());
+            header[2..6].copy_from_slice(&key_length.to_le_bytes());
             header[6..14].copy_from_slice(&create.0.to_le_bytes());
             header[14..].copy_from_slice(&modified.0.to_le_bytes());
             &header[..]
@@ -49,14 +49,14 @@ impl Entry {
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        let (header, key) = self.lengths();
-        &self.0[header..header + key]
+        let (header_length, key_length) = self.lengths();
+        &self.0[header_length..header_length + key_length]
     }
 
     /// The value.
     pub fn value(&self) -> &[u8] {
-        let (header, key) = self.lengths();
-        &self.0[header + key..]
+        let (header_length, key_length) = self.lengths();
+        &self.0[header_length + key_length..]
     }
 
     /// The revision that created the key, or recreated it after a deletion.
@@ -180,14 +180,14 @@ impl<'de, C> BorrowDecode<'de, C> for Change {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(decoder: &mut D) -> Result<Change, DecodeError> {
         let revision = Revision::decode(decoder)?;
         let key = <&[u8]>::borrow_decode(decoder)?;
-        let mut entry = || match u8::decode(decoder)? {
+        let mut next_entry = || match u8::decode(decoder)? {
             0 => Ok(None),
             1 => borrow_keyless(key, decoder).map(Some),
             _ => Err(DecodeError::Other("invalid option tag")),
         };
 
-        let before = entry()?;
-        let after = entry()?;
+        let before = next_entry()?;
+        let after = next_entry()?;
         match (&before, &after) {
             (None, None) => Err(DecodeError::Other("a change has neither an old nor a new value")),
             _ => Ok(Change { revision, before, after }),
@@ -217,13 +217,13 @@ mod tests {
             (&key_of(65_535), "v", 1, 2),
             (&key_of(65_536), "v", 1, 2),
         ] {
-            let built = entry(key, value, create, modified);
-            assert_eq!((built.key(), built.value()), (key.as_bytes(), value.as_bytes()));
+            let original = entry(key, value, create, modified);
+            assert_eq!((original.key(), original.value()), (key.as_bytes(), value.as_bytes()));
             assert_eq!(
-                (built.create_revision(), built.mod_revision()),
+                (original.create_revision(), original.mod_revision()),
                 (Revision(create), Revision(modified))
             );
-            assert_eq!(built, entry(key, value, create, modified));
+            assert_eq!(original, entry(key, value, create, modified));
 
             for other in [
                 entry("other", value, create, modified),
@@ -231,7 +231,7 @@ mod tests {
                 entry(key, value, create + 1, modified),
                 entry(key, value, create, modified - 1),
             ] {
-                assert_ne!(built, other);
+                assert_ne!(original, other);
             }
         }
 

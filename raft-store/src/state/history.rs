@@ -111,8 +111,9 @@ impl History {
 /// The size that a change counts towards the window's limit. It affects the replicated state, so it must be
 /// the same on all replicas.
 fn weight(change: &Change) -> u64 {
-    let value = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value().len());
-    (change.key().len() + value(&change.before) + value(&change.after) + 96) as u64
+    let value_length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value().len());
+    // 96 bytes are the fixed overhead of a change.
+    (change.key().len() + value_length(&change.before) + value_length(&change.after) + 96) as u64
 }
 
 #[cfg(test)]
@@ -169,17 +170,17 @@ mod tests {
             after: Some(entry.clone()),
         };
 
-        let each = weight(&change(0));
-        assert!(each > 2 << 20);
+        let change_bytes = weight(&change(0));
+        assert!(change_bytes > 2 << 20);
 
-        let fit = limits::HISTORY_BYTES / each;
-        let mut history = History::from_parts((0..fit).map(change).collect(), Revision(0));
+        let capacity = limits::HISTORY_BYTES / change_bytes;
+        let mut history = History::from_parts((0..capacity).map(change).collect(), Revision(0));
         history.trim();
-        assert_eq!(history.len() as u64, fit, "they fit");
+        assert_eq!(history.len() as u64, capacity, "they fit");
 
-        history.push(change(fit));
+        history.push(change(capacity));
         history.trim();
         assert_eq!((history.floor(), history.oldest()), (Revision(1), Some(Revision(2))));
-        assert_eq!(history.bytes, (fit + 1 - 3) * each);
+        assert_eq!(history.bytes, (capacity + 1 - 3) * change_bytes);
     }
 }

@@ -88,14 +88,14 @@ impl Objects {
         };
 
         match root.insert(entry) {
-            Inserted::Replaced(before) => {
-                self.bytes -= weight(before.key(), before.value());
-                return Some(before);
+            Inserted::Replaced(old_entry) => {
+                self.bytes -= weight(old_entry.key(), old_entry.value());
+                return Some(old_entry);
             }
             Inserted::Added => {}
-            Inserted::Split(low, right) => {
+            Inserted::Split(lower_bound, right) => {
                 let children = Chunk::pair(root.clone(), right);
-                *root = Node::Branch(Arc::new(Branch { lower_bounds: Chunk::unit(low), children }));
+                *root = Node::Branch(Arc::new(Branch { lower_bounds: Chunk::unit(lower_bound), children }));
             }
         }
 
@@ -221,19 +221,19 @@ impl Node {
             // Split at the edge, so that ascending or descending inserts leave full leaves. The lower bound
             // is chosen so that the next such key goes to the new leaf.
             Err(LEAF_CAPACITY) => {
-                let low = successor_key(leaf[LEAF_CAPACITY - 1].key());
-                return Inserted::Split(low, Node::Leaf(Arc::new(Chunk::unit(entry))));
+                let lower_bound = successor_key(leaf[LEAF_CAPACITY - 1].key());
+                return Inserted::Split(lower_bound, Node::Leaf(Arc::new(Chunk::unit(entry))));
             }
             Err(0) => {
-                let low = Shared::concat([leaf[0].key()]);
+                let lower_bound = Shared::concat([leaf[0].key()]);
                 let right = std::mem::replace(leaf, Arc::new(Chunk::unit(entry)));
-                return Inserted::Split(low, Node::Leaf(right));
+                return Inserted::Split(lower_bound, Node::Leaf(right));
             }
             Err(at) => {
                 let middle = if is_ascending_insert(leaf, at) { at } else { LEAF_CAPACITY / 2 };
                 let left = Arc::make_mut(leaf);
                 let mut right = left.split_off(middle);
-                let low = Shared::concat([right[0].key()]);
+                let lower_bound = Shared::concat([right[0].key()]);
 
                 if at <= middle {
                     left.insert(at, entry);
@@ -241,7 +241,7 @@ impl Node {
                     right.insert(at - middle, entry);
                 }
 
-                return Inserted::Split(low, Node::Leaf(Arc::new(right)));
+                return Inserted::Split(lower_bound, Node::Leaf(Arc::new(right)));
             }
         }
 
@@ -264,13 +264,13 @@ impl Node {
         }
     }
 
-    /// Merges the right sibling, whose lower bound is `low`, into this node. There must be space for it.
-    fn append(&mut self, low: Shared, right: Node) {
+    /// Merges the right sibling, which starts at `lower_bound`, into this node. There must be space for it.
+    fn append(&mut self, lower_bound: Shared, right: Node) {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) => Arc::make_mut(left).extend(right.iter().cloned()),
             (Node::Branch(left), Node::Branch(right)) => {
                 let left = Arc::make_mut(left);
-                left.lower_bounds.push_back(low);
+                left.lower_bounds.push_back(lower_bound);
                 left.lower_bounds.extend(right.lower_bounds.iter().cloned());
                 left.children.extend(right.children.iter().cloned());
             }
@@ -285,30 +285,30 @@ impl Branch {
         match self.lower_bounds.last() {
             // Check the last child first: ascending inserts, such as loading a snapshot, go there, and each
             // comparison reads a separate allocation.
-            Some(low) if **low <= *key => self.lower_bounds.len(),
-            _ => self.lower_bounds.partition_point(|low| **low <= *key),
+            Some(lower_bound) if **lower_bound <= *key => self.lower_bounds.len(),
+            _ => self.lower_bounds.partition_point(|lower_bound| **lower_bound <= *key),
         }
     }
 
     fn insert(&mut self, entry: Entry) -> Inserted {
         let at = self.child_of(entry.key());
         match self.children[at].insert(entry) {
-            Inserted::Split(low, right) => self.add(at + 1, low, right),
+            Inserted::Split(lower_bound, right) => self.add(at + 1, lower_bound, right),
             other => other,
         }
     }
 
     /// Inserts a child at `at`, which must not be zero.
-    fn add(&mut self, at: usize, low: Shared, child: Node) -> Inserted {
+    fn add(&mut self, at: usize, lower_bound: Shared, child: Node) -> Inserted {
         if self.children.len() < BRANCH_CAPACITY {
-            self.lower_bounds.insert(at - 1, low);
+            self.lower_bounds.insert(at - 1, lower_bound);
             self.children.insert(at, child);
             return Inserted::Added;
         }
 
         if at == BRANCH_CAPACITY {
             let right = Branch { lower_bounds: Chunk::new(), children: Chunk::unit(child) };
-            return Inserted::Split(low, Node::Branch(Arc::new(right)));
+            return Inserted::Split(lower_bound, Node::Branch(Arc::new(right)));
         }
 
         let middle = BRANCH_CAPACITY / 2;
@@ -316,15 +316,15 @@ impl Branch {
             lower_bounds: self.lower_bounds.split_off(middle),
             children: self.children.split_off(middle),
         };
-        let between = self.lower_bounds.pop_back();
+        let separator = self.lower_bounds.pop_back();
 
         if at <= middle {
-            self.add(at, low, child);
+            self.add(at, lower_bound, child);
         } else {
-            right.add(at - middle, low, child);
+            right.add(at - middle, lower_bound, child);
         }
 
-        Inserted::Split(between, Node::Branch(Arc::new(right)))
+        Inserted::Split(separator, Node::Branch(Arc::new(right)))
     }
 
     /// Removes the child if it is empty. If it is less than a quarter full, merges it with a sibling,
@@ -342,9 +342,9 @@ impl Branch {
                 None => false,
             };
             if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(can_merge) {
-                let low = self.lower_bounds.remove(left);
+                let lower_bound = self.lower_bounds.remove(left);
                 let right = self.children.remove(left + 1);
-                self.children[left].append(low, right);
+                self.children[left].append(lower_bound, right);
             }
         }
     }
@@ -356,15 +356,16 @@ impl Branch {
 fn is_ascending_insert(entries: &[Entry], at: usize) -> bool {
     let (before, after) = entries.split_at(at);
     let [older @ .., last_but_one, last] = before else { return false };
-    let since = last_but_one.create_revision();
-    since <= last.create_revision()
-        && older.iter().all(|entry| entry.create_revision() <= since)
-        && after.iter().all(|entry| entry.create_revision() < since)
+    let run_start = last_but_one.create_revision();
+    run_start <= last.create_revision()
+        && older.iter().all(|entry| entry.create_revision() <= run_start)
+        && after.iter().all(|entry| entry.create_revision() < run_start)
 }
 
 /// An upper bound on an entry's size in a snapshot: the key and value, their lengths and two revisions, plus
 /// the key again with a possible TTL.
 pub(crate) fn weight(key: &[u8], value: &[u8]) -> u64 {
+    // Each of the six numbers takes at most nine bytes.
     (2 * key.len() + value.len() + 6 * 9) as u64
 }
 

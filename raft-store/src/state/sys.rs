@@ -58,25 +58,25 @@ impl Shared {
     /// Concatenates the parts. Panics above 4 GiB, which no stored data reaches.
     pub(crate) fn concat<const PARTS: usize>(parts: [&[u8]; PARTS]) -> Shared {
         let length: usize = parts.iter().map(|part| part.len()).sum();
-        let counted = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
+        let length_u32 = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
         let in_slot = HEAD + length <= MAX_SLOT_BYTES;
-        let begin = if in_slot { HEAD } else { LONG_HEAD };
-        let memory = POOL.allocate(begin + length);
+        let data_offset = if in_slot { HEAD } else { LONG_HEAD };
+        let memory = POOL.allocate(data_offset + length);
 
         // SAFETY: `memory` is exclusively ours, aligned to at least four, and large enough for the header and
         // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
             let head = memory.cast::<Head>();
-            head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH_MASK })));
+            head.write(Head(AtomicU32::new(OWNER | if in_slot { length_u32 } else { LENGTH_MASK })));
 
             if !in_slot {
-                memory.add(HEAD).cast::<u32>().write(counted);
+                memory.add(HEAD).cast::<u32>().write(length_u32);
             }
 
-            let mut next = memory.add(begin);
+            let mut cursor = memory.add(data_offset);
             for part in parts {
-                next.copy_from_nonoverlapping(NonNull::from(part).cast(), part.len());
-                next = next.add(part.len());
+                cursor.copy_from_nonoverlapping(NonNull::from(part).cast(), part.len());
+                cursor = cursor.add(part.len());
             }
 
             Shared(head)
@@ -235,19 +235,20 @@ fn allocate_large(layout: Layout) -> NonNull<u8> {
 /// puts blocks of this size on the heap, where their neighbours keep them from being returned to the system.
 #[cfg(not(miri))]
 fn map_extent() -> NonNull<u8> {
-    let all = EXTENT_BYTES + PAGE_BYTES;
+    let mapping_bytes = EXTENT_BYTES + PAGE_BYTES;
     // SAFETY: a new private mapping without a fixed address aliases nothing. The trimmed ends lie within it
     // and are unused.
     unsafe {
         let protection = ProtFlags::READ | ProtFlags::WRITE;
-        let Ok(mapping) = mmap_anonymous(std::ptr::null_mut(), all, protection, MapFlags::PRIVATE) else {
+        let Ok(mapping) = mmap_anonymous(std::ptr::null_mut(), mapping_bytes, protection, MapFlags::PRIVATE)
+        else {
             handle_alloc_error(EXTENT)
         };
 
-        let before = mapping.cast::<u8>().align_offset(PAGE_BYTES);
-        let begin = mapping.cast::<u8>().add(before);
+        let padding = mapping.cast::<u8>().align_offset(PAGE_BYTES);
+        let begin = mapping.cast::<u8>().add(padding);
 
-        let ends = [(mapping.cast::<u8>(), before), (begin.add(EXTENT_BYTES), PAGE_BYTES - before)];
+        let ends = [(mapping.cast::<u8>(), padding), (begin.add(EXTENT_BYTES), PAGE_BYTES - padding)];
         for (end, length) in ends.into_iter().filter(|(_, length)| *length > 0) {
             // If trimming fails (too many mappings), the excess is never touched, so it uses no memory.
             let _ = munmap(end.cast(), length);
@@ -259,7 +260,7 @@ fn map_extent() -> NonNull<u8> {
 
 /// # Safety
 ///
-/// `add_extent` must come from `map_extent` and not have been unmapped, and nothing in the extent may still be in use.
+/// `begin` must come from `map_extent` and not have been unmapped, and nothing in the extent may still be in use.
 #[cfg(not(miri))]
 unsafe fn unmap(begin: NonNull<u8>) {
     // SAFETY: guaranteed by the caller. If unmapping fails (too many mappings), the addresses stay reserved
@@ -359,14 +360,14 @@ impl Class {
     ///
     /// `slot` must come from this class's `allocate`, must not have been freed, and must not be used again.
     unsafe fn free(&mut self, slot: NonNull<u8>, extents: &Mutex<Extents>) {
-        let within = slot.as_ptr().addr() % PAGE_BYTES;
-        // SAFETY: pages are aligned to their size, so the slot's page starts `within` bytes before it, in the same
+        let page_offset = slot.as_ptr().addr() % PAGE_BYTES;
+        // SAFETY: pages are aligned to their size, so the slot's page starts `page_offset` bytes before it, in the same
         // allocation. Its header is accessed under the class's lock. The slot is unused and has at least two bytes.
         unsafe {
-            let page = slot.sub(within).cast::<Page>();
+            let page = slot.sub(page_offset).cast::<Page>();
             let fields = &mut *page.as_ptr();
             slot.cast::<u16>().write(fields.free);
-            fields.free = (within / STEP) as u16;
+            fields.free = (page_offset / STEP) as u16;
             fields.allocated -= 1;
 
             if fields.available_index == FULL {
@@ -483,29 +484,29 @@ mod tests {
     /// Allocates random lengths, some too large for a slot, and frees them in random order.
     fn churn(seed: u64, turns: usize) {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut kept: Vec<(Shared, usize, u8)> = Vec::new();
+        let mut live: Vec<(Shared, usize, u8)> = Vec::new();
         for _ in 0..turns {
             match rng.random_range(0..10) {
                 0..5 => {
-                    let most = if rng.random_bool(0.1) { 5_000 } else { 400 };
-                    let length = rng.random_range(0..most);
+                    let max_length = if rng.random_bool(0.1) { 5_000 } else { 400 };
+                    let length = rng.random_range(0..max_length);
                     let seed = rng.random();
-                    kept.push((patterned(length, seed), length, seed));
+                    live.push((patterned(length, seed), length, seed));
                 }
-                5 if !kept.is_empty() => {
-                    let at = rng.random_range(0..kept.len());
-                    kept.push(kept[at].clone());
+                5 if !live.is_empty() => {
+                    let at = rng.random_range(0..live.len());
+                    live.push(live[at].clone());
                 }
-                _ if !kept.is_empty() => {
-                    let at = rng.random_range(0..kept.len());
-                    let (shared, length, seed) = kept.swap_remove(at);
+                _ if !live.is_empty() => {
+                    let at = rng.random_range(0..live.len());
+                    let (shared, length, seed) = live.swap_remove(at);
                     assert!(has_pattern(&shared, length, seed));
                 }
                 _ => {}
             }
         }
 
-        assert!(kept.iter().all(|(shared, length, seed)| has_pattern(shared, *length, *seed)));
+        assert!(live.iter().all(|(shared, length, seed)| has_pattern(shared, *length, *seed)));
     }
 
     #[test]
@@ -569,36 +570,39 @@ mod tests {
 
         let pool = &OWN;
         let size = 320;
-        let other = 100;
+        let other_size = 100;
         let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
-        let full = 2 * PAGES_PER_EXTENT;
-        let mut slots = allocate_many(pool, full * per_page, size);
-        assert_eq!(usage(pool), (full, 2), "so many pages are full");
+        let page_count = 2 * PAGES_PER_EXTENT;
+        let mut slots = allocate_many(pool, page_count * per_page, size);
+        assert_eq!(usage(pool), (page_count, 2), "so many pages are full");
 
-        let one = slots.pop();
-        free_all(pool, one, size);
+        let last_slot = slots.pop();
+        free_all(pool, last_slot, size);
         slots.push(pool.allocate(size));
-        assert_eq!(usage(pool), (full, 2), "the slot that was given back is taken again");
+        assert_eq!(usage(pool), (page_count, 2), "the slot that was given back is taken again");
 
         // Free all but one slot of each page, so that none is empty. Then empty every other page.
         let (kept, freed): (Vec<_>, Vec<_>) =
             slots.into_iter().enumerate().partition(|(at, _)| at % per_page == 0);
         free_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
-        assert_eq!(usage(pool), (full, 2));
+        assert_eq!(usage(pool), (page_count, 2));
 
         let (kept, freed): (Vec<_>, Vec<_>) =
             kept.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
         free_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
-        assert_eq!(usage(pool), (full / 2, 2));
+        assert_eq!(usage(pool), (page_count / 2, 2));
 
         // Another size class reuses the empty pages, and the first one refills its remaining pages.
-        let others =
-            allocate_many(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
-        let again = allocate_many(pool, full / 2 * (per_page - 1), size);
-        assert_eq!(usage(pool), (full, 2));
+        let other_slots = allocate_many(
+            pool,
+            page_count / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other_size),
+            other_size,
+        );
+        let refill_slots = allocate_many(pool, page_count / 2 * (per_page - 1), size);
+        assert_eq!(usage(pool), (page_count, 2));
 
-        free_all(pool, others, other);
-        free_all(pool, again, size);
+        free_all(pool, other_slots, other_size);
+        free_all(pool, refill_slots, size);
         free_all(pool, kept.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(usage(pool), (0, 1), "one extent is kept");
     }

@@ -55,9 +55,9 @@ impl Tail {
         self.bytes
     }
 
-    /// The size of the entries from position `offset` on.
-    pub(crate) fn bytes_from(&self, at: usize) -> u64 {
-        self.slots.range(at.min(self.slots.len())..).map(Slot::weight).sum()
+    /// The size of the entries from `position` on.
+    pub(crate) fn bytes_from(&self, position: usize) -> u64 {
+        self.slots.range(position.min(self.slots.len())..).map(Slot::weight).sum()
     }
 
     /// Appends an entry. Its index follows from its position, except for the first entry.
@@ -95,8 +95,9 @@ impl Tail {
         let slot = self.slots.pop_front()?;
         self.bytes -= slot.weight();
 
-        let first = self.slots.front().map_or(self.first_block + self.blocks.len() as u64, |slot| slot.block);
-        while self.first_block < first && self.blocks.pop_front().is_some() {
+        let first_needed_block =
+            self.slots.front().map_or(self.first_block + self.blocks.len() as u64, |slot| slot.block);
+        while self.first_block < first_needed_block && self.blocks.pop_front().is_some() {
             self.first_block += 1;
         }
 
@@ -135,27 +136,27 @@ impl Tail {
         *self = Tail::default();
     }
 
-    /// The term of the entry at position `offset`.
-    pub(crate) fn term(&self, at: usize) -> Option<u64> {
-        self.slots.get(at).map(|slot| slot.term)
+    /// The term of the entry at `position`.
+    pub(crate) fn term(&self, position: usize) -> Option<u64> {
+        self.slots.get(position).map(|slot| slot.term)
     }
 
-    /// The entries from position `offset` on.
-    pub(crate) fn from(&self, at: usize) -> impl Iterator<Item = Entry> + '_ {
-        let slots = self.slots.range(at.min(self.slots.len())..);
-        slots.zip(self.first_index + at as u64..).map(|(slot, index)| self.entry(slot, index))
+    /// The entries from `position` on.
+    pub(crate) fn from(&self, position: usize) -> impl Iterator<Item = Entry> + '_ {
+        let slots = self.slots.range(position.min(self.slots.len())..);
+        slots.zip(self.first_index + position as u64..).map(|(slot, index)| self.entry(slot, index))
     }
 
-    /// How many of the entries in `at..end` fit in `limit` bytes. At least one, unless the range is empty.
-    pub(crate) fn count_within(&self, at: usize, end: usize, limit: u64) -> usize {
+    /// How many of the entries in `position..end` fit in `limit` bytes. At least one, unless the range is empty.
+    pub(crate) fn count_within(&self, position: usize, end: usize, limit: u64) -> usize {
         let mut size = 0u64;
         let fits = |slot: &&Slot| {
-            let first = size == 0;
+            let is_first = size == 0;
             size = size.saturating_add(slot.weight());
-            first || size <= limit
+            is_first || size <= limit
         };
 
-        self.slots.range(at..end).take_while(fits).count()
+        self.slots.range(position..end).take_while(fits).count()
     }
 
     fn entry(&self, slot: &Slot, index: u64) -> Entry {

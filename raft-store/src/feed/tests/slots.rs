@@ -11,23 +11,27 @@ fn full_voter_suggests_caught_up_subscribers() {
         feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, position), &voter())
     };
 
-    let full = |position: fn(u64) -> LogPosition| {
+    let full_feeder = |position: fn(u64) -> LogPosition| {
         let mut feeder = Feeder::default();
-        let fed = (0..limits::VOTER_FEEDS as u64).map(|from| NodeId(100 + from));
-        for from in fed.clone() {
+        let subscribers = (0..limits::VOTER_FEEDS as u64).map(|from| NodeId(100 + from));
+        for from in subscribers.clone() {
             subscribe(&mut feeder, from.0, position(14)).unwrap();
         }
 
         assert_eq!(subscribe(&mut feeder, 9, at(12, 3)), Err(RejectReason::Full));
         poll_messages(&mut feeder, 1, &voter());
-        (feeder, fed.collect::<Vec<_>>())
+        (feeder, subscribers.collect::<Vec<_>>())
     };
 
-    let (new, _) = full(|_| LogPosition::default());
-    assert_eq!(new.suggestions(RejectReason::Full, &[NodeId(2)], 14), [NodeId(2)], "those have nothing yet");
+    let (feeder_of_empty_nodes, _) = full_feeder(|_| LogPosition::default());
+    assert_eq!(
+        feeder_of_empty_nodes.suggestions(RejectReason::Full, &[NodeId(2)], 14),
+        [NodeId(2)],
+        "those have nothing yet"
+    );
 
-    let (feeder, fed) = full(|index| at(index, 3));
-    assert_eq!(feeder.suggestions(RejectReason::Full, &[NodeId(2)], 14), fed);
+    let (feeder, subscribers) = full_feeder(|index| at(index, 3));
+    assert_eq!(feeder.suggestions(RejectReason::Full, &[NodeId(2)], 14), subscribers);
     assert_eq!(feeder.suggestions(RejectReason::Behind, &[NodeId(2)], 14), [NodeId(2)]);
     assert_eq!(
         feeder.suggestions(RejectReason::Full, &[NodeId(2)], 14 + limits::SUBSCRIBER_LAG_ENTRIES + 1),
@@ -47,16 +51,16 @@ fn lagging_subscriber_is_evicted_for_a_new_one() {
         feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, at(11, 3)), &voter())
     };
 
-    let fed = 100..100 + limits::SOLE_VOTER_FEEDS as u64;
-    for from in fed.clone() {
+    let subscribers = 100..100 + limits::SOLE_VOTER_FEEDS as u64;
+    for from in subscribers.clone() {
         subscribe(&mut feeder, 1, from).unwrap();
     }
 
     // All subscribers keep acknowledging. One stays behind, and the others are up to date.
     for now in (0..timing::SUBSCRIBER_EVICTION_MS).step_by(1_000) {
-        for from in fed.clone() {
-            let has = if from == 100 { 12 } else { 10 + MANY };
-            feeder.handle_ack(Millis(now), NodeId(from), 1, (has, true));
+        for from in subscribers.clone() {
+            let acked_index = if from == 100 { 12 } else { 10 + MANY };
+            feeder.handle_ack(Millis(now), NodeId(from), 1, (acked_index, true));
         }
 
         poll_messages(&mut feeder, now, &voter());
@@ -67,10 +71,11 @@ fn lagging_subscriber_is_evicted_for_a_new_one() {
     assert_eq!(subscribe(&mut feeder, now, 9), Ok(()));
 
     let sent = feeder.poll(Millis(now), &voter());
-    let others = fed.clone().skip(1).map(NodeId).collect();
-    let refused = FeedMessage::Rejected { reason: RejectReason::Full, others };
+    let others = subscribers.clone().skip(1).map(NodeId).collect();
+    let rejection = FeedMessage::Rejected { reason: RejectReason::Full, others };
     assert!(
-        sent.iter().any(|message| message.to == NodeId(100) && decode(&message.body) == Ok(refused.clone()))
+        sent.iter()
+            .any(|message| message.to == NodeId(100) && decode(&message.body) == Ok(rejection.clone()))
     );
     assert_eq!(subscribe(&mut feeder, now, 99), Err(RejectReason::Full), "the others keep theirs");
     assert_eq!(feeder.subscriber_count(), limits::SOLE_VOTER_FEEDS);
@@ -98,9 +103,10 @@ fn voter_evicts_its_only_subscriber_if_it_lags() {
     assert_eq!(subscribe(&mut feeder, now, 9), Ok(()));
 
     let sent = feeder.poll(Millis(now), &voter());
-    let refused = FeedMessage::Rejected { reason: RejectReason::Full, others: vec![NodeId(2)] };
+    let rejection = FeedMessage::Rejected { reason: RejectReason::Full, others: vec![NodeId(2)] };
     assert!(
-        sent.iter().any(|message| message.to == NodeId(100) && decode(&message.body) == Ok(refused.clone())),
+        sent.iter()
+            .any(|message| message.to == NodeId(100) && decode(&message.body) == Ok(rejection.clone())),
         "nobody has caught up, so voters are named"
     );
     assert_eq!(feeder.subscriber_count(), limits::VOTER_FEEDS);
@@ -111,31 +117,33 @@ fn promoted_feeder_keeps_caught_up_subscribers() {
     const MANY: u64 = limits::SUBSCRIBER_LAG_ENTRIES + 100;
 
     let store = Store::with(MANY as usize + 1);
-    let all = 10 + MANY;
-    let alone = limits::SOLE_VOTER_FEEDS;
-    for (leads, others, slots) in [
+    let last_index = 10 + MANY;
+    let sole_voter_slots = limits::SOLE_VOTER_FEEDS;
+    for (is_leader, others, slots) in [
         (true, vec![NodeId(2)], limits::LEADER_FEEDS),
         (false, vec![NodeId(2)], limits::VOTER_FEEDS),
-        (true, vec![], alone),
+        (true, vec![], sole_voter_slots),
     ] {
         let mut feeder = Feeder::default();
         for from in 100..140 {
-            feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, at(11, 3)), &store.context(all)).unwrap();
+            feeder
+                .subscribe(Millis(1), (NodeId(from), 1), (FULL, at(11, 3)), &store.context(last_index))
+                .unwrap();
         }
 
-        poll_messages(&mut feeder, 1, &store.context(all));
+        poll_messages(&mut feeder, 1, &store.context(last_index));
         for id in 120..140 {
-            feeder.handle_ack(Millis(2), NodeId(id), 1, (all, true));
+            feeder.handle_ack(Millis(2), NodeId(id), 1, (last_index, true));
         }
 
         // The oldest of the caught-up subscribers are kept.
-        let best: Vec<NodeId> = (120..120 + slots as u64).map(NodeId).collect();
+        let survivors: Vec<NodeId> = (120..120 + slots as u64).map(NodeId).collect();
 
-        let votes =
-            FeederContext { is_leader: leads, is_voter: true, other_voters: others, ..store.context(all) };
-        let sent = feeder.poll(Millis(2), &votes);
+        let voter_context =
+            FeederContext { is_leader, is_voter: true, other_voters: others, ..store.context(last_index) };
+        let sent = feeder.poll(Millis(2), &voter_context);
 
-        let refused: Vec<_> = sent
+        let rejections: Vec<_> = sent
             .iter()
             .filter_map(|message| match decode(&message.body) {
                 Ok(FeedMessage::Rejected { reason: RejectReason::Full, others }) => {
@@ -144,8 +152,11 @@ fn promoted_feeder_keeps_caught_up_subscribers() {
                 _ => None,
             })
             .collect();
-        assert_eq!(refused.len(), 40 - slots);
-        assert!(refused.iter().all(|(to, others)| !best.contains(to) && *others == best), "{refused:?}");
+        assert_eq!(rejections.len(), 40 - slots);
+        assert!(
+            rejections.iter().all(|(to, others)| !survivors.contains(to) && *others == survivors),
+            "{rejections:?}"
+        );
         assert_eq!(feeder.subscriber_count(), slots);
     }
 }
@@ -174,9 +185,10 @@ fn snapshot_receiver_gets_an_extra_slot() {
 
     feeder.handle_ack(Millis(10), NodeId(100), 1, (14, true));
     let sent = feeder.poll(Millis(11), &voter());
-    let refused = FeedMessage::Rejected { reason: RejectReason::Full, others: vec![NodeId(100)] };
+    let rejection = FeedMessage::Rejected { reason: RejectReason::Full, others: vec![NodeId(100)] };
     assert!(
-        sent.iter().any(|message| message.to == NodeId(101) && decode(&message.body) == Ok(refused.clone()))
+        sent.iter()
+            .any(|message| message.to == NodeId(101) && decode(&message.body) == Ok(rejection.clone()))
     );
     assert_eq!(feeder.subscriber_count(), limits::VOTER_FEEDS);
 }
@@ -250,8 +262,8 @@ fn voter_gets_an_extra_slot_at_a_full_leader() {
         feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, at(12, 3)), &leader())
     };
 
-    let fed = 100..100 + limits::LEADER_FEEDS as u64;
-    for from in fed {
+    let subscribers = 100..100 + limits::LEADER_FEEDS as u64;
+    for from in subscribers {
         subscribe(&mut feeder, from).unwrap();
     }
 

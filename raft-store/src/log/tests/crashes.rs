@@ -9,15 +9,17 @@ fn crash_during_a_snapshot_loses_nothing() {
             let disk = MemDisk::new();
             let mut log = log_with(&disk, 40);
             let state = State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) };
-            disk.fail_sync(Some(syncs));
 
+            disk.fail_sync(Some(syncs));
             let _ = save_snapshot(&mut log, &state, 40);
             disk.fail_sync(None);
             drop(log);
             disk.crash(seed);
-            let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, {syncs} syncs: {error}"));
-            assert_eq!(found.last, (40, 2));
-            assert_eq!((found.hard_state.term, found.hard_state.vote), (2, 9));
+
+            let recovered =
+                reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, {syncs} syncs: {error}"));
+            assert_eq!(recovered.last, (40, 2));
+            assert_eq!((recovered.hard_state.term, recovered.hard_state.vote), (2, 9));
         }
     }
 }
@@ -27,15 +29,15 @@ fn creation_is_atomic() {
     for seed in 0..100 {
         for syncs in 0..7 {
             let disk = MemDisk::new();
-            disk.fail_sync(Some(syncs));
 
+            disk.fail_sync(Some(syncs));
             let is_created =
                 Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).is_ok();
             disk.fail_sync(None);
             disk.crash(seed);
 
             match reopen(&disk) {
-                Ok(found) => assert_eq!(found.last, (1, 1)),
+                Ok(recovered) => assert_eq!(recovered.last, (1, 1)),
                 Err(OpenError::Empty) => {
                     assert!(!is_created, "seed {seed}: a created store is gone");
                     recover::expect_empty(&disk).unwrap();
@@ -55,23 +57,24 @@ fn recovered_entries_are_durable_after_start() {
         for size in [40, 3 * SEGMENT as usize] {
             let disk = MemDisk::new();
             let mut log = log_with(&disk, 5);
-            let last = batch(5, vec![entry(6, 2, size)]);
+            let last_batch = batch(5, vec![entry(6, 2, size)]);
             if failed {
                 // A larger batch first starts a new segment, which takes three syncs.
-                disk.fail_sync(Some(if log.fits(&last) { 0 } else { 3 }));
-                log.append(last).unwrap_err();
+                disk.fail_sync(Some(if log.fits(&last_batch) { 0 } else { 3 }));
+                log.append(last_batch).unwrap_err();
                 disk.fail_sync(None);
             } else {
-                let (bytes, _) = last.encode(log.next_sequence, &log.chain, log.current().salt);
+                let (bytes, _) = last_batch.encode(log.next_sequence, &log.chain, log.current().salt);
                 let name = log.current().name();
                 log.disk.write_at(&name, log.end, &bytes).unwrap();
             }
 
             drop(log);
-            let found = reopen(&disk).unwrap();
-            assert_eq!(found.last, (6, 2), "it is read, {size} bytes");
 
-            drop(Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap());
+            let recovered = reopen(&disk).unwrap();
+            assert_eq!(recovered.last, (6, 2), "it is read, {size} bytes");
+
+            drop(Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap());
             disk.crash(1);
             assert_eq!(reopen(&disk).unwrap().last, (6, 2), "and stays, {size} bytes, failed: {failed}");
         }
@@ -88,16 +91,16 @@ fn crash_during_start_loses_nothing() {
             log.append(batch(20, vec![entry(21, 2, 40)])).unwrap_err();
             disk.fail_sync(None);
             drop(log);
-            disk.fail_step(Some(step));
 
-            let started =
-                reopen(&disk).map(|found| Log::start(disk.clone(), OURS, SEGMENT, 6, found).map(drop));
+            disk.fail_step(Some(step));
+            let start_result = reopen(&disk)
+                .map(|recovered| Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).map(drop));
             disk.fail_step(None);
             disk.crash(seed);
 
-            let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
-            let expected = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
-            assert!(expected.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
+            let recovered = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
+            let expected = if matches!(start_result, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
+            assert!(expected.contains(&recovered.last.0), "seed {seed}, step {step}: {:?}", recovered.last);
         }
     }
 }
@@ -123,17 +126,20 @@ fn crash_during_start_on_a_full_disk_loses_nothing() {
     for seed in 0..30 {
         for step in 0..20 {
             let disk = killed_before_a_sync();
-            disk.fail_step(Some(step));
 
-            let started =
-                reopen(&disk).map(|found| Log::start(disk.clone(), OURS, SEGMENT, 6, found).map(drop));
+            disk.fail_step(Some(step));
+            let start_result = reopen(&disk)
+                .map(|recovered| Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).map(drop));
             disk.fail_step(None);
             disk.crash(seed);
 
-            let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
-            let expected = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
-            assert!(expected.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
-            assert!(step < 19 || matches!(started, Ok(Ok(()))), "a start takes fewer steps: {started:?}");
+            let recovered = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
+            let expected = if matches!(start_result, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
+            assert!(expected.contains(&recovered.last.0), "seed {seed}, step {step}: {:?}", recovered.last);
+            assert!(
+                step < 19 || matches!(start_result, Ok(Ok(()))),
+                "a start takes fewer steps: {start_result:?}"
+            );
         }
     }
 }
@@ -141,9 +147,9 @@ fn crash_during_start_on_a_full_disk_loses_nothing() {
 #[test]
 fn unreadable_segment_is_rewritten_on_a_full_disk() {
     let disk = killed_before_a_sync();
-    let found = reopen(&disk).unwrap();
+    let recovered = reopen(&disk).unwrap();
     disk.fail_read(Some(0));
-    drop(Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap());
+    drop(Log::start(disk.clone(), OURS, SEGMENT, 6, recovered).unwrap());
     assert!(disk.failed_at().is_some(), "nothing was read back");
 
     disk.fail_read(None);

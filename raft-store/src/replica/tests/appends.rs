@@ -37,36 +37,37 @@ fn entries(appends: &[Message]) -> usize {
 #[test]
 fn append_size_is_limited() {
     let mut replica = with_a_follower();
-    let before = replica.status().last_index;
-    let part = limits::APPEND_BYTES as usize / 4;
-    let first = write(&mut replica, &[part; 12]);
-    let rest = acknowledge(&mut replica, first.last().unwrap().entries.last().unwrap().index);
-    let all = [first, rest].concat();
-    assert_eq!(entries(&all) as u64, replica.status().last_index - before, "all is sent");
+    let start_index = replica.status().last_index;
+    let value_bytes = limits::APPEND_BYTES as usize / 4;
+    let first_appends = write(&mut replica, &[value_bytes; 12]);
+    let later_appends =
+        acknowledge(&mut replica, first_appends.last().unwrap().entries.last().unwrap().index);
+    let appends = [first_appends, later_appends].concat();
+    assert_eq!(entries(&appends) as u64, replica.status().last_index - start_index, "all is sent");
 
-    for append in &all {
+    for append in &appends {
         assert!(bytes(append) <= limits::APPEND_BYTES, "{} bytes in one append", bytes(append));
         assert!(append.entries.len() > 1, "as many as fit");
     }
 
     // An entry that exceeds the limit is sent alone.
-    let long = write(&mut replica, &[limits::VALUE_BYTES]);
-    let before = replica.status().last_index - 1;
-    let rest = acknowledge(&mut replica, before);
-    assert_eq!(entries(&[long, rest].concat()), 1);
+    let long_appends = write(&mut replica, &[limits::VALUE_BYTES]);
+    let start_index = replica.status().last_index - 1;
+    let later_appends = acknowledge(&mut replica, start_index);
+    assert_eq!(entries(&[long_appends, later_appends].concat()), 1);
 }
 
 #[test]
 fn appends_in_flight_are_limited() {
     let mut replica = with_a_follower();
-    let before = replica.status().last_index;
+    let start_index = replica.status().last_index;
     let rounds = limits::INFLIGHT_APPENDS + 20;
     let appends: Vec<Message> = (0..rounds).flat_map(|_| write(&mut replica, &[100])).collect();
     let with_entries = appends.iter().filter(|append| !append.entries.is_empty()).count();
     assert_eq!(with_entries, limits::INFLIGHT_APPENDS);
 
     // The first append is acknowledged, which allows one more.
-    let next = acknowledge(&mut replica, before + 1);
-    assert_eq!(next.iter().filter(|append| !append.entries.is_empty()).count(), 1);
-    assert_eq!(entries(&next), 20, "with all that waited");
+    let next_appends = acknowledge(&mut replica, start_index + 1);
+    assert_eq!(next_appends.iter().filter(|append| !append.entries.is_empty()).count(), 1);
+    assert_eq!(entries(&next_appends), 20, "with all that waited");
 }

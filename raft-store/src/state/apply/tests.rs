@@ -64,8 +64,8 @@ fn one_transaction_makes_one_revision() {
     assert_eq!((entry.create_revision(), entry.mod_revision()), (Revision(1), Revision(2)));
     assert!(f.state.get(b"a").is_none());
 
-    let seen: Vec<u64> = f.state.history.all_from(0).map(|change| change.revision.0).collect();
-    assert_eq!(seen, [1, 1, 2, 2]);
+    let revisions: Vec<u64> = f.state.history.all_from(0).map(|change| change.revision.0).collect();
+    assert_eq!(revisions, [1, 1, 2, 2]);
 }
 
 #[test]
@@ -82,16 +82,16 @@ fn failed_compare_is_reported_and_writes_nothing() {
     f.transact(vec![], vec![put("a", "1")]);
 
     let compares = vec![expect("a", Expect::Present), expect("a", Expect::ModRevision(Revision(9)))];
-    let failed = Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) };
-    assert_eq!(f.transact(compares, vec![put("b", "1")]), failed);
+    let failure = Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) };
+    assert_eq!(f.transact(compares, vec![put("b", "1")]), failure);
     assert!(f.state.get(b"b").is_none());
     assert_eq!(
         f.transact(vec![expect("a", Expect::ModRevision(Revision(1)))], vec![put("a", "2")]),
         changed(2)
     );
 
-    let absent = vec![expect("z", Expect::Absent), expect("a", Expect::CreateRevision(Revision(1)))];
-    assert_eq!(f.transact(absent, vec![put("z", "1")]), changed(3));
+    let compares = vec![expect("z", Expect::Absent), expect("a", Expect::CreateRevision(Revision(1)))];
+    assert_eq!(f.transact(compares, vec![put("z", "1")]), changed(3));
 }
 
 #[test]
@@ -115,13 +115,13 @@ fn results_of_retries_survive_a_snapshot() {
     f.transact(vec![], vec![put("a", "1"), put("b", "1")]);
 
     let compares = || vec![expect("b", Expect::Present), expect("a", Expect::Absent)];
-    let failed = f.transact_at(2, compares(), vec![put("c", "1")]);
-    assert_eq!(failed, Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) });
+    let failure = f.transact_at(2, compares(), vec![put("c", "1")]);
+    assert_eq!(failure, Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) });
     assert_eq!(f.transact_at(3, compares()[..1].to_vec(), vec![put("b", "1")]), unchanged(1));
 
     f.transact_at(4, vec![], vec![delete("a")]);
     for _ in 0..2 {
-        assert_eq!(f.transact_at(2, compares(), vec![put("c", "1")]), failed);
+        assert_eq!(f.transact_at(2, compares(), vec![put("c", "1")]), failure);
         assert_eq!(f.transact_at(3, vec![], vec![put("c", "1")]), unchanged(1));
         assert_eq!(f.state.get(b"c"), None);
         f.state = crate::snapshot::decode(&crate::snapshot::encode(&f.state)).unwrap();
@@ -154,15 +154,15 @@ fn stale_epoch_is_rejected() {
     let mut f = fixture();
     f.run(Command::Epoch { term: 4 });
 
-    let stale = |term| Command::Transact {
+    let transact_in_epoch = |term| Command::Transact {
         session: SESSION,
         sequence: term,
         epoch: Some(Epoch(term)),
         transaction: Transaction { compares: vec![], ops: vec![put("a", "1")] },
     };
-    assert_eq!(f.run(stale(3)), Outcome::StaleEpoch { current: Epoch(4) });
-    assert_eq!(f.run(stale(5)), Outcome::StaleEpoch { current: Epoch(4) });
-    assert_eq!(f.run(stale(4)), changed(1));
+    assert_eq!(f.run(transact_in_epoch(3)), Outcome::StaleEpoch { current: Epoch(4) });
+    assert_eq!(f.run(transact_in_epoch(5)), Outcome::StaleEpoch { current: Epoch(4) });
+    assert_eq!(f.run(transact_in_epoch(4)), changed(1));
 
     f.run(Command::Epoch { term: 3 });
     assert_eq!(f.state.epoch, Epoch(4), "epochs never go back");

@@ -27,7 +27,7 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
     match node {
         Node::Leaf(leaf) => {
             assert!(!leaf.is_empty());
-            assert!(leaf.windows(2).all(|two| two[0].key() < two[1].key()));
+            assert!(leaf.windows(2).all(|pair| pair[0].key() < pair[1].key()));
             assert!(
                 leaf.iter().all(|entry| entry.key() >= low && high.is_none_or(|high| entry.key() < high))
             );
@@ -67,8 +67,8 @@ fn leaves(objects: &Objects) -> usize {
 
 fn assert_matches_model(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
     leaves(objects);
-    let seen = objects.iter().map(|entry| (entry.key().to_vec(), entry.mod_revision().0));
-    assert!(seen.eq(model.iter().map(|(key, revision)| (key.clone(), *revision))));
+    let actual = objects.iter().map(|entry| (entry.key().to_vec(), entry.mod_revision().0));
+    assert!(actual.eq(model.iter().map(|(key, revision)| (key.clone(), *revision))));
     assert_eq!(objects.bytes(), objects.iter().map(|entry| weight(entry.key(), entry.value())).sum::<u64>());
 }
 
@@ -78,7 +78,7 @@ fn tree_matches_btree_map() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut objects = Objects::default();
         let mut model = BTreeMap::new();
-        let mut earlier: Vec<(Objects, BTreeMap<Vec<u8>, u64>)> = Vec::new();
+        let mut earlier_versions: Vec<(Objects, BTreeMap<Vec<u8>, u64>)> = Vec::new();
         for step in 0..20_000u64 {
             // The tree alternately grows and shrinks, and only shrinks at the end.
             let grows = step % 5_000 < 2_500 && step < 15_000;
@@ -103,7 +103,7 @@ fn tree_matches_btree_map() {
                 let greater = model.range(probe.clone()..).map(|(key, _)| key.clone());
                 assert!(after.eq(greater.filter(|key| *key != probe).take(5)));
 
-                earlier.push((objects.clone(), model.clone()));
+                earlier_versions.push((objects.clone(), model.clone()));
             }
         }
 
@@ -118,7 +118,7 @@ fn tree_matches_btree_map() {
         assert!(objects.is_empty() && objects.root.is_none());
 
         // Earlier versions are unchanged.
-        for (objects, model) in &earlier {
+        for (objects, model) in &earlier_versions {
             assert_matches_model(objects, model);
         }
     }
@@ -128,19 +128,22 @@ fn tree_matches_btree_map() {
 fn leaf_fill_depends_on_insertion_order() {
     const MANY: u64 = 20_000;
 
-    let full = MANY as usize / LEAF_CAPACITY;
-    assert_eq!(leaves(&tree_of(0..MANY)), full);
-    assert_eq!(leaves(&tree_of((0..MANY).rev())), full);
+    let min_leaves = MANY as usize / LEAF_CAPACITY;
+    assert_eq!(leaves(&tree_of(0..MANY)), min_leaves);
+    assert_eq!(leaves(&tree_of((0..MANY).rev())), min_leaves);
 
     // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
     let interleaved = leaves(&tree_of(turns));
-    assert!(interleaved < full * 5 / 4, "{interleaved} leaves, {full} when all are full");
+    assert!(interleaved < min_leaves * 5 / 4, "{interleaved} leaves, {min_leaves} when all are full");
 
     let mut shuffled: Vec<u64> = (0..MANY).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
     let random_order = leaves(&tree_of(shuffled));
-    assert!((full..full * 7 / 4).contains(&random_order), "{random_order} leaves, {full} when all are full");
+    assert!(
+        (min_leaves..min_leaves * 7 / 4).contains(&random_order),
+        "{random_order} leaves, {min_leaves} when all are full"
+    );
 }
 
 #[test]
@@ -156,8 +159,8 @@ fn multi_key_transactions_keep_leaves_half_full() {
     for transactions in [many.collect::<Vec<_>>(), pairs.collect()] {
         let entries = transactions.iter().map(|(number, revision)| entry(&key(*number), *revision));
         let count = leaves(&entries.collect());
-        let full = 40_000 / LEAF_CAPACITY;
-        assert!(count < full * 7 / 4, "{count} leaves, {full} when all are full");
+        let min_leaves = 40_000 / LEAF_CAPACITY;
+        assert!(count < min_leaves * 7 / 4, "{count} leaves, {min_leaves} when all are full");
     }
 }
 

@@ -121,9 +121,9 @@ impl Account {
         secret: Option<&Object>,
     ) -> Result<(Account, Option<Value>), Failure> {
         let builder = instant_acme::Account::builder_with_http(Box::new(session.clone()));
-        let stored = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
-        let credentials =
-            stored.and_then(|secret| serde_json::from_slice(&secret_value(secret, ACCOUNT_KEY).ok()?).ok());
+        let matching_secret = secret.filter(|secret| secret.annotation(SERVER) == Some(issuer.server()));
+        let credentials = matching_secret
+            .and_then(|secret| serde_json::from_slice(&secret_value(secret, ACCOUNT_KEY).ok()?).ok());
         if let Some(credentials) = credentials {
             return Ok((Account { account: builder.from_credentials(credentials).await?, session }, None));
         }

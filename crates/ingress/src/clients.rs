@@ -76,6 +76,7 @@ impl Socket {
 }
 
 impl Table {
+    /// Stores the socket, or removes it with `None`, and keeps the counts in step.
     fn set(&mut self, address: IpAddr, id: u64, socket: Option<Arc<Socket>>) {
         let sockets = self.by_address.entry(address).or_default();
         self.by_count.remove(&(sockets.len(), address));
@@ -98,9 +99,9 @@ impl Table {
     /// The longest-idle of an address's oldest connections. `is_busy` selects those with or without a request
     /// in flight.
     fn idlest(&self, address: IpAddr, is_busy: bool) -> Option<(IpAddr, u64, &Socket)> {
-        let all = self.by_address.get(&address)?.iter();
+        let sockets = self.by_address.get(&address)?.iter();
         let oldest =
-            all.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(MAX_CONNECTIONS_SEARCHED);
+            sockets.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(MAX_CONNECTIONS_SEARCHED);
         let (id, socket) = oldest.min_by_key(|(_, socket)| std::cmp::Reverse(socket.idle_time()))?;
         Some((address, *id, socket))
     }
@@ -111,13 +112,13 @@ impl Table {
         let Some(&(count, heaviest)) = self.by_count.last() else { return Some(()) };
 
         let is_heavier = count > self.by_address.get(&newcomer).map_or(0, BTreeMap::len) + 1;
-        let heavy = self.by_count.iter().rev().take(MAX_ADDRESSES_SEARCHED);
-        let idle =
-            heavy.filter_map(|(_, address)| self.idlest(*address, false)).find(|(address, _, socket)| {
-                is_heavier && *address == heaviest || socket.idle_time() >= MIN_IDLE
-            });
-        let (address, id, socket) = match idle {
-            Some(idle) => idle,
+        let heaviest_addresses = self.by_count.iter().rev().take(MAX_ADDRESSES_SEARCHED);
+        let idle_connection =
+            heaviest_addresses.filter_map(|(_, address)| self.idlest(*address, false)).find(
+                |(address, _, socket)| is_heavier && *address == heaviest || socket.idle_time() >= MIN_IDLE,
+            );
+        let (address, id, socket) = match idle_connection {
+            Some(idle_connection) => idle_connection,
             None if is_heavier && count > self.total / 4 => self.idlest(heaviest, true)?,
             None => return None,
         };
@@ -216,9 +217,9 @@ impl Connection {
             ready!(poll_ready(self.stream()))?;
             match attempt(self.stream()) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                done => {
+                result => {
                     self.0.active_ms.store(self.0.age_ms(), Relaxed);
-                    return Poll::Ready(done);
+                    return Poll::Ready(result);
                 }
             }
         }
@@ -239,14 +240,14 @@ impl AsyncRead for Connection {
 /// return nothing.
 fn read(tcp: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<usize> {
     let capacity = buffer.remaining();
-    let mut short = None;
+    let mut short_length = None;
     let result = tcp.try_io(Interest::READABLE, || {
         let length = tcp.try_read_buf(buffer)?;
-        short = (0 < length && length < capacity).then_some(length);
-        if short.is_some() { Err(ErrorKind::WouldBlock.into()) } else { Ok(length) }
+        short_length = (0 < length && length < capacity).then_some(length);
+        if short_length.is_some() { Err(ErrorKind::WouldBlock.into()) } else { Ok(length) }
     });
 
-    short.map_or(result, Ok)
+    short_length.map_or(result, Ok)
 }
 
 impl AsyncWrite for Connection {
@@ -286,7 +287,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let clients = Clients::default();
         let slots = Arc::new(Semaphore::new(4));
-        let [light, heavy, new] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
+        let [light, heavy, newcomer] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
 
         let mut peers = Vec::new();
         for address in [light, heavy, heavy, heavy] {
@@ -300,7 +301,7 @@ mod tests {
         }
 
         assert_eq!(clients.table().shed(heavy), None, "its own connections were just used");
-        assert!(timeout(MIN_IDLE / 2, clients.slot(&slots, new)).await.unwrap().is_some());
+        assert!(timeout(MIN_IDLE / 2, clients.slot(&slots, newcomer)).await.unwrap().is_some());
         assert_eq!(peers[1].read(&mut [0]).await.unwrap(), 0);
         assert!(clients.table().by_count.contains(&(1, light)));
     }
@@ -309,10 +310,10 @@ mod tests {
     async fn busy_connections_are_shed_last() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let clients = Clients::default();
-        let open = async |last: u8, status: Option<u16>| {
+        let open = async |last_octet: u8, status: Option<u16>| {
             let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let (connection, entry) =
-                clients.track(listener.accept().await.unwrap().0, [127, 0, 0, last].into());
+                clients.track(listener.accept().await.unwrap().0, [127, 0, 0, last_octet].into());
             let response = status.map(|status| {
                 let response = hyper::Response::builder().status(status).body(()).unwrap();
                 connection.requests().begin().until_end_of(response)
@@ -322,21 +323,21 @@ mod tests {
             (entry, peer, response.filter(|_| status != Some(101)))
         };
 
-        let [heavy, new] = [1, 99].map(|last| IpAddr::from([127, 0, 0, last]));
-        let held = [open(1, Some(101)).await, open(1, Some(200)).await, open(1, None).await];
-        assert_eq!(clients.table().shed(new), Some(()));
+        let [heavy, newcomer] = [1, 99].map(|last_octet| IpAddr::from([127, 0, 0, last_octet]));
+        let connections = [open(1, Some(101)).await, open(1, Some(200)).await, open(1, None).await];
+        assert_eq!(clients.table().shed(newcomer), Some(()));
 
         let remaining: Vec<u64> = clients.table().by_address[&heavy].keys().copied().collect();
-        assert_eq!(remaining, [held[0].0.id, held[1].0.id]);
+        assert_eq!(remaining, [connections[0].0.id, connections[1].0.id]);
         assert_eq!(clients.table().shed(heavy), None, "an address does not displace its own requests");
 
         let mut others = Vec::new();
-        for last in 2..8 {
-            others.push(open(last, Some(200)).await);
+        for last_octet in 2..8 {
+            others.push(open(last_octet, Some(200)).await);
         }
 
-        assert_eq!(clients.table().shed(new), None, "no address has more than a quarter");
+        assert_eq!(clients.table().shed(newcomer), None, "no address has more than a quarter");
         others.clear();
-        assert_eq!(clients.table().shed(new), Some(()));
+        assert_eq!(clients.table().shed(newcomer), Some(()));
     }
 }

@@ -40,12 +40,14 @@ impl Pool {
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let progress = request.body().progress();
         let may_retry = progress.is_none() && request.method().is_idempotent();
+
+        // Round robin: begin at the next endpoint, and wrap around.
         let start = self.next_index.fetch_add(1, Relaxed) % self.endpoints.len().max(1);
-        let (later, first) = self.endpoints.split_at(start);
+        let (before_start, from_start) = self.endpoints.split_at(start);
         let mut failure = StatusCode::SERVICE_UNAVAILABLE;
         let mut tries = 0..MAX_ENDPOINTS_TRIED;
 
-        for endpoint in first.iter().chain(later) {
+        for endpoint in from_start.iter().chain(before_start) {
             let is_lost = || {
                 endpoint.is_lost.load(Relaxed)
                     && self.endpoints.iter().any(|other| !other.is_lost.load(Relaxed))
@@ -59,9 +61,9 @@ impl Pool {
 
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
             // new one.
-            let mut reused = endpoint.reuse(if may_retry { IDLE_TIMEOUT } else { SAFE_IDLE_TIME });
-            for _ in 0..=usize::from(reused.is_some()) {
-                let mut lease = match reused.take() {
+            let mut pooled_lease = endpoint.reuse(if may_retry { IDLE_TIMEOUT } else { SAFE_IDLE_TIME });
+            for _ in 0..=usize::from(pooled_lease.is_some()) {
+                let mut lease = match pooled_lease.take() {
                     Some(lease) => lease,
                     None => match await_with_progress(
                         Box::pin(endpoint.dial(dialer)).as_mut(),
@@ -91,8 +93,8 @@ impl Pool {
                 )
                 .await;
 
-                if let Some(fault) = progress.as_ref().and_then(|body| body.error_status.get()) {
-                    return Err(*fault);
+                if let Some(status) = progress.as_ref().and_then(|body| body.error_status.get()) {
+                    return Err(*status);
                 }
 
                 request = match outcome {
@@ -120,8 +122,8 @@ async fn await_with_progress<F: Future>(
     let mut last_marker = 0;
     let mut waited = Duration::ZERO;
     while waited < limit {
-        if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
-            return Some(done);
+        if let Ok(output) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+            return Some(output);
         }
 
         let marker = progress_marker()?;

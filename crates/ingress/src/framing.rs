@@ -55,18 +55,18 @@ impl Framing {
             match &mut self.state {
                 State::Invalid => break,
                 State::Body(remaining) | State::Chunk(remaining) => {
-                    let taken = (rest.len() as u64).min(*remaining);
-                    *remaining -= taken;
-                    offset += taken as usize;
+                    let length = (rest.len() as u64).min(*remaining);
+                    *remaining -= length;
+                    offset += length as usize;
                 }
                 _ => {
-                    let end = rest.iter().position(|byte| *byte == b'\n');
-                    self.line.extend_from_slice(&rest[..end.unwrap_or(rest.len())]);
-                    offset += end.unwrap_or(rest.len());
+                    let line_end = rest.iter().position(|byte| *byte == b'\n');
+                    self.line.extend_from_slice(&rest[..line_end.unwrap_or(rest.len())]);
+                    offset += line_end.unwrap_or(rest.len());
 
                     if self.line.len() > MAX_HEAD_BYTES {
                         self.state = State::Invalid;
-                    } else if end.is_some() {
+                    } else if line_end.is_some() {
                         self.state = self.after_line().unwrap_or(State::Invalid);
                         self.line.clear();
                         offset += usize::from(self.state != State::Invalid);
@@ -116,8 +116,8 @@ impl Framing {
 }
 
 fn header_value<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    let (found, value) = line.split_at_checked(name.len())?;
-    found.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
+    let (prefix, value) = line.split_at_checked(name.len())?;
+    prefix.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
 }
 
 fn parse_number(digits: &[u8], radix: u32) -> Option<u64> {
@@ -153,20 +153,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for StrictStream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
+        let old_length = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
 
         if !self.flags.is_upgraded.load(Relaxed) {
-            let new = &mut buffer.filled_mut()[before..];
-            let valid = self.framing.consume(new);
-            new[valid..].fill(0);
+            let new_bytes = &mut buffer.filled_mut()[old_length..];
+            let valid_length = self.framing.consume(new_bytes);
+            new_bytes[valid_length..].fill(0);
 
             if self.framing.state == State::Invalid {
                 self.flags.is_malformed.store(true, Relaxed);
 
                 // Append a blank line, because hyper parses a head again only once it appears complete.
-                let invalid = buffer.filled().len() - before - valid;
-                if invalid > 0 {
+                let invalid_length = buffer.filled().len() - old_length - valid_length;
+                if invalid_length > 0 {
                     let length = buffer.remaining().min(4);
                     buffer.put_slice(&b"\r\n\r\n"[..length]);
                 }
@@ -208,9 +208,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for StrictStream<S> {
             let timer = linger_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
             let mut scratch = [0; 8192];
             while timer.as_mut().poll(cx).is_pending() {
-                let mut rest = ReadBuf::new(&mut scratch);
-                ready!(Pin::new(&mut *stream).poll_read(cx, &mut rest))?;
-                if rest.filled().is_empty() {
+                let mut discarded = ReadBuf::new(&mut scratch);
+                ready!(Pin::new(&mut *stream).poll_read(cx, &mut discarded))?;
+                if discarded.filled().is_empty() {
                     break;
                 }
             }

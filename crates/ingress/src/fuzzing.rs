@@ -20,16 +20,16 @@ fn requests() -> Vec<Vec<u8>> {
 fn check_framing(bytes: &[u8]) -> Result<bool, String> {
     // Where an overlong line is cut off does depend on the reads.
     let bytes = &bytes[..bytes.len().min(MAX_HEAD_BYTES)];
-    let valid = Framing::default().consume(bytes);
+    let valid_length = Framing::default().consume(bytes);
 
     for size in [1, 2, 7] {
         let mut framing = Framing::default();
-        if bytes.chunks(size).map(|part| framing.consume(part)).sum::<usize>() != valid {
+        if bytes.chunks(size).map(|part| framing.consume(part)).sum::<usize>() != valid_length {
             return Err(format!("the framing differs in reads of {size} bytes"));
         }
     }
 
-    Ok(valid == bytes.len())
+    Ok(valid_length == bytes.len())
 }
 
 fn headers() -> Vec<Vec<u8>> {

@@ -31,7 +31,7 @@ pub struct Client {
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1), and those for which `should_remove` returns true.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
     let lines = headers.get_all(CONNECTION);
-    let named: Vec<&[u8]> =
+    let listed_names: Vec<&[u8]> =
         lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).take(32).collect();
     let is_hop_by_hop = |name: &str| {
         matches!(
@@ -40,12 +40,12 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, should_remove: impl Fn(&str) -
         ) || named.iter().any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
     };
 
-    let removed: Vec<HeaderName> = headers
+    let names_to_remove: Vec<HeaderName> = headers
         .keys()
         .filter(|name| is_hop_by_hop(name.as_str()) || should_remove(name.as_str()))
         .cloned()
         .collect();
-    for name in &removed {
+    for name in &names_to_remove {
         headers.remove(name);
     }
 }
@@ -73,33 +73,35 @@ pub fn rewrite_for_backend(head: &mut Parts, authority: HeaderValue, origin: &Or
     let headers = &mut head.headers;
 
     // After an upgrade to HTTP/2, a client could request any path from the backend and bypass routing.
-    let is_harmless =
-        |to: &&HeaderValue| !to.as_bytes().windows(2).any(|pair| pair.eq_ignore_ascii_case(b"h2"));
+    let is_harmless = |protocol: &&HeaderValue| {
+        !protocol.as_bytes().windows(2).any(|pair| pair.eq_ignore_ascii_case(b"h2"))
+    };
     let upgrade =
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
-    let claimed = joined(headers, &FORWARDED_FOR, b", ").or_else(|| headers.get(&FORWARDED_FOR).cloned());
+    let claimed_addresses =
+        joined(headers, &FORWARDED_FOR, b", ").or_else(|| headers.get(&FORWARDED_FOR).cloned());
     // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
     let cookie = joined(headers, &COOKIE, b"; ");
 
     remove_hop_by_hop(headers, is_reserved);
     headers.reserve(6);
 
-    let mut put = |name: &HeaderName, value: Option<HeaderValue>| {
+    let mut set_header = |name: &HeaderName, value: Option<HeaderValue>| {
         if let Some(value) = value {
             headers.insert(name, value);
         }
     };
-    put(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
-    put(&FORWARDED_FOR, Some(origin.address_text.clone()));
-    put(&REAL_IP, Some(origin.address_text.clone()));
-    put(&FORWARDED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
-    put(&FORWARDED_PROTO, Some(HeaderValue::from_static(origin.scheme())));
-    put(&FORWARDED_PORT, Some(origin.port()));
-    put(&FORWARDED_PREFIX, settings.prefix.clone());
-    put(&ORIGINAL_FORWARDED_FOR, claimed);
-    put(&COOKIE, cookie);
-    put(&TE, trailers);
-    put(&CONNECTION, upgrade.is_some().then(|| HeaderValue::from_static("upgrade")));
-    put(&UPGRADE, upgrade);
+    set_header(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
+    set_header(&FORWARDED_FOR, Some(origin.address_text.clone()));
+    set_header(&REAL_IP, Some(origin.address_text.clone()));
+    set_header(&FORWARDED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
+    set_header(&FORWARDED_PROTO, Some(HeaderValue::from_static(origin.scheme())));
+    set_header(&FORWARDED_PORT, Some(origin.port()));
+    set_header(&FORWARDED_PREFIX, settings.prefix.clone());
+    set_header(&ORIGINAL_FORWARDED_FOR, claimed_addresses);
+    set_header(&COOKIE, cookie);
+    set_header(&TE, trailers);
+    set_header(&CONNECTION, upgrade.is_some().then(|| HeaderValue::from_static("upgrade")));
+    set_header(&UPGRADE, upgrade);
 }

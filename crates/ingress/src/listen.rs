@@ -114,9 +114,10 @@ fn acceptor(proxy: Arc<Proxy>) -> Result<TlsAcceptor, rustls::Error> {
 }
 
 async fn serve_plain(proxy: Arc<Proxy>, client: Arc<Client>, stream: Connection) -> io::Result<()> {
-    let mut first = [0; 4];
-    timeout(CLIENT_TIMEOUT, stream.stream().peek(&mut first)).await??;
-    serve_http(proxy, client, stream.requests(), stream, first == *b"PRI ").await;
+    let mut first_bytes = [0; 4];
+    timeout(CLIENT_TIMEOUT, stream.stream().peek(&mut first_bytes)).await??;
+    // HTTP/2 without TLS starts with `PRI * HTTP/2.0`.
+    serve_http(proxy, client, stream.requests(), stream, first_bytes == *b"PRI ").await;
     Ok(())
 }
 
@@ -139,13 +140,13 @@ async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_http2: bool,
 ) {
-    let requests = AtomicU64::new(0);
+    let request_count = AtomicU64::new(0);
     let service = service_fn(|request| {
-        requests.fetch_add(1, Relaxed);
+        request_count.fetch_add(1, Relaxed);
         let proxy = proxy.clone();
         let client = client.clone();
-        let counted = in_flight.begin();
-        async move { Ok::<_, Infallible>(counted.until_end_of(proxy.handle(request, &client).await)) }
+        let request_guard = in_flight.begin();
+        async move { Ok::<_, Infallible>(request_guard.until_end_of(proxy.handle(request, &client).await)) }
     });
 
     if !is_http2 {
@@ -170,21 +171,23 @@ async fn serve_http(
         .max_header_list_size(MAX_HEAD_BYTES as u32);
 
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
-    let mut seen = 0;
-    let mut finished = 0;
-    let mut idle = Duration::ZERO;
+    let mut last_count = 0;
+    let mut last_finished = 0;
+    let mut idle_time = Duration::ZERO;
     while timeout(CLIENT_TIMEOUT, &mut connection).await.is_err() {
         // The unread end of a response would hold up a graceful shutdown forever.
-        idle = if in_flight.was_busy(&mut finished) { Duration::ZERO } else { idle + CLIENT_TIMEOUT };
+        idle_time =
+            if in_flight.was_busy(&mut last_finished) { Duration::ZERO } else { idle_time + CLIENT_TIMEOUT };
 
-        if idle >= UNREAD_TIMEOUT && clients::are_limited() {
+        if idle_time >= UNREAD_TIMEOUT && clients::are_limited() {
             return;
         }
 
-        match requests.load(Relaxed) {
+        // Close a connection that has had no new request for a whole timeout.
+        match request_count.load(Relaxed) {
             0 => return,
-            count if count == seen => connection.as_mut().graceful_shutdown(),
-            count => seen = count,
+            count if count == last_count => connection.as_mut().graceful_shutdown(),
+            count => last_count = count,
         }
     }
 }

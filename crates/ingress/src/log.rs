@@ -97,10 +97,10 @@ impl Drop for Entry {
         let elapsed = self.started.elapsed();
         crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, elapsed);
 
-        let mut rest = Vec::with_capacity(256);
+        let mut line_tail = Vec::with_capacity(256);
         let millis = elapsed.as_millis() as u64;
         let _ = writeln!(
-            rest,
+            line_tail,
             r#""{method} {path} {version:?}" {status} {bytes} "{referer}" "{agent}" "{host}" {}.{:03} {owner} {endpoint}"#,
             millis / 1000,
             millis % 1000
@@ -115,7 +115,7 @@ impl Drop for Entry {
         if lines.len() < MAX_PENDING_BYTES {
             lines.extend_from_slice(self.client.as_bytes());
             lines.extend_from_slice(time.as_bytes());
-            lines.extend_from_slice(&rest);
+            lines.extend_from_slice(&line_tail);
         }
     }
 }

@@ -54,15 +54,15 @@ impl Origin {
             }
         }
 
-        let first = |name| entries(name).next().and_then(|entry| std::str::from_utf8(entry).ok());
-        let is_https = match first("x-forwarded-proto").map(str::to_ascii_lowercase).as_deref() {
+        let first_entry = |name| entries(name).next().and_then(|entry| std::str::from_utf8(entry).ok());
+        let is_https = match first_entry("x-forwarded-proto").map(str::to_ascii_lowercase).as_deref() {
             Some("https" | "wss") => true,
             Some("http" | "ws") => false,
             _ => self.is_https,
         };
 
-        let port = first("x-forwarded-port").and_then(|port| port.parse().ok());
-        let authority = first("x-forwarded-host").filter(|host| !host.is_empty());
+        let port = first_entry("x-forwarded-port").and_then(|port| port.parse().ok());
+        let authority = first_entry("x-forwarded-host").filter(|host| !host.is_empty());
         // The connection's port applies only to the connection's scheme.
         let connection_port = if is_https == self.is_https { self.port } else { None };
 

@@ -31,19 +31,19 @@ pub struct Users {
 impl Users {
     /// Reads the `htpasswd` file under the key `auth` or, with `is_map`, one hash per key.
     pub fn from_secret(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
-        let text =
+        let secret_text =
             |key: &str| secret_value(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let names = secret.0["data"].as_object().into_iter().flat_map(|data| data.keys());
         let file = if is_map {
             names
-                .map(|name| text(name).map(|hash| format!("{name}:{hash}\n")))
+                .map(|name| secret_text(name).map(|hash| format!("{name}:{hash}\n")))
                 .collect::<Result<String, _>>()?
         } else {
-            text("auth")?
+            secret_text("auth")?
         };
         let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
 
-        let known = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
+        let users = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
             let mut fields = line.split(':');
             let name = fields.next().unwrap_or("");
 let hash = fields.next().unwrap_or("");
@@ -62,7 +62,7 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
             .parse()
             .map_err(|_| "auth-realm contains invalid characters")?;
 
-        Ok(Users { by_name: known.collect::<Result<_, _>>()?, challenge })
+        Ok(Users { by_name: users.collect::<Result<_, _>>()?, challenge })
     }
 
     /// Returns `Some` if the header has a valid username and password.
@@ -79,9 +79,9 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
             return None;
         }
 
-        let (hash, verified) = self.by_name.get(name)?;
+        let (hash, verified_digest) = self.by_name.get(name)?;
         let fast_digest = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
-        if verified.get() == Some(&fast_digest) {
+        if verified_digest.get() == Some(&fast_digest) {
             return Some(());
         }
 
@@ -93,21 +93,21 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
             return None;
         }
 
-        let _ = verified.set(fast_digest);
+        let _ = verified_digest.set(fast_digest);
         Some(())
     }
 }
 
 fn matches_hash(password: &[u8], hash: &str) -> bool {
     // Compare digests first, so that the timing reveals nothing about the hash.
-    let same = |a: &str, b: &str| Md5::digest(a) == Md5::digest(b) && a == b;
+    let is_equal = |a: &str, b: &str| Md5::digest(a) == Md5::digest(b) && a == b;
 
     if let Some((salt, expected)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
-        return same(&apr1(password, salt.as_bytes()), expected);
+        return is_equal(&apr1(password, salt.as_bytes()), expected);
     }
 
     match hash.strip_prefix("{SHA}") {
-        Some(expected) => same(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), expected),
+        Some(expected) => is_equal(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), expected),
         None => bcrypt::verify(password, hash).unwrap_or(false),
     }
 }
@@ -128,8 +128,8 @@ fn apr1(password: &[u8], salt: &[u8]) -> String {
 
     let sum = (0..1000).fold(Md5::digest(seed), |sum, round| {
         let (first, last) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
-        let unless = |every, part| if round % every == 0 { &[][..] } else { part };
-        Md5::digest([first, unless(3, salt), unless(7, password), last].concat())
+        let unless_multiple_of = |divisor, part| if round % divisor == 0 { &[][..] } else { part };
+        Md5::digest([first, unless_multiple_of(3, salt), unless_multiple_of(7, password), last].concat())
     });
 
     let number = u128::from_be_bytes(ORDER.map(|at| sum[at]));

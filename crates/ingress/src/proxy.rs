@@ -73,12 +73,16 @@ impl Proxy {
     /// How a request would be handled, for comparing two proxies in tests.
     #[doc(hidden)]
     pub fn explain(&self, host: &str, path: &str) -> String {
-        let selected = self.table().select(host);
-        let route = selected.find(path).map(|(route, group)| {
+        let host_groups = self.table().select(host);
+        let route = host_groups.find(path).map(|(route, group)| {
             let pool = route.destination.as_ref().map(|(_, backend)| &group.pools[*backend].endpoints);
             (&route.owner, pool.map(|pool| pool.iter().map(|endpoint| &endpoint.name).collect::<Vec<_>>()))
         });
-        format!("{route:?} {} {:?}", selected.has_tls(), selected.certificate().map(|pair| pair.cert.clone()))
+        format!(
+            "{route:?} {} {:?}",
+            host_groups.has_tls(),
+            host_groups.certificate().map(|pair| pair.cert.clone())
+        )
     }
 
     /// Sets the pod address blocks of dead nodes. Requests waiting for a response from them are aborted.
@@ -123,13 +127,13 @@ impl Proxy {
         let version = head.version;
         let is_head = head.method == Method::HEAD;
 
-        let forwarded = client.origin.forwarded(&head.headers, &self.table().proxies);
-        let origin = forwarded.as_ref().unwrap_or(&client.origin);
+        let forwarded_origin = client.origin.forwarded(&head.headers, &self.table().proxies);
+        let origin = forwarded_origin.as_ref().unwrap_or(&client.origin);
         let mut entry = Entry::begin(self.log.clone(), origin.address_text.clone(), &head, authority.clone());
         let mut response =
             self.route(head, body, authority, client, origin, &mut entry).await.unwrap_or_else(|status| {
-                let closes = status == BAD_REQUEST && version != Version::HTTP_2;
-                local_response(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
+                let should_close = status == BAD_REQUEST && version != Version::HTTP_2;
+                local_response(status, should_close.then(|| (CONNECTION, HeaderValue::from_static("close"))))
             });
 
         if is_head && let Source::Local(text) = response.body_mut() {
@@ -164,8 +168,9 @@ impl Proxy {
             return Ok(Response::new(Source::Local(key_authorization.into())));
         }
 
-        let selected = self.table().select(&host);
-        let (route, group) = selected.find(&path).ok_or(StatusCode::NOT_FOUND)?;
+        // Find the route, then check access and redirects.
+        let host_groups = self.table().select(&host);
+        let (route, group) = host_groups.find(&path).ok_or(StatusCode::NOT_FOUND)?;
         entry.owner = Some(route.owner.clone());
 
         let (settings, backend) = route.destination.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
@@ -173,9 +178,9 @@ impl Proxy {
             return Err(StatusCode::FORBIDDEN);
         }
 
-        let wants_tls = !origin.is_https && settings.ssl_redirect.unwrap_or_else(|| selected.has_tls());
-        let requested = origin.authority.as_ref().unwrap_or(&authority);
-        let https_host = wants_tls.then(|| target::host(requested));
+        let wants_tls = !origin.is_https && settings.ssl_redirect.unwrap_or_else(|| host_groups.has_tls());
+        let requested_authority = origin.authority.as_ref().unwrap_or(&authority);
+        let https_host = wants_tls.then(|| target::host(requested_authority));
         if let Some((status, location)) = redirection(settings, https_host.as_deref(), &head.uri) {
             return Ok(local_response(status, Some((LOCATION, location))));
         }
@@ -195,7 +200,8 @@ impl Proxy {
         }
 
         if let Some(target) = &route.rewrite {
-            let request = rewrite::Request { uri: &head.uri, authority: requested, scheme: origin.scheme() };
+            let request =
+                rewrite::Request { uri: &head.uri, authority: requested_authority, scheme: origin.scheme() };
             match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD_REQUEST)? {
                 Rewritten::Forward(uri) => head.uri = uri,
                 Rewritten::Redirect(location) => {
@@ -204,6 +210,7 @@ impl Proxy {
             }
         }
 
+        // Forward the request.
         headers::rewrite_for_backend(&mut head, authority.clone(), origin, settings);
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
         let pool = group

@@ -78,10 +78,11 @@ pub async fn read(connection: &mut Connection) -> Result<Option<Header>, HeaderE
 
 /// Parses the first bytes of a connection.
 pub fn parse(bytes: &[u8]) -> Result<Parsed, HeaderError> {
-    let may_be = |signature: &[u8]| bytes.iter().zip(signature).all(|(byte, expected)| byte == expected);
-    if may_be(V1_SIGNATURE) {
+    let may_start_with =
+        |signature: &[u8]| bytes.iter().zip(signature).all(|(byte, expected)| byte == expected);
+    if may_start_with(V1_SIGNATURE) {
         version_1(bytes)
-    } else if may_be(V2_SIGNATURE) {
+    } else if may_start_with(V2_SIGNATURE) {
         version_2(bytes)
     } else {
         Err(HeaderError::Missing)
@@ -120,6 +121,7 @@ fn text_addresses(family: &str, fields: &[&str]) -> Option<Header> {
 }
 
 fn version_2(bytes: &[u8]) -> Result<Parsed, HeaderError> {
+    // The fixed part: 12 bytes of signature, the version and command, the address family, and the length.
     let Some((&[.., command, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
         return Ok(Parsed::Incomplete);
     };
@@ -133,6 +135,7 @@ fn version_2(bytes: &[u8]) -> Result<Parsed, HeaderError> {
     let header = match (command, family) {
         // LOCAL, or a client without an IP address.
         (0x20, _) | (0x21, 0x00 | 0x31) => None,
+        // PROXY, over TCP with IPv4 and then with IPv6.
         (0x21, 0x11) => Some(binary_addresses::<4>(body).ok_or(HeaderError::Malformed)?),
         (0x21, 0x21) => Some(binary_addresses::<16>(body).ok_or(HeaderError::Malformed)?),
         _ => return Err(HeaderError::Malformed),
@@ -146,6 +149,7 @@ where
     IpAddr: From<[u8; N]>,
 {
     let source = IpAddr::from(*body.first_chunk::<N>()?).to_canonical();
+    // Skip both addresses and the source port.
     let (port, mut extensions) = body.get(2 * N + 2..)?.split_first_chunk::<2>()?;
 
     let mut has_tls = false;

@@ -32,21 +32,20 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
 
     // Groups keep the client's encoding, unless only the decoded path matches.
     let mut path = uri.path().to_owned();
-
-    let decoded = canonical(uri.path())?;
+    let decoded_path = canonical(uri.path())?;
     while path.contains("//") {
         path = path.replace("//", "/");
     }
 
     let raw_groups = pattern.and_then(|pattern| pattern.captures(&path));
     let is_raw = raw_groups.is_some();
-    let groups = raw_groups.or_else(|| pattern?.captures(&decoded));
-    let group = |name: &str, is_in_query: bool| {
-        let found = groups.as_ref().and_then(|groups| match name.parse() {
+    let groups = raw_groups.or_else(|| pattern?.captures(&decoded_path));
+    let expand_group = |name: &str, is_in_query: bool| {
+        let capture = groups.as_ref().and_then(|groups| match name.parse() {
             Ok(number) => groups.get(number),
             Err(_) => groups.name(name),
         });
-        let text = found.map_or("", |found| found.as_str());
+        let text = capture.map_or("", |capture| capture.as_str());
         let text = if is_raw { text.into() } else { utf8_percent_encode(text, NOT_IN_PATHS).to_string() };
         let is_escaped = is_in_query && path.contains(['%', '+']);
         if is_escaped { text.replace('&', "%26").replace('+', "%2B") } else { text }
@@ -58,7 +57,7 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
     for (text, name) in parts(target.strip_suffix('?').unwrap_or(target)) {
         match name {
             None => result += text,
-            Some(name) if is_group(name, pattern) => result += &group(name, result.contains('?')),
+            Some(name) if is_group(name, pattern) => result += &expand_group(name, result.contains('?')),
             Some("args" | "query_string") => result += query,
             Some("host") => result += &target::host(request.authority),
             Some("http_host") => result += request.authority.to_str().ok()?,

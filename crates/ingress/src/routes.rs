@@ -90,8 +90,8 @@ impl Routes {
         let tls = ingress.list("/spec/tls");
         let is_default =
             ingress.list("/spec/rules").is_empty() || tls.iter().any(|entry| entry["hosts"][0].is_null());
-        let listed = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(host_key);
-        hosts(ingress).chain(listed).chain(is_default.then(String::new)).collect()
+        let tls_hosts = tls.iter().filter_map(|entry| entry["hosts"].as_array()).flatten().map(host_key);
+        hosts(ingress).chain(tls_hosts).chain(is_default.then(String::new)).collect()
     }
 
     /// Adds an Ingress and returns messages about its problems. Ingresses must be added oldest first.
@@ -99,8 +99,8 @@ impl Routes {
         let mut problems = self.add_certificates(ingress, secrets);
         let settings = match Settings::of(ingress, secrets) {
             Ok(settings) => Some(Arc::new(settings)),
-            Err(why) => {
-                problems.push(format!("The Ingress returns 503: {why}"));
+            Err(reason) => {
+                problems.push(format!("The Ingress returns 503: {reason}"));
                 None
             }
         };
@@ -176,15 +176,15 @@ impl Routes {
             let certificate = tls["secretName"].as_str().filter(|name| !name.is_empty()).and_then(|name| {
                 let secret = secrets(ingress.namespace(), name);
                 let certificate = secret.and_then(|secret| {
-                    certificates::from_secret(&secret).map_err(|why| format!("Secret {name}: {why}"))
+                    certificates::from_secret(&secret).map_err(|reason| format!("Secret {name}: {reason}"))
                 });
 
                 match certificate {
                     Ok(certificate) => Some(certificate),
                     // A certificate from an issuer is reported by its own events.
                     Err(_) if api::ingress::issuer(ingress).is_some() => None,
-                    Err(why) => {
-                        problems.push(format!("The Ingress has no certificate: {why}"));
+                    Err(reason) => {
+                        problems.push(format!("The Ingress has no certificate: {reason}"));
                         None
                     }
                 }
@@ -275,31 +275,32 @@ impl Route {
         let text = path_text(spec);
         let mut pattern = None;
 
-        let written = spec["path"].as_str().unwrap_or("");
-        let plain = canonical(written).unwrap_or(written.into());
+        let raw_path = spec["path"].as_str().unwrap_or("");
+        let canonical_path = canonical(raw_path).unwrap_or(raw_path.into());
         let operator = if is_pattern { text.find(OPERATORS) } else { None };
         let (path, kind) = match (spec["pathType"].as_str(), operator) {
-            (Some("Exact"), None) => (&*plain, Match::Exact),
-            (Some("Prefix"), None) => (plain.trim_end_matches('/'), Match::Prefix),
-            (_, None) => (&*plain, Match::StringPrefix),
-            (_, Some(at)) => match compile(text) {
+            (Some("Exact"), None) => (&*canonical_path, Match::Exact),
+            (Some("Prefix"), None) => (canonical_path.trim_end_matches('/'), Match::Prefix),
+            (_, None) => (&*canonical_path, Match::StringPrefix),
+            (_, Some(operator_index)) => match compile(text) {
                 Ok(compiled) => {
                     pattern = Some(compiled);
                     (text, Match::Pattern)
                 }
                 Err(error) => {
-                    let why = error.to_string().lines().last().unwrap_or("").replace("error: ", "");
-                    problems.push(format!("The path {text:?} returns 503: {why}"));
+                    let reason = error.to_string().lines().last().unwrap_or("").replace("error: ", "");
+                    problems.push(format!("The path {text:?} returns 503: {reason}"));
                     destination = None;
-                    (text[..at].trim_end_matches('.'), Match::StringPrefix)
+                    (text[..operator_index].trim_end_matches('.'), Match::StringPrefix)
                 }
             },
         };
 
         let target = destination.as_ref().and_then(|(settings, _)| settings.rewrite.clone());
         let rewrite = target.filter(|target| target != text);
-        let unknown = rewrite.as_ref().and_then(|target| rewrite::unknown_variable(target, pattern.as_ref()));
-        if let Some(variable) = unknown {
+        let unknown_variable =
+            rewrite.as_ref().and_then(|target| rewrite::unknown_variable(target, pattern.as_ref()));
+        if let Some(variable) = unknown_variable {
             problems.push(format!("{variable} in rewrite-target is neither a group of the path {text:?} nor a supported variable, and is sent unchanged"));
         }
 

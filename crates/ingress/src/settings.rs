@@ -74,17 +74,17 @@ impl Settings {
             annotations.ranges("allowlist-source-range")?.or(annotations.ranges("whitelist-source-range")?),
         );
         let mut denied = Vec::from_iter(annotations.ranges("denylist-source-range")?);
-        let mut forced = annotations.flag("force-ssl-redirect")?.filter(|on| *on);
+        let mut forced_redirect = annotations.flag("force-ssl-redirect")?.filter(|on| *on);
         for (name, value, restriction) in restrictions(ingress) {
-            let listed = || {
+            let parse_ranges = || {
                 Ranges::parse(value).ok_or_else(|| {
                     format!("{name} has the invalid value {value:?}: expected {RANGES_FORMAT}")
                 })
             };
             match restriction {
-                Restriction::AllowSources => allowed.push(listed()?),
-                Restriction::DenySources => denied.push(listed()?),
-                Restriction::HttpsOnly => forced = Some(true),
+                Restriction::AllowSources => allowed.push(parse_ranges()?),
+                Restriction::DenySources => denied.push(parse_ranges()?),
+                Restriction::HttpsOnly => forced_redirect = Some(true),
                 Restriction::Unsupported => {
                     return Err(format!(
                         "{name} is not supported, and ignoring it could bypass access control: remove it, or list it in the annotation {IGNORE}"
@@ -93,9 +93,9 @@ impl Settings {
             }
         }
 
-        let read = annotations.seconds("proxy-read-timeout")?;
-        let send = annotations.seconds("proxy-send-timeout")?;
-        let path = |text: &str| {
+        let read_timeout = annotations.seconds("proxy-read-timeout")?;
+        let send_timeout = annotations.seconds("proxy-send-timeout")?;
+        let parse_path = |text: &str| {
             let has_valid_start =
                 ["/", "$", "http://", "https://"].iter().any(|start| text.starts_with(start));
             let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -103,14 +103,14 @@ impl Settings {
         };
 
         Ok(Settings {
-            rewrite: annotations.read("rewrite-target", "a path such as /$2", path)?,
+            rewrite: annotations.read("rewrite-target", "a path such as /$2", parse_path)?,
             protocol: annotations.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
-            ssl_redirect: forced.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
+            ssl_redirect: forced_redirect.or(annotations.flag("ssl-redirect")?.filter(|on| !on)),
             app_root: annotations.header("app-root")?,
             permanent_redirect: annotations.read(
                 "permanent-redirect",
                 "a URL, which may end with $request_uri",
-                |text| path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$')),
+                |text| parse_path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$')),
             )?,
             host: annotations.header("upstream-vhost")?,
             prefix: annotations.header("x-forwarded-prefix")?,
@@ -119,8 +119,8 @@ impl Settings {
                 .filter(|size| *size > 0)
                 .unwrap_or(u64::MAX),
             connect_timeout: annotations.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT_TIMEOUT),
-            response_timeout: read.unwrap_or(RESPONSE_TIMEOUT).max(send.unwrap_or_default()),
-            idle_timeout: read,
+            response_timeout: read_timeout.unwrap_or(RESPONSE_TIMEOUT).max(send_timeout.unwrap_or_default()),
+            idle_timeout: read_timeout,
             allowed,
             denied,
             users: annotations.users(secrets)?,
@@ -128,8 +128,8 @@ impl Settings {
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {
-        let has = |ranges: &Ranges| ranges.contains(client);
-        self.allowed.iter().all(has) && !self.denied.iter().any(has)
+        let contains_client = |ranges: &Ranges| ranges.contains(client);
+        self.allowed.iter().all(contains_client) && !self.denied.iter().any(contains_client)
     }
 }
 
@@ -204,6 +204,6 @@ fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let power = ["", "k", "m", "g"]
         .iter()
-        .position(|known| *known == unit.to_ascii_lowercase().trim_end_matches(['b', 'i']))?;
+        .position(|suffix| *suffix == unit.to_ascii_lowercase().trim_end_matches(['b', 'i']))?;
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

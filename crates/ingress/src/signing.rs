@@ -70,10 +70,10 @@ impl rcgen::SigningKey for Credential {
 impl Credential {
     fn of(secret: &Object) -> Result<Credential, Failure> {
         let pair = certificates::from_secret(secret)?;
-        let mut usable = ALGORITHMS
+        let mut usable_signers = ALGORITHMS
             .iter()
             .filter_map(|(scheme, algorithm)| Some((pair.key.choose_scheme(&[*scheme])?, *algorithm)));
-        let (signer, algorithm) = usable.next().ok_or("tls.key cannot sign certificates")?;
+        let (signer, algorithm) = usable_signers.next().ok_or("tls.key cannot sign certificates")?;
         let root = secret_value(secret, "ca.crt").ok().filter(|root| !root.is_empty());
 
         Ok(Credential {
@@ -110,6 +110,7 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Failure
 }
 
 fn pem(der: &CertificateDer<'_>) -> String {
+    // 48 bytes make a line of 64 characters.
     let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
@@ -139,23 +140,25 @@ pub fn current(
     let certificate = parse(&credential.chain[0]).ok()?;
     let signer = parse(&authority.unwrap_or(&credential).chain[0]).ok()?;
 
-    let listed = certificate.subject_alternative_name().ok()?;
-    let names = listed.iter().flat_map(|listed| &listed.value.general_names).filter_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => {
-            Some(name.to_string())
-        }
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            Some(v4.or(<[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()?.to_string())
-        }
-        _ => None,
-    });
+    let alt_names = certificate.subject_alternative_name().ok()?;
+    let names =
+        alt_names.iter().flat_map(|alt_names| &alt_names.value.general_names).filter_map(|name| match name {
+            GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => {
+                Some(name.to_string())
+            }
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                Some(v4.or(<[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()?.to_string())
+            }
+            _ => None,
+        });
 
-    let wanted = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
-    let wanted: BTreeSet<String> = wanted.chain(addresses(spec).map(|address| address.to_string())).collect();
+    let wanted_names = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
+    let wanted_names: BTreeSet<String> =
+        wanted_names.chain(addresses(spec).map(|address| address.to_string())).collect();
     let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
     let is_current = secret.annotation(SPEC_DIGEST).is_none_or(|digest| digest == spec_digest(spec))
-        && names.collect::<BTreeSet<_>>() == wanted
+        && names.collect::<BTreeSet<_>>() == wanted_names
         && (spec.common_name().is_empty() || common_names.any(|name| name == spec.common_name()))
         && certificate.is_ca() == spec.is_ca()
         && certificate.issuer().as_raw() == signer.subject().as_raw()
@@ -269,19 +272,19 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
     params.subject_alt_names.extend(addresses(spec).map(SanType::IpAddress));
     params.is_ca = if spec.is_ca() { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
 
-    let default = spec.usages().is_empty().then_some("signing");
-    let implied = default.into_iter().chain(spec.is_ca().then_some("cert sign"));
-    for usage in spec.usages().chain(implied) {
+    let default_usage = spec.usages().is_empty().then_some("signing");
+    let implied_usages = default_usage.into_iter().chain(spec.is_ca().then_some("cert sign"));
+    for usage in spec.usages().chain(implied_usages) {
         add_usage(&mut params, usage);
     }
 
     // rcgen would derive it from the key, which a renewal may keep.
     params.serial_number = Some(crate::clock::random_bytes().ok_or("no randomness")?.to_vec().into());
 
-    let at =
+    let to_date_time =
         |seconds: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0).unsigned_abs());
-    params.not_before = at(now - BACKDATED_S);
-    params.not_after = at(now + duration_s(spec).min(1 << 32));
+    params.not_before = to_date_time(now - BACKDATED_S);
+    params.not_after = to_date_time(now + duration_s(spec).min(1 << 32));
 
     Ok(params)
 }

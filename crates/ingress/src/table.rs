@@ -45,7 +45,7 @@ impl Table {
     }
 
     fn build_group(&mut self, routes: Arc<Routes>, backends: Vec<Endpoints>) -> Group {
-        let old = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
+        let old_group = routes.hosts().find_map(|host| self.groups.get(host)).cloned();
 
         let mut pools = Vec::with_capacity(backends.len());
         for (index, Endpoints { protocol, ready, lost }) in backends.into_iter().enumerate() {
@@ -56,7 +56,7 @@ impl Table {
             }
 
             // The round robin continues where the replaced pool left off.
-            let old_pool = old.as_ref().and_then(|old| old.pools.get(index));
+            let old_pool = old_group.as_ref().and_then(|old_group| old_group.pools.get(index));
             let next_index = old_pool.map_or(0, |pool| pool.next_index.load(Relaxed));
             let endpoints = ready.into_iter().map(|address| self.endpoint(address, protocol)).collect();
             pools.push(Pool { endpoints, next_index: next_index.into() });
@@ -66,15 +66,15 @@ impl Table {
     }
 
     fn endpoint(&mut self, address: Address, protocol: Protocol) -> Arc<Endpoint> {
-        let known = self.endpoints.entry((address.clone(), protocol)).or_default();
-        if let Some(endpoint) = known.upgrade()
+        let weak_endpoint = self.endpoints.entry((address.clone(), protocol)).or_default();
+        if let Some(endpoint) = weak_endpoint.upgrade()
             && !endpoint.is_lost.load(Relaxed)
         {
             return endpoint;
         }
 
         let endpoint = Arc::new(Endpoint::new(address, protocol));
-        *known = Arc::downgrade(&endpoint);
+        *weak_endpoint = Arc::downgrade(&endpoint);
         endpoint
     }
 
@@ -99,8 +99,8 @@ impl Selected<'_> {
 
     /// The route for a normalized path.
     pub fn find(&self, path: &str) -> Option<(&Route, &Group)> {
-        let found = self.all().find_map(|(key, group)| Some((group.routes.by_path(key, path)?, group)));
-        found.or_else(|| self.all().find_map(|(key, group)| Some((group.routes.defaults.get(key)?, group))))
+        let route = self.all().find_map(|(key, group)| Some((group.routes.by_path(key, path)?, group)));
+        route.or_else(|| self.all().find_map(|(key, group)| Some((group.routes.defaults.get(key)?, group))))
     }
 
     /// Whether an Ingress lists the host under `tls`.
@@ -109,7 +109,7 @@ impl Selected<'_> {
     }
 
     pub fn certificate(&self) -> Option<Arc<CertifiedKey>> {
-        let found = self.all().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
-        found.or_else(|| certificates::FALLBACK.clone())
+        let certificate = self.all().find_map(|(key, group)| group.routes.certificates.get(key)?.clone());
+        certificate.or_else(|| certificates::FALLBACK.clone())
     }
 }

@@ -13,10 +13,12 @@ pub fn authority(head: &Parts) -> Option<HeaderValue> {
     let mut headers = head.headers.get_all(HOST).iter();
     let authority = match (head.uri.authority(), headers.next(), headers.next()) {
         (None, Some(host), None) => host.clone(),
-        (Some(named), host, None)
-            if host.is_none_or(|host| host.as_bytes().eq_ignore_ascii_case(named.as_str().as_bytes())) =>
+        (Some(uri_authority), host, None)
+            if host.is_none_or(|host| {
+                host.as_bytes().eq_ignore_ascii_case(uri_authority.as_str().as_bytes())
+            }) =>
         {
-            named.as_str().parse().ok()?
+            uri_authority.as_str().parse().ok()?
         }
         (None, None, _) if head.version == Version::HTTP_10 => HeaderValue::from_static(""),
         _ => return None,

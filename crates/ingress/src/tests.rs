@@ -179,15 +179,15 @@ impl TestProxy {
 
         proxy.trust(proxies);
         let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let front = TestProxy {
+        let test_proxy = TestProxy {
             proxy: proxy.clone(),
             routes: routes.into(),
             address: listener.local_addr().unwrap(),
         };
         clock::spawn(crate::serve(proxy, listener, false));
-        front.set_endpoints(vec![backend().await], Vec::new());
+        test_proxy.set_endpoints(vec![backend().await], Vec::new());
 
-        front
+        test_proxy
     }
 
     fn set_endpoints(&self, ready: Vec<Address>, lost: Vec<Address>) {
@@ -209,6 +209,8 @@ impl TestProxy {
         response
     }
 
+    /// Sends the request `line` with `rest` after the first headers, and asserts that the response contains
+    /// `part`.
     async fn expect(&self, line: &str, rest: &str, part: &str) -> String {
         let response = self.raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
         assert!(response.contains(part), "{line} {rest:.200}: {response}");
@@ -218,7 +220,7 @@ impl TestProxy {
 
 #[tokio::test]
 async fn malformed_requests_get_400_and_a_close() {
-    let front = TestProxy::start(&[], "/").await;
+    let test_proxy = TestProxy::start(&[], "/").await;
     let bodies = [
         "Content-Length: 1|Content-Length: 1||x",
         "Content-Length: 1|Content-Length: 2||xx",
@@ -254,19 +256,19 @@ async fn malformed_requests_get_400_and_a_close() {
         .chain(heads.map(String::from))
     {
         let response =
-            front.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
+            test_proxy.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
         assert!(
             response.starts_with("HTTP/1.1 400") && !response.contains("smuggled"),
             "{request:?}: {response}"
         );
     }
 
-    let mut late =
-        front.send("POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|Expect: 100-continue||").await;
+    let mut late_error_stream =
+        test_proxy.send("POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|Expect: 100-continue||").await;
     let mut response = String::new();
-    late.read_u8().await.unwrap();
-    late.write_all(b"1;a\nx").await.unwrap();
-    late.read_to_string(&mut response).await.unwrap();
+    late_error_stream.read_u8().await.unwrap();
+    late_error_stream.write_all(b"1;a\nx").await.unwrap();
+    late_error_stream.read_to_string(&mut response).await.unwrap();
     assert!(response.contains("HTTP/1.1 400"), "{response}");
 }
 
@@ -284,9 +286,10 @@ proptest! {
 
 #[tokio::test]
 async fn client_address_reaches_backend_and_access_log() {
-    let front = TestProxy::start(&[], "/").await;
-    let forged = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
-    let response = front.expect("GET /a%2Fb?c", forged, r#""x-forwarded-for": "127.0.0.1""#).await;
+    let test_proxy = TestProxy::start(&[], "/").await;
+    let forged_headers = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
+    let response =
+        test_proxy.expect("GET /a%2Fb?c", forged_headers, r#""x-forwarded-for": "127.0.0.1""#).await;
     assert!(
         response.contains("</a%2Fb?c>")
             && response.contains(r#""host": "a.test""#)
@@ -294,7 +297,7 @@ async fn client_address_reaches_backend_and_access_log() {
         "{response}"
     );
 
-    let line = String::from_utf8(front.proxy.take_log_lines().await).unwrap();
+    let line = String::from_utf8(test_proxy.proxy.take_log_lines().await).unwrap();
     assert!(
         line.contains(r#"] "GET /a%2Fb?c HTTP/1.1" 200 "#) && line.contains(r#""\"a\"" "a.test""#),
         "{line}"
@@ -303,17 +306,19 @@ async fn client_address_reaches_backend_and_access_log() {
 
 #[tokio::test]
 async fn annotations_behave_as_in_nginx() {
-    let front =
+    let test_proxy =
         TestProxy::start(&[("rewrite-target", "/v1/$2"), ("proxy-body-size", "1k")], "/api(/|$|-)(.*)").await;
-    front.expect("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
-    front.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
-    front.expect("GET /api-../secret", "|", "400 Bad").await;
-    front.expect("GET /apis", "|", "404 Not").await;
+    test_proxy.expect("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
+    test_proxy.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
+    test_proxy.expect("GET /api-../secret", "|", "400 Bad").await;
+    test_proxy.expect("GET /apis", "|", "404 Not").await;
 
     for (size, status) in [(1024, "200 OK"), (1025, "413 "), (8 << 20, "413 ")] {
         let body = "x".repeat(size);
-        front.expect("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
-        front.expect("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status).await;
+        test_proxy.expect("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
+        test_proxy
+            .expect("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status)
+            .await;
     }
 
     for (name, text, line, part) in [
@@ -330,16 +335,16 @@ async fn annotations_behave_as_in_nginx() {
         TestProxy::start(&[(name, text)], "/").await.expect(line, "|", part).await;
     }
 
-    let front =
+    let test_proxy =
         TestProxy::start(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/")
             .await;
-    front.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
+    test_proxy.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
 
     for name in ["apr", "bcrypt", "sha"] {
         for (password, status) in
             [("", "401 "), ("open sesame", "200 OK"), ("open", "401 "), ("open sesame", "200 OK")]
         {
-            front
+            test_proxy
                 .expect(
                     "GET /",
                     &format!("Authorization: Basic {}||", STANDARD.encode(format!("{name}:{password}"))),
@@ -352,55 +357,60 @@ async fn annotations_behave_as_in_nginx() {
 
 #[tokio::test]
 async fn unsent_or_idempotent_requests_are_retried() {
-    let closed = TcpSocket::new_v4().unwrap();
+    let closed_socket = TcpSocket::new_v4().unwrap();
+    let healthy_address = backend().await;
 
-    let good = backend().await;
-    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
-    let behind = async |first: &Address| {
-        let front = TestProxy::start(&[], "/").await;
-        front.set_endpoints(vec![first.clone(), good.clone()], Vec::new());
-        front
+    closed_socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let refusing_address = ("127.0.0.1".to_string(), closed_socket.local_addr().unwrap().port());
+    let proxy_trying_first = async |first: &Address| {
+        let test_proxy = TestProxy::start(&[], "/").await;
+        test_proxy.set_endpoints(vec![first.clone(), healthy_address.clone()], Vec::new());
+        test_proxy
     };
 
-    behind(&refusing).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
-    let (listener, failing) = listen().await;
+    // A request that was never sent is retried, whatever its method.
+    proxy_trying_first(&refusing_address).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
+
+    let (listener, failing_address) = listen().await;
     let accept_request = async || {
         let mut stream = listener.accept().await.unwrap().0;
         stream.read_u8().await.unwrap();
         stream
     };
 
+    // After a closed connection, only an idempotent request is retried.
     for (line, status) in [("GET /", "200 OK"), ("POST /", "502 ")] {
-        let front = behind(&failing).await;
-        tokio::join!(front.expect(line, "|", status), async { drop(accept_request().await) });
+        let test_proxy = proxy_trying_first(&failing_address).await;
+        tokio::join!(test_proxy.expect(line, "|", status), async { drop(accept_request().await) });
     }
 
-    let front = behind(&failing).await;
-    let _ = tokio::join!(front.expect("GET /", "|", "200 OK"), async {
-        let silent = accept_request().await;
-        front.set_endpoints(vec![good.clone()], vec![failing.clone()]);
-        silent
+    // A request is retried when its endpoint is lost while it waits.
+    let test_proxy = proxy_trying_first(&failing_address).await;
+    let _ = tokio::join!(test_proxy.expect("GET /", "|", "200 OK"), async {
+        let silent_stream = accept_request().await;
+        test_proxy.set_endpoints(vec![healthy_address.clone()], vec![failing_address.clone()]);
+        silent_stream
     });
 
-    let front = behind(&failing).await;
-    let ended = tokio::time::timeout(crate::upstream::IDLE_TIMEOUT / 2, front.expect("POST /", "|", "504 "));
-    front.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
-    assert!(ended.await.is_ok(), "no request waits for a dead node");
+    let test_proxy = proxy_trying_first(&failing_address).await;
+    let response =
+        tokio::time::timeout(crate::upstream::IDLE_TIMEOUT / 2, test_proxy.expect("POST /", "|", "504 "));
+    test_proxy.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
+    assert!(response.await.is_ok(), "no request waits for a dead node");
 }
 
 #[tokio::test]
 async fn upgraded_connection_survives_a_route_change() {
-    let front = TestProxy::start(&[], "/").await;
-    let mut stream = front.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await;
+    let test_proxy = TestProxy::start(&[], "/").await;
+    let mut stream = test_proxy.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
 
     assert!(head.starts_with(b"HTTP/1.1 101"));
-    front.set_endpoints(Vec::new(), Vec::new());
-    front.expect("GET /", "|", "503 ").await;
+    test_proxy.set_endpoints(Vec::new(), Vec::new());
+    test_proxy.expect("GET /", "|", "503 ").await;
     stream.write_u32(0x810a_0aff).await.unwrap();
     assert_eq!(stream.read_u32().await.unwrap(), 0x810a_0aff);
 }
@@ -408,11 +418,13 @@ async fn upgraded_connection_survives_a_route_change() {
 #[tokio::test]
 async fn bodies_stream_full_duplex_with_grpc_trailers() {
     for protocol in ["GRPC", "HTTP"] {
-        let front = TestProxy::start(&[("backend-protocol", protocol)], "/").await;
-        let (mut client, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(front.send("").await))
-                .await
-                .unwrap();
+        let test_proxy = TestProxy::start(&[("backend-protocol", protocol)], "/").await;
+        let (mut client, connection) = hyper::client::conn::http2::handshake(
+            TokioExecutor::new(),
+            TokioIo::new(test_proxy.send("").await),
+        )
+        .await
+        .unwrap();
         clock::spawn(connection);
 
         let (mut sender, body) = Channel::<Bytes, Infallible>::new(1);

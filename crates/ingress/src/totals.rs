@@ -24,11 +24,11 @@ pub fn totals() -> BTreeMap<String, Totals> {
 }
 
 pub(crate) fn count(ingress: &str, status: u16, time: Duration) {
-    let mut all = TOTALS.lock();
-    let new_name = if all.len() < MAX_NAMES { ingress } else { "" };
-    let totals = match all.get_mut(ingress) {
+    let mut by_ingress = TOTALS.lock();
+    let new_name = if by_ingress.len() < MAX_NAMES { ingress } else { "" };
+    let totals = match by_ingress.get_mut(ingress) {
         Some(totals) => totals,
-        None => all.entry(new_name.into()).or_default(),
+        None => by_ingress.entry(new_name.into()).or_default(),
     };
     totals.by_class[usize::from(status / 100).min(5)] += 1;
     totals.time += time;

@@ -57,14 +57,14 @@ pub struct Dialer {
 impl Dialer {
     /// Creates a dialer that is limited to `connections` open connections.
     pub fn new(tls: &rustls::ClientConfig, connections: usize) -> Dialer {
-        let offering = |protocol: &str| {
+        let connector_for = |protocol: &str| {
             let mut tls = tls.clone();
             tls.alpn_protocols = vec![protocol.into()];
             Arc::new(tls).into()
         };
 
         Dialer {
-            tls: ["http/1.1", "h2"].map(offering),
+            tls: ["http/1.1", "h2"].map(connector_for),
             slots: Arc::new(Semaphore::new(connections)),
             dead: Default::default(),
         }
@@ -111,22 +111,22 @@ impl Endpoint {
 
     /// Closes the connections that have been idle for `IDLE_TIMEOUT`.
     pub fn sweep(&self) {
-        self.pooled().retain(|(_, used)| used.elapsed() < IDLE_TIMEOUT);
+        self.pooled().retain(|(_, last_used)| last_used.elapsed() < IDLE_TIMEOUT);
     }
 
-    /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
-    pub fn reuse(self: &Arc<Self>, within: Duration) -> Option<Lease> {
+    /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `max_idle`.
+    pub fn reuse(self: &Arc<Self>, max_idle: Duration) -> Option<Lease> {
         let mut pooled = self.pooled();
         let now = clock::now();
         for index in (0..pooled.len()).rev() {
             let sender = match &mut pooled[index] {
                 (Sender::Http1(http1), _) if http1.is_closed() => None,
                 (Sender::Http2(http2), _) if http2.is_closed() => None,
-                (Sender::Http1(http1), used) if http1.is_ready() && now - *used < within => {
+                (Sender::Http1(http1), last_used) if http1.is_ready() && now - *last_used < max_idle => {
                     Some(pooled.remove(index).0)
                 }
-                (Sender::Http2(http2), used) if Arc::strong_count(http2) <= MAX_STREAMS => {
-                    *used = now;
+                (Sender::Http2(http2), last_used) if Arc::strong_count(http2) <= MAX_STREAMS => {
+                    *last_used = now;
                     Some(Sender::Http2(http2.clone()))
                 }
                 _ => continue,

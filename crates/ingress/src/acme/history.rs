@@ -76,8 +76,9 @@ impl History {
     /// Counts an order as failed until [`History::issued`], in case the leader dies during it.
     pub fn order_started(&mut self, current: Option<&Certificate>, now: i64) {
         let delay = ORDER_BACK_OFF[self.failed_orders.min(ORDER_BACK_OFF.len() - 1)];
-        let remaining = current.map(|current| current.not_after - now).filter(|remaining| *remaining > 0);
-        self.delay(now, remaining.map_or(delay, |remaining| delay.min((remaining / 2).max(HOUR))));
+        let remaining_s =
+            current.map(|current| current.not_after - now).filter(|remaining_s| *remaining_s > 0);
+        self.delay(now, remaining_s.map_or(delay, |remaining_s| delay.min((remaining_s / 2).max(HOUR))));
 
         self.failed_orders += 1;
         self.failed_setups = 0;

@@ -89,14 +89,15 @@ impl Http {
     /// An error names the root cause and the proxy, but not the URL.
     pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let proxy = self.proxies.for_url(request.uri());
-        let through = proxy.as_ref().and_then(|proxy| proxy.uri().authority());
-        let through = through.map(|proxy| format!(" (through the proxy {proxy})")).unwrap_or_default();
+        let proxy_note = proxy.as_ref().and_then(|proxy| proxy.uri().authority());
+        let proxy_note = proxy_note.map(|proxy| format!(" (through the proxy {proxy})")).unwrap_or_default();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_through(proxy, request)).await;
 
         response.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
-            let first: &(dyn Error + 'static) = &*error;
-            let cause = std::iter::successors(Some(first), |cause| (*cause).source()).last().unwrap_or(first);
-            format!("{}{through}", cause.to_string().replace("deadline has elapsed", "timed out")).into()
+            let outermost: &(dyn Error + 'static) = &*error;
+            let cause =
+                std::iter::successors(Some(outermost), |cause| (*cause).source()).last().unwrap_or(outermost);
+            format!("{}{proxy_note}", cause.to_string().replace("deadline has elapsed", "timed out")).into()
         })
     }
 
@@ -119,17 +120,18 @@ impl Http {
         };
 
         let is_secure = proxy.uri().scheme_str() == Some("https");
-        let mut to_proxy =
+        let mut proxy_connector =
             with_tls(if is_secure { tls_config("").await? } else { self.tls_config.clone() }, tcp);
+        // Plain HTTP goes to the proxy with an absolute URL. HTTPS needs a tunnel.
         if url.scheme_str() == Some("http") {
             if let Some(value) = proxy.basic_auth() {
                 request.headers_mut().append(PROXY_AUTHORIZATION, value.clone());
             }
             *request.uri_mut() = url;
-            return exchange(to_proxy.call(proxy.uri().clone()).await?, request).await;
+            return exchange(proxy_connector.call(proxy.uri().clone()).await?, request).await;
         }
 
-        let mut tunnel = Tunnel::new(proxy.uri().clone(), to_proxy);
+        let mut tunnel = Tunnel::new(proxy.uri().clone(), proxy_connector);
         if let Some(value) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(value.clone());
         }

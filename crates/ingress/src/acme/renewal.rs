@@ -43,19 +43,20 @@ impl Certificate {
         let has_name = |name: &str| {
             alt_names.iter().any(|entry| matches!(entry, GeneralName::DNSName(entry) if *entry == name))
         };
-        let covers = |name: &String| {
+        let is_covered = |name: &String| {
             has_name(name) || name.split_once('.').is_some_and(|(_, domain)| has_name(&format!("*.{domain}")))
         };
 
-        let key = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
-            _ => None,
+        let authority_key =
+            certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+                _ => None,
+            });
+        let id = issuer.and(authority_key).map(|authority_key| {
+            [authority_key.0, certificate.raw_serial()].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
         });
-        let id = issuer
-            .and(key)
-            .map(|key| [key.0, certificate.raw_serial()].map(|part| URL_SAFE_NO_PAD.encode(part)).join("."));
 
-        names.iter().all(covers).then(|| Certificate {
+        names.iter().all(is_covered).then(|| Certificate {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
             id,
@@ -81,8 +82,8 @@ impl Certificate {
         let end = window.end.as_second();
 
         // Serial numbers are random, so this spreads renewals, and every leader picks the same time.
-        let id = self.id.as_deref().unwrap_or("").bytes();
-        let offset = id.fold(0, |offset, byte| (offset * 131 + i64::from(byte)) % (end - start).max(1));
+        let id_bytes = self.id.as_deref().unwrap_or("").bytes();
+        let offset = id_bytes.fold(0, |offset, byte| (offset * 131 + i64::from(byte)) % (end - start).max(1));
 
         (start + offset).min(self.overdue_at())
     }
@@ -112,10 +113,10 @@ impl RenewalInfo {
             suggested_window: Option<Window>,
         }
 
-        let mut requested = None;
+        let mut requested_refresh = None;
         let mut get = async |url: &str| {
             let response = http.get(url).await.ok()?;
-            requested = retry_after(&response, now);
+            requested_refresh = retry_after(&response, now);
             serde_json::from_slice::<Document>(response.body()).ok().filter(|_| response.status() == 200)
         };
 
@@ -126,12 +127,12 @@ impl RenewalInfo {
             directory => directory,
         };
 
-        let default = now + if document.is_some() { 6 * HOUR } else { HOUR };
+        let default_refresh = now + if document.is_some() { 6 * HOUR } else { HOUR };
         RenewalInfo {
             window: document
                 .and_then(|document| document.suggested_window)
                 .filter(|window| window.start < window.end),
-            refresh_at: requested.unwrap_or(default).clamp(now + 60, now + DAY),
+            refresh_at: requested_refresh.unwrap_or(default_refresh).clamp(now + 60, now + DAY),
         }
     }
 }

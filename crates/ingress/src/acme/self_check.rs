@@ -31,7 +31,7 @@ pub enum SelfCheckError {
 /// Checks that `name` answers `token` with `expected`. Like a CA, `http` must accept any certificate.
 pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -> Result<(), SelfCheckError> {
     let unreachable = |why: String| SelfCheckError::Unreachable { name: name.into(), why };
-    let checking = async {
+    let check = async {
         let mut url = format!("http://{name}{CHALLENGES}{token}");
         for _ in 0..=MAX_REDIRECTS {
             let response = http.get(&url).await.map_err(|error| match error.to_string() {
@@ -47,8 +47,9 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
             }
 
             let location = if status.is_redirection() { response.headers().get(LOCATION) } else { None };
-            let next = location.and_then(|location| redirect_target(&url, location.to_str().ok()?, token));
-            url = next.ok_or_else(|| SelfCheckError::WrongResponse {
+            let next_url =
+                location.and_then(|location| redirect_target(&url, location.to_str().ok()?, token));
+            url = next_url.ok_or_else(|| SelfCheckError::WrongResponse {
                 name: name.into(),
                 status: status.as_u16(),
             })?;
@@ -57,22 +58,22 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
         Err(unreachable("too many redirects".into()))
     };
 
-    tokio::time::timeout(TIMEOUT, checking).await.unwrap_or_else(|_| Err(unreachable("timed out".into())))
+    tokio::time::timeout(TIMEOUT, check).await.unwrap_or_else(|_| Err(unreachable("timed out".into())))
 }
 
 /// Follows only redirects to the same challenge on a standard port, so that a foreign server cannot make this
 /// node request arbitrary internal URLs.
 fn redirect_target(from: &str, location: &str, token: &str) -> Option<String> {
     let from: Uri = from.parse().ok()?;
-    let next = match location.as_bytes() {
+    let next_url = match location.as_bytes() {
         [b'/', b'/', ..] => format!("{}:{location}", from.scheme()?),
         [b'/', ..] => format!("{}://{}{location}", from.scheme()?, from.authority()?),
         _ => location.into(),
     };
 
-    let url: Uri = next.parse().ok()?;
-    let is_standard =
+    let url: Uri = next_url.parse().ok()?;
+    let is_standard_port =
         matches!((url.scheme_str()?, url.port_u16()), ("http" | "https", None | Some(80 | 443)));
 
-    (is_standard && url.path().strip_suffix(token) == Some(CHALLENGES)).then_some(next)
+    (is_standard_port && url.path().strip_suffix(token) == Some(CHALLENGES)).then_some(next_url)
 }

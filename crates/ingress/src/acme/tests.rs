@@ -76,9 +76,9 @@ impl Mock {
 
     fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
         let target = request.uri().to_string();
-        let mut seen = self.seen.lock();
-        let (status, headers, body) = (self.respond)(&target, &seen);
-        seen.push(target);
+        let mut targets = self.seen.lock();
+        let (status, headers, body) = (self.respond)(&target, &targets);
+        targets.push(target);
 
         let response = Response::builder().status(status).header("replay-nonce", "n");
         let response =
@@ -137,14 +137,20 @@ fn order_back_off_respects_lets_encrypt_limits() {
 fn new_settings_reset_back_off_but_not_retry_after() {
     let mut history = History::default().continued("names".into(), "a".into(), 0);
     history.order_started(None, DAY);
-    let next = |history: &History, names: &str, settings: &str, now| {
+    let next_order_at = |history: &History, names: &str, settings: &str, now| {
         history.clone().continued(names.into(), settings.into(), now).next_order_at()
     };
-    assert_eq!([next(&history, "names", "a", DAY), next(&history, "names", "b", DAY)], [DAY + 60, 0]);
+    assert_eq!(
+        [next_order_at(&history, "names", "a", DAY), next_order_at(&history, "names", "b", DAY)],
+        [DAY + 60, 0]
+    );
 
     history.record_failure(String::new(), Some(2 * DAY), DAY);
-    assert_eq!([next(&history, "names", "b", DAY), next(&history, "others", "a", DAY)], [2 * DAY, 0]);
-    assert_eq!(next(&history, "names", "a", 0), 0, "the clock was wrong");
+    assert_eq!(
+        [next_order_at(&history, "names", "b", DAY), next_order_at(&history, "others", "a", DAY)],
+        [2 * DAY, 0]
+    );
+    assert_eq!(next_order_at(&history, "names", "a", 0), 0, "the clock was wrong");
 }
 
 #[test]
@@ -198,16 +204,16 @@ fn ari_identifier_keeps_the_serial_sign_byte() {
 
 #[test]
 fn proxy_selection_skips_no_proxy_and_loopback() {
-    let of = |proxy: &str| {
+    let proxies_with = |proxy: &str| {
         Proxies::from_variables(|name| if name == "NO_PROXY" { "lan.test,10.0.0.0/8" } else { proxy }.into())
     };
-    let proxies = of("http://proxy.test:3128").unwrap();
+    let proxies = proxies_with("http://proxy.test:3128").unwrap();
     let is_proxied = |host| proxies.for_url(&format!("https://{host}/").parse().unwrap()).is_some();
     assert_eq!(
         ["ca.test", "ca.lan.test", "10.1.1.1", "localhost"].map(is_proxied),
         [true, false, false, false]
     );
-    assert!(of("socks5://proxy.test").err().unwrap().to_string().contains("HTTPS_PROXY must be"));
+    assert!(proxies_with("socks5://proxy.test").err().unwrap().to_string().contains("HTTPS_PROXY must be"));
 }
 
 #[tokio::test]
@@ -246,11 +252,13 @@ async fn renewal_info_is_validated_and_polled() {
 
 #[tokio::test]
 async fn order_retries_without_replaces_unless_throttled() {
-    let (http, mock) = Mock::start(Arc::new(|target, seen| {
+    let (http, mock) = Mock::start(Arc::new(|target, previous| {
         let problem = |kind| json!({"type": format!("urn:ietf:params:acme:error:{kind}")}).to_string();
         match target {
             "/dir" => (200, vec![], directory()),
-            "/order" if !seen.iter().any(|seen| seen == target) => (409, vec![], problem("alreadyReplaced")),
+            "/order" if !previous.iter().any(|previous| previous == target) => {
+                (409, vec![], problem("alreadyReplaced"))
+            }
             "/order" => (429, vec![("retry-after", "7200".into())], problem("rateLimited")),
             _ => (200, vec![("location", "https://ca.test/account/1".into())], "{}".into()),
         }
@@ -258,14 +266,14 @@ async fn order_retries_without_replaces_unless_throttled() {
     .await;
 
     let issuer = json!({"server": DIRECTORY});
-    for orders in [2, 3] {
+    for expected_orders in [2, 3] {
         let session = Session::new(http.clone());
         let (account, _) = Account::open(session.clone(), Acme::new(&issuer), None).await.unwrap();
         let error =
             account.order(&["a.test".into()].into(), Some("a.b"), async |_, _| Ok(())).await.unwrap_err();
         assert!(error.to_string().contains("rateLimited"), "{error}");
         assert!(session.retry_after().unwrap() > clock::wall().as_second() + HOUR);
-        assert_eq!(mock.count("/order"), orders);
+        assert_eq!(mock.count("/order"), expected_orders);
     }
 }
 

@@ -42,11 +42,11 @@ impl Requests {
         self.0.in_flight.load(Relaxed) > 0
     }
 
-    /// Whether a request has been in flight since the last call with the same `seen`, which starts at 0.
-    pub fn was_busy(&self, seen: &mut u64) -> bool {
+    /// Whether a request has been in flight since the last call with the same `last_finished`, which starts at 0.
+    pub fn was_busy(&self, last_finished: &mut u64) -> bool {
         let is_busy = self.is_busy();
         let finished = self.0.finished.load(Relaxed);
-        std::mem::replace(seen, finished) != finished || is_busy
+        std::mem::replace(last_finished, finished) != finished || is_busy
     }
 }
 
@@ -152,10 +152,10 @@ mod tests {
         let (client, server) = tokio::io::duplex(1 << 16);
 
         let requests = Requests::default();
-        let counted = requests.clone();
+        let server_requests = requests.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let body = Chunks(request.uri().path()[1..].parse().unwrap());
-            std::future::ready(Ok::<_, Infallible>(counted.begin().until_end_of(Response::new(body))))
+            std::future::ready(Ok::<_, Infallible>(server_requests.begin().until_end_of(Response::new(body))))
         });
         let builder =
             hyper::server::conn::http2::Builder::new(StreamExecutor { unread_timeout: Some(limit) });
@@ -166,16 +166,19 @@ mod tests {
         clock::spawn(connection);
 
         let get = |chunks| Request::get(format!("http://x/{chunks}")).body(Empty::<Bytes>::new()).unwrap();
-        let quiet = sender.send_request(get(1)).await.unwrap();
+        let quiet_response = sender.send_request(get(1)).await.unwrap();
+        let unread_response = sender.send_request(get(10_000)).await.unwrap();
 
-        let unread = sender.send_request(get(10_000)).await.unwrap();
         let reset = async {
             while requests.0.finished.load(Relaxed) == 0 {
                 tokio::time::sleep(limit).await;
             }
-            unread.into_body().collect().await
+            unread_response.into_body().collect().await
         };
         assert!(timeout(100 * limit, reset).await.unwrap().is_err());
-        assert!(timeout(3 * limit, quiet.into_body().collect()).await.is_err(), "the quiet stream ended");
+        assert!(
+            timeout(3 * limit, quiet_response.into_body().collect()).await.is_err(),
+            "the quiet stream ended"
+        );
     }
 }

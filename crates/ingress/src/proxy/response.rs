@@ -31,7 +31,7 @@ pub struct Download {
 }
 
 pub fn local_response(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
-    let why = match status.as_u16() {
+    let explanation = match status.as_u16() {
         404 => ": no Ingress matches this host and path",
         502 => ": the service refused or closed the connection",
         503 => ": the service has no ready endpoint, or the Ingress is misconfigured",
@@ -39,7 +39,7 @@ pub fn local_response(status: StatusCode, header: Option<(HeaderName, HeaderValu
         _ => "",
     };
 
-    let mut response = Response::new(Source::Local(format!("{status}{why}\n").into()));
+    let mut response = Response::new(Source::Local(format!("{status}{explanation}\n").into()));
     *response.status_mut() = status;
     response
         .headers_mut()

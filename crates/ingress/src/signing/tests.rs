@@ -18,25 +18,26 @@ fn authority(secret: &Object) -> Credential {
 fn certificate_is_kept_until_spec_or_ca_changes() {
     let root_spec = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "Ed25519"}});
     let root = issued(&root_spec, None, None, NOW);
-    let middle = issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
+    let intermediate =
+        issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
     let spec = json!({"dnsNames": ["*.a.test"], "ipAddresses": ["2001:DB8::1"], "duration": "3h"});
-    let leaf = issued(&spec, Some(&authority(&middle)), None, NOW);
+    let leaf = issued(&spec, Some(&authority(&intermediate)), None, NOW);
     assert_eq!(Credential::of(&leaf).unwrap().chain.len(), 2, "the root is not sent");
     assert_eq!(leaf.0["data"]["ca.crt"], root.0["data"]["tls.crt"]);
 
     let check = |spec: &Value, ca: Option<&Object>| {
         current(CertificateSpec::new(spec), ca.map(authority).as_ref(), &leaf)
     };
-    assert_eq!(check(&spec, Some(&middle)).unwrap().renews_at, NOW + 7200);
+    assert_eq!(check(&spec, Some(&intermediate)).unwrap().renews_at, NOW + 7200);
 
-    let with = |field: &str, value: Value| {
+    let check_with_field = |field: &str, value: Value| {
         let mut spec = spec.clone();
         spec[field] = value;
-        check(&spec, Some(&middle))
+        check(&spec, Some(&intermediate))
     };
-    assert_eq!(with("renewBefore", json!("2h")).unwrap().renews_at, NOW + 3600);
-    assert_eq!(with("usages", json!(["client auth"])), None);
-    assert_eq!(with("dnsNames", json!(["b.test"])), None);
+    assert_eq!(check_with_field("renewBefore", json!("2h")).unwrap().renews_at, NOW + 3600);
+    assert_eq!(check_with_field("usages", json!(["client auth"])), None);
+    assert_eq!(check_with_field("dnsNames", json!(["b.test"])), None);
 
     let same_name =
         issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);

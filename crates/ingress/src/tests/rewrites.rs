@@ -38,8 +38,9 @@ async fn targets_expand_as_in_nginx() {
 
 #[test]
 fn an_unknown_variable_is_reported() {
-    let faults = add(&mut Routes::default(), &ingress(&[("rewrite-target", "/$geo/$1")], &[" Prefix /(.*)"]));
-    assert!(faults.starts_with("$geo in rewrite-target"), "{faults}");
+    let problems =
+        add(&mut Routes::default(), &ingress(&[("rewrite-target", "/$geo/$1")], &[" Prefix /(.*)"]));
+    assert!(problems.starts_with("$geo in rewrite-target"), "{problems}");
 }
 
 #[test]

@@ -8,10 +8,15 @@ use crate::proxy_protocol::{V2_SIGNATURE, parse};
 const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n";
 const V1: &[u8] = b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n";
 
-async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&str, &str)]) -> TestProxy {
+async fn behind(
+    ranges: &str,
+    use_forwarded_headers: bool,
+    use_proxy_protocol: bool,
+    annotations: &[(&str, &str)],
+) -> TestProxy {
     let ranges = Ranges::parse(ranges).unwrap();
     TestProxy::start_trusting(
-        TrustedProxies { ranges, use_forwarded_headers: headers, use_proxy_protocol: protocol },
+        TrustedProxies { ranges, use_forwarded_headers, use_proxy_protocol },
         annotations,
         "/",
     )
@@ -19,8 +24,8 @@ async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&st
 }
 
 /// The response, or nothing if the connection is reset.
-async fn exchange(front: &TestProxy, parts: &[&[u8]]) -> String {
-    let mut stream = front.send("").await;
+async fn exchange(test_proxy: &TestProxy, parts: &[&[u8]]) -> String {
+    let mut stream = test_proxy.send("").await;
     let mut response = String::new();
     stream.set_nodelay(true).unwrap();
 
@@ -50,7 +55,7 @@ fn origin(address: &str, scheme: &str, port: u16) -> [String; 4] {
 
 #[tokio::test]
 async fn the_client_is_the_last_untrusted_forwarded_address() {
-    let front = behind("127.0.0.1, 10.0.0.0/8", true, false, &[]).await;
+    let test_proxy = behind("127.0.0.1, 10.0.0.0/8", true, false, &[]).await;
     for (headers, expected) in [
         ("", origin("127.0.0.1", "http", 80)),
         (
@@ -68,19 +73,19 @@ async fn the_client_is_the_last_untrusted_forwarded_address() {
         ),
         ("X-Forwarded-For: ::ffff:10.0.0.2, 10.0.0.1|X-Real-IP: 192.0.2.9|", origin("10.0.0.2", "http", 80)),
     ] {
-        let response = front.expect("GET /", &format!("{headers}|"), "200 OK").await;
+        let response = test_proxy.expect("GET /", &format!("{headers}|"), "200 OK").await;
         assert!(expected.iter().all(|header| response.contains(header)), "{headers}: {response}");
     }
 
-    let log = String::from_utf8(front.proxy.take_log_lines().await).unwrap();
+    let log = String::from_utf8(test_proxy.proxy.take_log_lines().await).unwrap();
     assert!(log.contains("\n2001:db8::1 - - ["), "{log}");
 }
 
 #[tokio::test]
 async fn forwarded_headers_need_a_trusted_proxy() {
     let annotations = [("force-ssl-redirect", "true"), ("denylist-source-range", "192.0.2.1, 2001:db8::/32")];
-    let trusting = behind("127.0.0.1", true, false, &annotations).await;
-    let others = [
+    let trusting_proxy = behind("127.0.0.1", true, false, &annotations).await;
+    let distrusting_proxies = [
         behind("127.0.0.2", true, true, &annotations).await,
         behind("127.0.0.1", false, false, &annotations).await,
     ];
@@ -92,20 +97,20 @@ async fn forwarded_headers_need_a_trusted_proxy() {
         ("X-Forwarded-For: 192.0.2.1||", "403 "),
         ("X-Forwarded-For: 2001:db8::1||", "403 "),
     ] {
-        trusting.expect("GET /", headers, expected).await;
-        for other in &others {
+        trusting_proxy.expect("GET /", headers, expected).await;
+        for other in &distrusting_proxies {
             other.expect("GET /", headers, "Location: https://a.test/\r").await;
         }
     }
 
-    for other in &others {
+    for other in &distrusting_proxies {
         assert!(exchange(other, &[V1, GET]).await.starts_with("HTTP/1.1 400"));
     }
 }
 
 #[tokio::test]
 async fn proxy_protocol_headers_may_be_split() {
-    let front = behind("127.0.0.1", false, true, &[]).await;
+    let test_proxy = behind("127.0.0.1", false, true, &[]).await;
     let addresses = [192, 0, 2, 1, 192, 0, 2, 2];
     let ipv6 = "2001:db8::1".parse::<std::net::Ipv6Addr>().unwrap().octets();
     for (header, expected) in [
@@ -121,7 +126,7 @@ async fn proxy_protocol_headers_may_be_split() {
     ] {
         let whole = [&header[..], GET].concat();
         for size in [whole.len(), 1] {
-            let response = exchange(&front, &whole.chunks(size).collect::<Vec<_>>()).await;
+            let response = exchange(&test_proxy, &whole.chunks(size).collect::<Vec<_>>()).await;
             assert!(expected.iter().all(|header| response.contains(header)), "{header:?}: {response}");
         }
     }
@@ -129,17 +134,17 @@ async fn proxy_protocol_headers_may_be_split() {
 
 #[tokio::test]
 async fn proxy_protocol_client_cannot_forge_headers() {
-    let front = behind("127.0.0.1, 192.0.2.7", true, true, &[]).await;
+    let test_proxy = behind("127.0.0.1, 192.0.2.7", true, true, &[]).await;
     for (source, expected) in [("192.0.2.1", "192.0.2.1"), ("192.0.2.7", "192.0.2.9")] {
         let request =
             format!("PROXY TCP4 {source} 192.0.2.2 1 80|GET / HTTP/1.0|X-Forwarded-For: 192.0.2.9||");
-        assert!(front.raw(&request).await.contains(&origin(expected, "http", 80)[0]));
+        assert!(test_proxy.raw(&request).await.contains(&origin(expected, "http", 80)[0]));
     }
 }
 
 #[tokio::test]
 async fn bad_proxy_protocol_header_closes_the_connection() {
-    let front = behind("127.0.0.1", false, true, &[]).await;
+    let test_proxy = behind("127.0.0.1", false, true, &[]).await;
     for (header, expected) in [
         (Vec::new(), "sent no PROXY"),
         (b"PROXY TCP4 ::1 ::1 1 80\r\n".to_vec(), "malformed"),
@@ -151,30 +156,35 @@ async fn bad_proxy_protocol_header_closes_the_connection() {
         (v2(0x31, 0x11, &[&[1; 12]]), "malformed"),
         ([V2_SIGNATURE, b"\x21\x11\xff\xff"].concat(), "too long"),
     ] {
-        assert_eq!(exchange(&front, &[&header, GET]).await, "", "{header:?}");
+        assert_eq!(exchange(&test_proxy, &[&header, GET]).await, "", "{header:?}");
         let error = parse(&[&header, GET].concat()).unwrap_err();
         assert!(error.to_string().contains(expected), "{header:?}: {error}");
     }
 
-    let mut slow = front.send("PROXY TCP4").await;
-    assert!(exchange(&front, &[V1, GET]).await.contains("200 OK"));
-    assert!(tokio::time::timeout(std::time::Duration::from_secs(30), slow.read_u8()).await.unwrap().is_err());
+    let mut slow_client = test_proxy.send("PROXY TCP4").await;
+    assert!(exchange(&test_proxy, &[V1, GET]).await.contains("200 OK"));
+    assert!(
+        tokio::time::timeout(std::time::Duration::from_secs(30), slow_client.read_u8())
+            .await
+            .unwrap()
+            .is_err()
+    );
 }
 
 #[tokio::test]
 async fn shedding_uses_the_proxy_protocol_address() {
-    let front = behind("127.0.0.1", false, true, &[]).await;
+    let test_proxy = behind("127.0.0.1", false, true, &[]).await;
     let mut streams = Vec::new();
     for client in 0..16 {
         let source = if client == 0 { "198.51.100.1".into() } else { format!("2001:db8:1::{client}") };
         let header =
             if client == 0 { format!("TCP4 {source} {source}") } else { format!("TCP6 {source} ::1") };
-        let mut stream = front.send(&format!("PROXY {header} 1 80|GET / HTTP/1.1|Host: a||")).await;
+        let mut stream = test_proxy.send(&format!("PROXY {header} 1 80|GET / HTTP/1.1|Host: a||")).await;
         stream.read_u8().await.unwrap();
         streams.push(stream);
     }
 
-    assert!(exchange(&front, &[V1, GET]).await.contains("200 OK"));
+    assert!(exchange(&test_proxy, &[V1, GET]).await.contains("200 OK"));
     let mut rest = String::new();
     streams[0].write_all(GET).await.unwrap();
     streams[0].read_to_string(&mut rest).await.unwrap();

@@ -19,14 +19,14 @@ pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
         ("longest", probe.longest_outage_ms, budget.longest),
     ];
 
-    for (what, measured, limit) in limits {
+    for (what, measured_ms, limit) in limits {
         let Some(limit) = limit.map(|limit| limit.as_millis() as u64) else {
-            parts.push(format!("{what} outage {}", span(measured)));
+            parts.push(format!("{what} outage {}", span(measured_ms)));
             continue;
         };
 
-        parts.push(format!("{what} outage {} of {} allowed", span(measured), span(limit)));
-        if measured > limit || (limit == 0 && probe.failed > 0) {
+        parts.push(format!("{what} outage {} of {} allowed", span(measured_ms), span(limit)));
+        if measured_ms > limit || (limit == 0 && probe.failed > 0) {
             let worst = probe.outages.iter().max_by_key(|outage| outage.to_ms - outage.from_ms);
             let worst =
                 worst.map(|outage| format!("; worst at {}: {}", timestamp(outage.from_ms), outage.error));
@@ -38,8 +38,13 @@ pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
 }
 
 pub fn steps(count: usize, failures: Vec<String>, interrupted: bool) -> Check {
-    let end = if interrupted { ", then interrupted" } else { "" };
-    Check::new("steps", format!("{count} executed, {} failed{end}", failures.len()), failures, !interrupted)
+    let suffix = if interrupted { ", then interrupted" } else { "" };
+    Check::new(
+        "steps",
+        format!("{count} executed, {} failed{suffix}", failures.len()),
+        failures,
+        !interrupted,
+    )
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ pub fn now() -> Instant {
 pub fn poll<T>(limit: Duration, interval: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = now() + limit;
     loop {
-        if let Some(found) = check() {
-            return Some(found);
+        if let Some(value) = check() {
+            return Some(value);
         }
         if now() >= deadline {
             return None;

@@ -38,8 +38,8 @@ impl Document {
             return Err(YamlError { line: *line, message });
         }
 
-        let empty = || YamlError { line: 1, message: "the file is empty".into() };
-        Ok(Document { value: documents.pop().ok_or_else(empty)?.1.value, lines: lines(text)? })
+        let empty_error = || YamlError { line: 1, message: "the file is empty".into() };
+        Ok(Document { value: documents.pop().ok_or_else(empty_error)?.1.value, lines: lines(text)? })
     }
 
     pub fn root(&self) -> Field<'_> {
@@ -50,20 +50,20 @@ impl Document {
 /// The line of every key and list item.
 fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
     let mut lines = BTreeMap::new();
-    let mut open = Vec::<Level>::new();
-    let path = |open: &[Level]| -> Vec<String> {
+    let mut levels = Vec::<Level>::new();
+    let path = |levels: &[Level]| -> Vec<String> {
         let step = |level: &Level| match level {
             Level::List(index) => index.to_string(),
             Level::Map(key) => key.clone().unwrap_or_default(),
         };
-        open.iter().map(step).collect()
+        levels.iter().map(step).collect()
     };
 
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let line = span.start.line();
-        if let (Event::Scalar { value, .. }, Some(Level::Map(key @ None))) = (&event, open.last_mut()) {
+        if let (Event::Scalar { value, .. }, Some(Level::Map(key @ None))) = (&event, levels.last_mut()) {
             *key = Some(value.to_string());
-            if lines.insert(path(&open), line).is_some() {
+            if lines.insert(path(&levels), line).is_some() {
                 return Err(YamlError { line, message: format!("the key '{value}' appears twice") });
             }
             continue;
@@ -71,21 +71,21 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
 
         match event {
             Event::SequenceStart { .. } | Event::MappingStart { .. } => {
-                lines.entry(path(&open)).or_insert(line);
-                let list = matches!(event, Event::SequenceStart { .. });
-                open.push(if list { Level::List(0) } else { Level::Map(None) });
+                lines.entry(path(&levels)).or_insert(line);
+                let is_list = matches!(event, Event::SequenceStart { .. });
+                levels.push(if is_list { Level::List(0) } else { Level::Map(None) });
                 continue;
             }
             Event::Scalar { .. } | Event::Alias { .. } => {
-                lines.entry(path(&open)).or_insert(line);
+                lines.entry(path(&levels)).or_insert(line);
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                open.pop();
+                levels.pop();
             }
             _ => continue,
         }
 
-        match open.last_mut() {
+        match levels.last_mut() {
             Some(Level::List(index)) => *index += 1,
             Some(Level::Map(key)) => *key = None,
             None => {}
@@ -113,15 +113,15 @@ impl<'d> Field<'d> {
 
     /// Requires a mapping that has no other keys than these.
     pub fn only(&self, keys: &[&str]) -> Result<(), YamlError> {
-        let known = keys.join(", ");
+        let key_list = keys.join(", ");
         let map = self
             .value
             .as_object()
-            .ok_or_else(|| self.error(format!("expected a mapping with the keys {known}")))?;
+            .ok_or_else(|| self.error(format!("expected a mapping with the keys {key_list}")))?;
 
         match map.iter().find(|(key, _)| !keys.contains(&key.as_str())) {
             Some((key, value)) => {
-                Err(self.child(key, value).error(format!("unknown key '{key}': use one of {known}")))
+                Err(self.child(key, value).error(format!("unknown key '{key}': use one of {key_list}")))
             }
             None => Ok(()),
         }
@@ -175,7 +175,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return Ok(Duration::ZERO);
     }
 
-    let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
-    let parsed = parsed.filter(|duration| *duration <= MAX_DURATION);
-    parsed.ok_or_else(|| format!("invalid duration '{text}': write it like 500ms, 5s or 1m30s, up to 168h"))
+    let span = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+    let span = span.filter(|duration| *duration <= MAX_DURATION);
+    span.ok_or_else(|| format!("invalid duration '{text}': write it like 500ms, 5s or 1m30s, up to 168h"))
 }

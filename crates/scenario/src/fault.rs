@@ -131,7 +131,7 @@ impl Fault {
 
         let is_single = |target: &Target| matches!(target, Target::Name(_) | Target::Leader);
         match targets.iter().enumerate().find(|(i, t)| is_single(t) && targets[..*i].contains(t)) {
-            Some((_, twice)) => Err(format!("{twice} is listed twice")),
+            Some((_, duplicate)) => Err(format!("{duplicate} is listed twice")),
             None => Ok(()),
         }
     }
@@ -167,8 +167,8 @@ fn describe_error(error: &clap::Error, text: &str) -> String {
     }
 
     let message = error.to_string();
-    let first = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-    first.split_whitespace().collect::<Vec<_>>().join(" ")
+    let first_paragraph = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+    first_paragraph.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 impl FromStr for Fault {
@@ -353,8 +353,8 @@ impl FromStr for Percent {
 
     fn from_str(text: &str) -> Result<Percent, String> {
         let number = text.strip_suffix('%').and_then(|number| number.parse().ok());
-        let valid = number.filter(|number| (0.0..=100.0).contains(number));
-        valid.map(Percent).ok_or_else(|| "expected a percentage from 0% to 100%, such as 30%".to_owned())
+        let percentage = number.filter(|number| (0.0..=100.0).contains(number));
+        percentage.map(Percent).ok_or_else(|| "expected a percentage from 0% to 100%, such as 30%".to_owned())
     }
 }
 
@@ -372,11 +372,12 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        let unit = |suffix, factor| Some(text.strip_suffix(suffix)?.parse::<f64>().ok()? * factor);
-        let milliseconds = unit("ms", 1.0).or_else(|| unit("s", 1000.0));
-        let valid = milliseconds.filter(|ms| *ms == 0.0 || (1.0..=60_000.0).contains(ms));
-        let valid = valid.ok_or("expected a time from 1ms to 60s, such as 200ms, or 0ms to end the fault")?;
-        Ok(Span(Duration::from_millis(valid.round() as u64)))
+        let in_unit = |suffix, factor| Some(text.strip_suffix(suffix)?.parse::<f64>().ok()? * factor);
+        let milliseconds = in_unit("ms", 1.0).or_else(|| in_unit("s", 1000.0));
+        let valid_ms = milliseconds.filter(|ms| *ms == 0.0 || (1.0..=60_000.0).contains(ms));
+        let valid_ms =
+            valid_ms.ok_or("expected a time from 1ms to 60s, such as 200ms, or 0ms to end the fault")?;
+        Ok(Span(Duration::from_millis(valid_ms.round() as u64)))
     }
 }
 

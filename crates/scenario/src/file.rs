@@ -77,11 +77,11 @@ impl Site {
 
 impl Scenario {
     pub fn read(path: &Path, site: &Site) -> Result<Scenario, FileError> {
-        let unreadable = |source| FileError::Read { path: path.to_owned(), source };
-        let text = read_text(path).map_err(unreadable)?;
-        let absolute = std::path::absolute(path).map_err(unreadable)?;
+        let read_error = |source| FileError::Read { path: path.to_owned(), source };
+        let text = read_text(path).map_err(read_error)?;
+        let absolute_path = std::path::absolute(path).map_err(read_error)?;
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        Scenario::parse(&text, &name, absolute.parent().unwrap_or(Path::new("/")), site)
+        Scenario::parse(&text, &name, absolute_path.parent().unwrap_or(Path::new("/")), site)
             .map_err(|error| FileError::Invalid { path: path.to_owned(), error })
     }
 
@@ -107,9 +107,9 @@ impl Scenario {
         }
 
         let (timeline, max_nodes) = timeline(&root, base, site, nodes)?;
-        let last = timeline.last().map_or(Duration::ZERO, |step| step.at);
+        let last_step_at = timeline.last().map_or(Duration::ZERO, |step| step.at);
         let duration = root.optional("duration", |field| match field.duration()? {
-            duration if duration > last => Ok(duration),
+            duration if duration > last_step_at => Ok(duration),
             _ => Err(field.error("the duration must be later than the last step of the timeline")),
         })?;
         let image = |field: &Field<'_>| Ok((field.line(), image(field, base)?));
@@ -121,7 +121,7 @@ impl Scenario {
             setup,
             probes: probes(&root, base, site, max_nodes)?,
             timeline,
-            duration: duration.unwrap_or(last + TAIL),
+            duration: duration.unwrap_or(last_step_at + TAIL),
         })
     }
 }
@@ -129,13 +129,13 @@ impl Scenario {
 /// Reads UTF-8, or UTF-16 with a byte order mark.
 fn read_text(path: &Path) -> std::io::Result<String> {
     let bytes = fs::read(path)?;
-    let wide = |unit: fn([u8; 2]) -> u16| {
+    let utf16_text = |unit: fn([u8; 2]) -> u16| {
         String::from_utf16(&bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
             .ok()
     };
     let text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => utf16_text(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16_text(u16::from_be_bytes),
         _ => String::from_utf8(bytes.clone()).ok(),
     };
 
@@ -235,6 +235,7 @@ fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<A
     }
 
     if matches!(action, Action::Fault(_) | Action::Drain(_) | Action::Undrain(_)) {
+        // Every word after the verb that could be a node's name must be one.
         let words = text.split([' ', ',']).skip(1).filter(|word| word.starts_with(char::is_alphabetic));
         for word in words.filter(|word| !["leader", "follower", "random"].contains(word)) {
             check_node_name(field, word, site, nodes)?;
@@ -251,14 +252,14 @@ fn is_unknown_command(site: &Site, word: &str) -> bool {
 }
 
 fn check_node_name(field: &Field<'_>, name: &str, site: &Site, count: usize) -> Result<(), YamlError> {
-    let known = match &site.nodes {
+    let node_names = match &site.nodes {
         NodeNames::Numbered if (1..=count).any(|number| name == format!("host{number}")) => return Ok(()),
         NodeNames::Numbered => format!("host1 to host{count}"),
         NodeNames::Listed(_) if site.nodes.contains(name) => return Ok(()),
         NodeNames::Listed(names) => names.join(", "),
     };
 
-    Err(field.error(format!("unknown node '{name}': the nodes are {known}")))
+    Err(field.error(format!("unknown node '{name}': the nodes are {node_names}")))
 }
 
 fn budget(field: &Field<'_>) -> Result<Budget, YamlError> {
@@ -280,14 +281,14 @@ fn probes(
     nodes: usize,
 ) -> Result<Vec<(Probe, Budget)>, YamlError> {
     let no_outage = Budget { total: Some(Duration::ZERO), longest: None };
-    let default = root.optional("budget", budget)?.unwrap_or(no_outage);
+    let default_budget = root.optional("budget", budget)?.unwrap_or(no_outage);
     let mut probes: Vec<(Probe, Budget)> = Vec::new();
     for field in root.list("probes") {
         let probe = probe(&field, base, site, nodes)?;
         if probes.iter().any(|(other, _)| other.name == probe.name) {
             return Err(field.error(format!("two probes are named '{}': give each a name", probe.name)));
         }
-        probes.push((probe, field.optional("budget", budget)?.unwrap_or(default)));
+        probes.push((probe, field.optional("budget", budget)?.unwrap_or(default_budget)));
     }
 
     if probes.is_empty() {
@@ -310,13 +311,14 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
     let request = match kind {
         "http" => http(&target, field.optional("host", Field::text)?)?,
         "tcp" => address(&target, &target.text()?, None).map(|(host, port)| Request::Tcp { host, port })?,
+        // The port is a placeholder, so that the name is validated like a host.
         "dns" => Request::Dns { name: address(&target, &target.text()?, Some(53))?.0 },
         _ => Request::Command { line: target.text()?, directory: base.to_owned() },
     };
 
     for (key, applies) in [("host", kind == "http"), ("expect", kind != "tcp")] {
-        if !applies && let Some(stray) = field.get(key) {
-            return Err(stray.error(format!("'{key}' does not apply to a {kind} probe")));
+        if !applies && let Some(stray_field) = field.get(key) {
+            return Err(stray_field.error(format!("'{key}' does not apply to a {kind} probe")));
         }
     }
 
@@ -327,32 +329,33 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
         return Err(target.error(format!("{host} is not a node: use {ANY_NODE}, a node's name or a Service")));
     }
 
-    let positive = |field: &Field<'_>| match field.duration()? {
+    let read_interval = |field: &Field<'_>| match field.duration()? {
         duration if duration >= Duration::from_millis(10) => Ok(duration),
         _ => Err(field.error("this must be at least 10ms")),
     };
     let from = origin(field, &request, site)?;
-    let every = Duration::from_millis(if from == Origin::Outside && kind != "command" { 100 } else { 500 });
+    let default_interval =
+        Duration::from_millis(if from == Origin::Outside && kind != "command" { 100 } else { 500 });
 
     Ok(Probe {
         name: field.optional("name", Field::text)?.unwrap_or_else(|| kind.to_owned()),
         expect: field.optional("expect", Field::text)?,
-        every: field.optional("every", positive)?.unwrap_or(every),
-        timeout: field.optional("timeout", positive)?.unwrap_or(Duration::from_secs(2)),
+        every: field.optional("every", read_interval)?.unwrap_or(default_interval),
+        timeout: field.optional("timeout", read_interval)?.unwrap_or(Duration::from_secs(2)),
         from,
         request,
     })
 }
 
 fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, YamlError> {
-    let external = |host: &str| match host.parse::<Ipv4Addr>() {
+    let is_external = |host: &str| match host.parse::<Ipv4Addr>() {
         Ok(address) => !site.ranges.iter().any(|range| range.contains(address)),
         Err(_) => host == ANY_NODE || site.nodes.contains(host),
     };
-    let internal =
-        matches!(request, Request::Dns { .. }) || request.host().is_some_and(|host| !external(host));
+    let is_internal =
+        matches!(request, Request::Dns { .. }) || request.host().is_some_and(|host| !is_external(host));
     let Some(from) = field.get("from") else {
-        return Ok(if internal { Origin::Cluster } else { Origin::Outside });
+        return Ok(if is_internal { Origin::Cluster } else { Origin::Outside });
     };
 
     // Only a test cluster's clients have no DNS of their own.
@@ -365,7 +368,7 @@ fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, Y
 
     match from.text()?.as_str() {
         "cluster" => Ok(Origin::Cluster),
-        "outside" if internal && !request.host().is_some_and(is_public) => {
+        "outside" if is_internal && !request.host().is_some_and(is_public) => {
             Err(from.error("this target exists only inside the cluster: use 'from: cluster'"))
         }
         "outside" => Ok(Origin::Outside),
@@ -390,11 +393,11 @@ fn http(field: &Field<'_>, header: Option<String>) -> Result<Request, YamlError>
 fn address(field: &Field<'_>, text: &str, default_port: Option<u16>) -> Result<(String, u16), YamlError> {
     let (host, port) =
         text.split_once(':').map_or((text, default_port), |(host, port)| (host, port.parse().ok()));
-    let valid = host.starts_with(|c: char| c.is_ascii_alphanumeric())
+    let is_valid_host = host.starts_with(|c: char| c.is_ascii_alphanumeric())
         && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
 
     match port {
-        Some(port) if valid && port > 0 => Ok((host.to_owned(), port)),
+        Some(port) if is_valid_host && port > 0 => Ok((host.to_owned(), port)),
         _ => Err(field.error(format!("invalid address '{text}': expected HOST:PORT"))),
     }
 }

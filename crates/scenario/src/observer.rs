@@ -72,26 +72,27 @@ impl Moves {
     /// The replaced pods, each with its replacement.
     fn advance(&mut self, pods: &[Pod]) -> Vec<(Pod, Pod)> {
         let mut moves = Vec::new();
-        let serves = |old: &Pod| pods.iter().any(|pod| pod.uid == old.uid && pod.ready);
-        self.unreplaced.sort_by_key(serves);
+        let is_serving = |old: &Pod| pods.iter().any(|pod| pod.uid == old.uid && pod.ready);
+        self.unreplaced.sort_by_key(is_serving);
 
         for new in pods {
             if !new.ready || !self.seen.insert(new.uid.clone()) {
                 continue;
             }
 
-            let lost = self.unreplaced.iter().rposition(|old| old.workload == new.workload && !serves(old));
-            if let Some(index) = lost {
+            let lost_index =
+                self.unreplaced.iter().rposition(|old| old.workload == new.workload && !is_serving(old));
+            if let Some(index) = lost_index {
                 moves.push((self.unreplaced.remove(index), new.clone()));
             }
             self.unreplaced.push(new.clone());
         }
 
         // A rollout starts the new pod before it stops the old one, which then awaits no replacement.
-        let complete =
+        let is_workload_ready =
             |old: &Pod| pods.iter().filter(|pod| pod.workload == old.workload).all(|pod| pod.ready);
-        let present = |old: &Pod| pods.iter().any(|pod| pod.workload == old.workload);
-        self.unreplaced.retain(|old| serves(old) || !present(old) || !complete(old));
+        let has_workload = |old: &Pod| pods.iter().any(|pod| pod.workload == old.workload);
+        self.unreplaced.retain(|old| is_serving(old) || !has_workload(old) || !is_workload_ready(old));
 
         moves
     }
@@ -145,10 +146,10 @@ impl Observer {
 fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
     let name = &prober.probe.name;
     let mut last_failure_ms = None;
-    let mut seen = 0;
+    let mut samples_seen = 0;
     repeat(stop, Duration::from_millis(100), || {
         let now_ms = session.now_ms();
-        let error = prober.next_failure(&mut seen);
+        let error = prober.next_failure(&mut samples_seen);
         if last_failure_ms.is_none()
             && let Some(error) = &error
         {
@@ -157,7 +158,7 @@ fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
 
         if error.is_some() || prober.failing().is_some() {
             last_failure_ms = Some(now_ms);
-        } else if last_failure_ms.take_if(|failed| now_ms > *failed + RECOVERED_MS).is_some() {
+        } else if last_failure_ms.take_if(|failed_ms| now_ms > *failed_ms + RECOVERED_MS).is_some() {
             terminal::progress(now_ms, terminal::GREEN, "probe", &format!("{name} succeeds again"));
         }
     });

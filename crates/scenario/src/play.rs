@@ -56,9 +56,9 @@ pub fn timeline(
 ) -> Outcome {
     let stop = AtomicBool::new(false);
     let observer = Observer::default();
-    let mut executed = 0;
+    let mut executed_count = 0;
     let mut failures = Vec::new();
-    let (finished, duration_ms) = clock::threads(|scope| {
+    let (result, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
 
@@ -68,15 +68,15 @@ pub fn timeline(
                 if let Err(error) = execute(&step.action) {
                     failures.push(step::failed(session, &error));
                 }
-                executed += 1;
+                executed_count += 1;
 
                 if on_failure == OnFailure::Stop && !failures.is_empty() {
                     return Ok(());
                 }
             }
 
-            let last = scenario.timeline.last().map_or(Duration::ZERO, |step| step.at);
-            session.sleep(scenario.duration - last)?;
+            let last_step_at = scenario.timeline.last().map_or(Duration::ZERO, |step| step.at);
+            session.sleep(scenario.duration - last_step_at)?;
             wait_for_open_outages(session, scenario, probers)
         };
 
@@ -86,18 +86,18 @@ pub fn timeline(
     let probes = results(probers, duration_ms);
     let budgets =
         probes.iter().zip(&scenario.probes).map(|(result, (_, budget))| checks::budget(result, *budget));
-    let checks = budgets.chain([checks::steps(executed, failures, finished.is_err())]).collect();
+    let checks = budgets.chain([checks::steps(executed_count, failures, result.is_err())]).collect();
 
     Outcome { duration_ms, probes, checks, histories: json!({"probes": samples(probers)}) }
 }
 
 /// An outage that is still going on is measured until it ends or exceeds its budget.
 fn wait_for_open_outages(session: &Session, scenario: &Scenario, probers: &[Prober]) -> Result<(), RunError> {
-    let undecided = |(prober, (_, budget)): (&Prober, &(_, Budget))| {
-        let so_far = ProbeResult::of("", &prober.samples(), session.now_ms());
-        prober.failing().is_some() && checks::budget(&so_far, *budget).details.is_empty()
+    let is_undecided = |(prober, (_, budget)): (&Prober, &(_, Budget))| {
+        let partial_result = ProbeResult::of("", &prober.samples(), session.now_ms());
+        prober.failing().is_some() && checks::budget(&partial_result, *budget).details.is_empty()
     };
-    while probers.iter().zip(&scenario.probes).any(undecided) {
+    while probers.iter().zip(&scenario.probes).any(is_undecided) {
         session.sleep(Duration::from_millis(200))?;
     }
 

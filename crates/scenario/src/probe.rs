@@ -74,8 +74,8 @@ impl Probe {
     pub fn attempt(&self, session: &Session, node: &str) -> Result<String, String> {
         let host =
             self.request.host().map(|host| if host == ANY_NODE { node } else { host }).unwrap_or_default();
-        let named = session.cluster.nodes().into_iter().find(|node| node.name == host);
-        let host = named.map_or(host.to_owned(), |node| node.address.to_string());
+        let named_node = session.cluster.nodes().into_iter().find(|node| node.name == host);
+        let host = named_node.map_or(host.to_owned(), |node| node.address.to_string());
         let response = match self.from {
             Origin::Outside => self.outside(&session.cluster, &host).map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => self.timed_out(),
@@ -171,9 +171,11 @@ fn get(mut stream: TcpStream, host: &str, path: &str, deadline: Instant) -> io::
     }
 
     let response = String::from_utf8_lossy(&response);
-    let incomplete = || io::Error::other("the connection closed without a response");
-    let (head, body) =
-        response.split_once("\r\n\r\n").or_else(|| response.split_once("\n\n")).ok_or_else(incomplete)?;
+    let incomplete_error = || io::Error::other("the connection closed without a response");
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .or_else(|| response.split_once("\n\n"))
+        .ok_or_else(incomplete_error)?;
     let status = head.lines().next().unwrap_or_default();
 
     match status.split(' ').nth(1).and_then(|code| code.parse::<u16>().ok()) {
@@ -228,9 +230,10 @@ impl Prober {
     /// request that a dying node has already accepted.
     pub fn wait_for_gap(&self, session: &Session) {
         clock::poll(Duration::from_secs(2), Duration::from_millis(1), || {
-            let half = self.probe.every.as_millis() as u64 / 2;
-            let early = self.last_sent_ms.lock().is_some_and(|sent| session.now_ms() < sent + half);
-            (early && self.in_flight.load(Ordering::Acquire) == 0).then_some(())
+            let half_interval_ms = self.probe.every.as_millis() as u64 / 2;
+            let is_early =
+                self.last_sent_ms.lock().is_some_and(|sent_ms| session.now_ms() < sent_ms + half_interval_ms);
+            (is_early && self.in_flight.load(Ordering::Acquire) == 0).then_some(())
         });
     }
 
@@ -254,7 +257,7 @@ impl Prober {
     /// Probes until `stop` is set.
     pub fn run(&self, session: &Session, stop: &AtomicBool) {
         clock::threads(|scope| {
-            let mut next = clock::now();
+            let mut next_attempt = clock::now();
             for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 if self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
                     self.in_flight.fetch_add(1, Ordering::AcqRel);
@@ -266,11 +269,13 @@ impl Prober {
                     });
                 }
 
-                next = (next + self.probe.every).max(clock::now());
-                while clock::now() < next && !stop.load(Ordering::Relaxed) {
+                next_attempt = (next_attempt + self.probe.every).max(clock::now());
+                while clock::now() < next_attempt && !stop.load(Ordering::Relaxed) {
                     // A reboot can be over before the next attempt.
                     self.usable_nodes(session);
-                    std::thread::sleep(next.saturating_duration_since(clock::now()).min(NODE_POLL_INTERVAL));
+                    std::thread::sleep(
+                        next_attempt.saturating_duration_since(clock::now()).min(NODE_POLL_INTERVAL),
+                    );
                 }
             }
         });
@@ -299,9 +304,9 @@ impl Prober {
         let took_ms = session.now_ms() - at_ms;
 
         if let Some(node) = &node {
-            let up = self.usable_nodes(session).contains(node);
+            let is_up = self.usable_nodes(session).contains(node);
             let mut in_service = self.in_service.lock();
-            if result.is_ok() && up {
+            if result.is_ok() && is_up {
                 in_service.insert(node.clone());
             } else if result.is_err()
                 && !(was_in_service && in_service.contains(node))

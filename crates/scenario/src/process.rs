@@ -93,9 +93,12 @@ pub fn run_until(
     timeout: Duration,
     is_cancelled: impl Fn() -> bool,
 ) -> io::Result<Output> {
-    let (out, stdout) = Collector::pipe()?;
-    let (err, stderr) = Collector::pipe()?;
-    command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);
+    let (stdout_fd, stdout) = Collector::pipe()?;
+    let (stderr_fd, stderr) = Collector::pipe()?;
+    command
+        .stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() })
+        .stdout(stdout_fd)
+        .stderr(stderr_fd);
 
     let started = clock::now();
     let mut child = command.spawn()?;
@@ -107,6 +110,7 @@ pub fn run_until(
         feed(pipe, input.to_vec())?;
     }
 
+    // `Some(false)` once the command has exited, and `Some(true)` if it is cancelled.
     let check = || child.try_wait().ok().flatten().map(|_| false).or(is_cancelled().then_some(true));
     let timed_out = clock::poll(timeout, Duration::from_millis(2), check).unwrap_or(true);
     if timed_out {
@@ -136,9 +140,9 @@ impl Collector {
 
     pub fn of(stream: OwnedFd) -> io::Result<Collector> {
         let bytes = Arc::new(Mutex::new(Vec::new()));
-        let filled = Arc::clone(&bytes);
+        let thread_bytes = Arc::clone(&bytes);
         let thread = clock::thread("output", move || {
-            collect(File::from(stream), &filled);
+            collect(File::from(stream), &thread_bytes);
         })?;
         Ok(Collector { bytes, thread })
     }
@@ -160,9 +164,9 @@ fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
     loop {
         match stream.read(&mut buffer) {
             Ok(0) => return,
-            Ok(n) => {
-                let read = buffer.get(..n).unwrap_or_default();
-                bytes.lock().extend_from_slice(read);
+            Ok(length) => {
+                let chunk = buffer.get(..length).unwrap_or_default();
+                bytes.lock().extend_from_slice(chunk);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(_) => return,

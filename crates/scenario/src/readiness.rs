@@ -44,9 +44,9 @@ pub fn wait(
         let problems = problems()?;
         let Some(first) = problems.first() else { return Ok(Ok(())) };
 
-        let shown = problems.iter().find(|problem| problem.is_about_pod).unwrap_or(first);
-        let mut summary = format!("{shown} ({} more)", problems.len() - 1);
-        if shown.is_missing_image {
+        let main_problem = problems.iter().find(|problem| problem.is_about_pod).unwrap_or(first);
+        let mut summary = format!("{main_problem} ({} more)", problems.len() - 1);
+        if main_problem.is_missing_image {
             summary += &format!(". {advice}");
         }
 
@@ -62,32 +62,37 @@ pub fn wait(
 /// Why a Node, Pod, Deployment, StatefulSet or DaemonSet is not ready.
 pub fn unready(object: &Value) -> Option<Problem> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
-    let current = number("/status/observedGeneration") >= number("/metadata/generation");
-    let has = |ready: &str, wanted: &str| {
+    let is_current = number("/status/observedGeneration") >= number("/metadata/generation");
+    let replica_problem = |ready: &str, wanted: &str| {
         let ready = number(ready);
         let wanted = number(wanted);
-        (!current || ready != wanted).then(|| format!("has {ready} of {wanted} pods ready and up to date"))
+        (!is_current || ready != wanted).then(|| format!("has {ready} of {wanted} pods ready and up to date"))
     };
 
-    let waiting = |field: &str| text(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
+    let waiting_field =
+        |field: &str| text(object, &format!("/status/containerStatuses/0/state/waiting/{field}"));
 
     let kind = text(object, "/kind");
     let problem = match kind {
         _ if !object["metadata"]["deletionTimestamp"].is_null() => Some("is terminating".to_owned()),
-        "Deployment" => has("/status/updatedReplicas", "/spec/replicas")
-            .or(has("/status/readyReplicas", "/spec/replicas")),
-        "StatefulSet" => has("/status/readyReplicas", "/spec/replicas"),
-        "DaemonSet" => has("/status/numberReady", "/status/desiredNumberScheduled"),
+        "Deployment" => replica_problem("/status/updatedReplicas", "/spec/replicas")
+            .or(replica_problem("/status/readyReplicas", "/spec/replicas")),
+        "StatefulSet" => replica_problem("/status/readyReplicas", "/spec/replicas"),
+        "DaemonSet" => replica_problem("/status/numberReady", "/status/desiredNumberScheduled"),
         "Pod" if matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => None,
         _ if is_ready(object) => None,
-        _ => Some(format!("is not ready {} {}", waiting("reason"), waiting("message")).trim().to_owned()),
+        _ => Some(
+            format!("is not ready {} {}", waiting_field("reason"), waiting_field("message"))
+                .trim()
+                .to_owned(),
+        ),
     }?;
 
     Some(Problem {
         message: format!("{kind} {} {problem}", text(object, "/metadata/name")),
         is_about_pod: kind == "Pod",
         is_missing_image: matches!(
-            waiting("reason"),
+            waiting_field("reason"),
             "ErrImagePull" | "ErrImageNeverPull" | "ImagePullBackOff"
         ),
     })

@@ -149,33 +149,37 @@ impl Check {
 impl ProbeResult {
     /// An outage that no success follows lasts until `end_ms`.
     pub fn of(name: &str, samples: &[Sample], end_ms: u64) -> ProbeResult {
-        let mut ordered: Vec<&Sample> = samples.iter().collect();
-        ordered.sort_by_key(|sample| sample.at_ms);
+        let mut sorted_samples: Vec<&Sample> = samples.iter().collect();
+        sorted_samples.sort_by_key(|sample| sample.at_ms);
 
         let mut outages = Vec::new();
-        let mut open = None::<Outage>;
-        for sample in ordered {
+        let mut open_outage = None::<Outage>;
+        for sample in sorted_samples {
             match &sample.result {
                 Ok(_) => {
-                    if let Some(outage) = open.take() {
+                    if let Some(outage) = open_outage.take() {
                         outages.push(Outage { to_ms: sample.at_ms, ..outage });
                     }
                 }
                 Err(error) => {
                     let to_ms = end_ms.max(sample.at_ms);
-                    open.get_or_insert_with(|| Outage { from_ms: sample.at_ms, to_ms, error: error.clone() });
+                    open_outage.get_or_insert_with(|| Outage {
+                        from_ms: sample.at_ms,
+                        to_ms,
+                        error: error.clone(),
+                    });
                 }
             }
         }
 
-        outages.extend(open);
+        outages.extend(open_outage);
         let lengths = || outages.iter().map(|outage| outage.to_ms - outage.from_ms);
-        let succeeded = || samples.iter().filter(|sample| sample.result.is_ok());
+        let successes = || samples.iter().filter(|sample| sample.result.is_ok());
         ProbeResult {
             name: name.to_owned(),
             requests: samples.len(),
-            failed: samples.len() - succeeded().count(),
-            slowest_ms: succeeded().map(|sample| sample.took_ms).max().unwrap_or(0),
+            failed: samples.len() - successes().count(),
+            slowest_ms: successes().map(|sample| sample.took_ms).max().unwrap_or(0),
             total_outage_ms: lengths().sum(),
             longest_outage_ms: lengths().max().unwrap_or(0),
             outages,
@@ -280,8 +284,8 @@ mod tests {
             event(4000, EventKind::PodMove, &["host1", "host3"]),
         ];
 
-        let found: Vec<_> = failover(&events, &[]).iter().map(|row| (row.count, row.max_ms)).collect();
-        assert_eq!(found, [(1, 600), (1, 1500)]);
+        let rows: Vec<_> = failover(&events, &[]).iter().map(|row| (row.count, row.max_ms)).collect();
+        assert_eq!(rows, [(1, 600), (1, 1500)]);
     }
 
     #[test]

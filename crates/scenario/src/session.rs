@@ -139,14 +139,14 @@ impl<C: Cluster + ?Sized> Session<C> {
         let started = clock::now();
         let limit = self.cluster.scaled(limit);
         loop {
-            let seen = match check() {
-                Ok(Ok(found)) => return Ok(found),
-                Ok(Err(seen)) => seen,
+            let observation = match check() {
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(observation)) => observation,
                 Err(error) => error.to_string(),
             };
 
             if started.elapsed() >= limit {
-                return Err(RunError::expected(format!("{expected} within {limit:?}"), seen));
+                return Err(RunError::expected(format!("{expected} within {limit:?}"), observation));
             }
 
             self.sleep((started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL * 10))?;

@@ -62,12 +62,12 @@ impl Action {
             )),
             _ => Fault::parse(text, nodes).map(Action::Fault).map_err(|error| {
                 let is_fault = text.split_whitespace().next().is_some_and(Fault::has_subcommand);
-                let others = if is_fault {
+                let other_verbs = if is_fault {
                     ""
                 } else {
                     ", or isolate, drain, undrain, rollout, apply, skein or check-freshness"
                 };
-                format!("invalid step '{text}': {error}{others}")
+                format!("invalid step '{text}': {error}{other_verbs}")
             }),
         }
     }
@@ -98,7 +98,7 @@ impl Action {
     /// Executes the step and records it. Returns the nodes that it affected.
     pub fn execute(&self, session: &Session, rng: &mut StdRng) -> Result<Vec<String>, RunError> {
         let at_ms = session.now_ms();
-        let maintain = |text: String, nodes: Vec<String>, args: &[&str]| {
+        let run_maintenance = |text: String, nodes: Vec<String>, args: &[&str]| {
             session.record(at_ms, EventKind::Maintenance, text, nodes.clone());
             Ok(session.cluster.skein(args, STEP_LIMIT).map(|_| nodes)?)
         };
@@ -115,7 +115,7 @@ impl Action {
                 };
 
                 // Healing repairs every node except those that remain stopped.
-                let concerns = if verb == "heal" {
+                let affected_nodes = if verb == "heal" {
                     session.nodes_in(&[NodeState::Running])
                 } else {
                     applied.nodes.clone()
@@ -123,27 +123,27 @@ impl Action {
 
                 let is_late = kind == EventKind::Fault && session.cluster.injects_late();
                 let at_ms = if is_late { session.now_ms() } else { at_ms };
-                session.record(at_ms, kind, applied.description, concerns);
+                session.record(at_ms, kind, applied.description, affected_nodes);
 
                 Ok(applied.nodes)
             }
             Action::Drain(target) => {
                 let node = resolve(session, target, rng)?;
                 let args = ["node", "drain", &node, "--timeout", DRAIN_LIMIT];
-                maintain(format!("drain {node}"), vec![node.clone()], &args)
+                run_maintenance(format!("drain {node}"), vec![node.clone()], &args)
             }
             Action::Undrain(node) => {
-                maintain(format!("undrain {node}"), vec![node.clone()], &["node", "undrain", node])
+                run_maintenance(format!("undrain {node}"), vec![node.clone()], &["node", "undrain", node])
             }
             Action::Rollout(words) => {
                 let args: Vec<&str> =
                     ["rollout", "restart"].into_iter().chain(words.iter().map(String::as_str)).collect();
-                maintain(format!("rollout {}", words.join(" ")), Vec::new(), &args)
+                run_maintenance(format!("rollout {}", words.join(" ")), Vec::new(), &args)
             }
             Action::Skein(words) => {
                 let args: Vec<&str> = words.iter().map(String::as_str).collect();
                 // Only the verb is recorded: the arguments may hold secrets, and reports get shared.
-                maintain(format!("skein {}", args[..args.len().min(2)].join(" ")), Vec::new(), &args)
+                run_maintenance(format!("skein {}", args[..args.len().min(2)].join(" ")), Vec::new(), &args)
             }
             Action::CheckFreshness => {
                 Err(RunError::expected("a test cluster for check-freshness", "there is none"))

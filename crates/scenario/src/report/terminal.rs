@@ -13,8 +13,8 @@ pub const DIM: &str = "2";
 const MAX_DETAILS: usize = 8;
 
 pub fn paint(color: &str, text: &str) -> String {
-    let colors = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    if colors { format!("\x1b[{color}m{text}\x1b[0m") } else { text.to_owned() }
+    let use_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    if use_color { format!("\x1b[{color}m{text}\x1b[0m") } else { text.to_owned() }
 }
 
 /// A closed output does not end the run: the exit code and the report files still count.

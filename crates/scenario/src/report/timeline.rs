@@ -37,20 +37,21 @@ pub fn render(report: &Report) -> String {
         .collect();
 
     let marks = marks(report);
-    let strips = report.duration_ms.div_ceil(STRIP_MS).max(1);
-    let length = report.duration_ms.div_ceil(strips).max(1);
+    let strip_count = report.duration_ms.div_ceil(STRIP_MS).max(1);
+    let strip_ms = report.duration_ms.div_ceil(strip_count).max(1);
 
-    (0..strips).map(|index| strip(report, &lanes, &marks, index * length, length)).collect()
+    (0..strip_count).map(|index| strip(report, &lanes, &marks, index * strip_ms, strip_ms)).collect()
 }
 
 fn marks(report: &Report) -> Vec<Mark> {
+    // The cluster has lane 0. The nodes follow, then the probes.
     let lane_of = |node: &String| report.nodes.iter().position(|name| name == node).map_or(0, |at| at + 1);
     let mut marks = Vec::new();
     for (index, event) in report.events.iter().enumerate() {
-        let until = |ends: &dyn Fn(&Event) -> bool| {
+        let time_of_next = |is_end: &dyn Fn(&Event) -> bool| {
             report.events[index + 1..]
                 .iter()
-                .find(|later| ends(later))
+                .find(|later| is_end(later))
                 .map_or(report.duration_ms, |e| e.at_ms)
         };
 
@@ -64,14 +65,14 @@ fn marks(report: &Report) -> Vec<Mark> {
             }
             EventKind::Fault => {
                 for node in &event.nodes {
-                    let repairs =
+                    let is_repair =
                         |later: &Event| later.kind == EventKind::Repair && later.nodes.contains(node);
-                    add(Some(node), "fault", until(&repairs));
+                    add(Some(node), "fault", time_of_next(&is_repair));
                 }
             }
             EventKind::Maintenance => add(event.nodes.first(), "maintenance", event.at_ms),
             EventKind::Leader if !event.nodes.is_empty() => {
-                add(event.nodes.first(), "leader", until(&|later| later.kind == EventKind::Leader));
+                add(event.nodes.first(), "leader", time_of_next(&|later| later.kind == EventKind::Leader));
             }
             EventKind::PodMove => add(event.nodes.last(), "move", event.at_ms),
             EventKind::Leader | EventKind::Repair | EventKind::Note => {}
@@ -94,17 +95,19 @@ fn marks(report: &Report) -> Vec<Mark> {
 fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u64) -> String {
     let end = start + length;
     let x = |ms: u64| LEFT_MARGIN + (ms.clamp(start, end) - start) as f64 / length as f64 * WIDTH;
-    let visible: Vec<&Mark> = marks.iter().filter(|mark| mark.from_ms < end && mark.to_ms >= start).collect();
+    let visible_marks: Vec<&Mark> =
+        marks.iter().filter(|mark| mark.from_ms < end && mark.to_ms >= start).collect();
 
     // A long run replaces many nodes, so its strips omit the lanes of idle ones.
     let is_probe = |lane: usize| lane > report.nodes.len();
-    let used = |lane: usize| visible.iter().any(|mark| mark.lane == lane);
+    let has_marks = |lane: usize| visible_marks.iter().any(|mark| mark.lane == lane);
+    let is_short_run = report.duration_ms <= STRIP_MS;
+    let shown_lanes =
+        (0..lanes.len()).filter(|&lane| is_probe(lane) || has_marks(lane) || (is_short_run && lane > 0));
 
-    let short = report.duration_ms <= STRIP_MS;
-    let shown = (0..lanes.len()).filter(|&lane| is_probe(lane) || used(lane) || (short && lane > 0));
     let mut body = String::new();
     let mut top = AXIS_HEIGHT;
-    for lane in shown {
+    for lane in shown_lanes {
         let name: String = lanes[lane].chars().take(13).collect();
         let class = if is_probe(lane) { "up" } else { "lane" };
         body += &format!(
@@ -113,18 +116,20 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
             escape(&name)
         );
 
-        for mark in visible.iter().filter(|mark| mark.lane == lane) {
+        for mark in visible_marks.iter().filter(|mark| mark.lane == lane) {
             body += &draw(mark, x(mark.from_ms), x(mark.to_ms), top);
         }
 
         top += LANE_HEIGHT;
     }
 
-    let step =
-        [1000, 2000, 5000, 10_000, 15_000].into_iter().find(|step| length / step <= 12).unwrap_or(30_000);
-    let ticks = (start.div_ceil(step)..=end / step).map(|tick| {
-        let x = x(tick * step);
-        let seconds = tick * step / 1000;
+    let tick_ms = [1000, 2000, 5000, 10_000, 15_000]
+        .into_iter()
+        .find(|tick_ms| length / tick_ms <= 12)
+        .unwrap_or(30_000);
+    let ticks = (start.div_ceil(tick_ms)..=end / tick_ms).map(|tick| {
+        let x = x(tick * tick_ms);
+        let seconds = tick * tick_ms / 1000;
         format!(
             "<line x1='{x:.1}' x2='{x:.1}' y1='12' y2='{top}'/>\
              <text x='{x:.1}' y='10' text-anchor='middle'>{}:{:02}</text>",

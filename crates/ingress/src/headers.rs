@@ -37,7 +37,7 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, should_remove: impl Fn(&str) -
         matches!(
             name,
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
-        ) || named.iter().any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+        ) || listed_names.iter().any(|listed| listed.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
     };
 
     let names_to_remove: Vec<HeaderName> = headers

@@ -50,9 +50,9 @@ fn main() {
     // Reopen in separate processes, as a starting agent would.
     for _ in 0..3 {
         let executable = std::env::current_exe().unwrap();
-        let again =
+        let status =
             process::Command::new(executable).arg(&directory).args([&objects.to_string(), "again"]).status();
-        assert!(again.unwrap().success());
+        assert!(status.unwrap().success());
     }
 
     std::fs::remove_dir_all(&directory).unwrap();
@@ -111,16 +111,19 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     }
 
     println!("the longest advance took {} ms", clock.longest_ms);
-    let (now, peak) = memory();
-    println!("resident memory afterwards {now} MB, peak {peak} MB");
-    check_memory_limit(objects, peak);
+    let (current_mb, peak_mb) = memory();
+    println!("resident memory afterwards {current_mb} MB, peak {peak_mb} MB");
+    check_memory_limit(objects, peak_mb);
 }
 
 /// Checks that memory use is at most twice the objects' size, plus an allowance for the log and the history,
 /// which have their own limits.
 fn check_memory_limit(objects: u64, peak_mb: u64) {
-    let allowed = 2 * objects / 1_000 + 50;
-    assert!(peak_mb <= allowed, "{peak_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
+    let allowed_mb = 2 * objects / 1_000 + 50;
+    assert!(
+        peak_mb <= allowed_mb,
+        "{peak_mb} MB for {objects} objects of 1 KB; the limit is {allowed_mb} MB"
+    );
 }
 
 fn put(number: u64) -> Op {
@@ -133,37 +136,38 @@ fn propose(replica: &mut Replica<FileDisk>, clock: &mut Clock, id: u64, command:
     replica.handle(clock.now(), Input::Propose { id: ProposalId(id), command });
 
     let effects = clock.advance(replica);
-    let done = effects.iter().any(|effect| {
-        matches!(effect, Effect::Answer { outcome: Outcome::Applied { .. }, id: ProposalId(of) } if *of == id)
+    let is_applied = effects.iter().any(|effect| {
+        matches!(effect, Effect::Answer { outcome: Outcome::Applied { .. }, id: ProposalId(answered_id) } if *answered_id == id)
     });
-    assert!(done, "{effects:?}");
+    assert!(is_applied, "{effects:?}");
 }
 
 fn reopen(directory: &Path, objects: u64) {
     let started = Instant::now();
     let mut replica = Replica::open(FileDisk::open(directory).unwrap(), config()).unwrap();
-    let opened = started.elapsed().as_millis();
+    let open_ms = started.elapsed().as_millis();
     let mut clock = Clock { began: started, longest_ms: 0 };
 
     // As in an agent, the store is opened on the main thread, and the replica then runs on its own thread and heap.
-    let apply = std::thread::Builder::new().name("replica".into());
-    let apply = apply.spawn(move || {
+    let replica_thread = std::thread::Builder::new().name("replica".into());
+    let replica_thread = replica_thread.spawn(move || {
         clock.advance(&mut replica);
         replica
     });
-    let replica = apply.unwrap().join().unwrap();
+    let replica = replica_thread.unwrap().join().unwrap();
     assert_eq!(replica.view().len() as u64, objects);
 
-    println!("opened after {opened} ms, serving all objects after {} ms", started.elapsed().as_millis());
-    let (now, peak) = memory();
-    println!("resident memory after startup {now} MB, peak {peak} MB; {} ms of CPU time", cpu_ms());
-    check_memory_limit(objects, peak);
+    println!("opened after {open_ms} ms, serving all objects after {} ms", started.elapsed().as_millis());
+    let (current_mb, peak_mb) = memory();
+    println!("resident memory after startup {current_mb} MB, peak {peak_mb} MB; {} ms of CPU time", cpu_ms());
+    check_memory_limit(objects, peak_mb);
 }
 
 /// This process's user and system CPU time in milliseconds, from clock ticks of 10 ms.
 fn cpu_ms() -> u64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields = text.rsplit(')').next().unwrap().split_whitespace();
+    // `utime` and `stime` are the 12th and 13th fields after the command's name.
     fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum()
 }
 

@@ -55,24 +55,24 @@ fn create_first(directory: &std::path::Path) -> Replica<FileDisk> {
 fn store_survives_restarts_snapshots_and_segments() {
     let directory = tempfile::tempdir().unwrap();
     let mut replica = create_first(directory.path());
-    let mut before = replica.view();
+    let mut old_view = replica.view();
     for round in 0..3 {
         for sequence in 1..=600 {
             let outcomes = run(&mut replica, [put(round * 600 + sequence, 700)]);
             assert!(matches!(outcomes[..], [Outcome::Applied { .. }]), "{outcomes:?}");
         }
 
-        before = replica.view();
+        old_view = replica.view();
         drop(replica);
         replica = Replica::open(FileDisk::open(directory.path()).unwrap(), config(1)).unwrap();
         run(&mut replica, []);
-        assert_eq!(replica.view().revision(), before.revision());
-        assert!(before.prefix(b"key/", None).eq(replica.view().prefix(b"key/", None)));
+        assert_eq!(replica.view().revision(), old_view.revision());
+        assert!(old_view.prefix(b"key/", None).eq(replica.view().prefix(b"key/", None)));
     }
 
-    assert_eq!(before.len(), 100);
-    let files = std::fs::read_dir(directory.path()).unwrap().count();
-    assert!(files < 12, "old segments and snapshots are removed, {files} files are left");
+    assert_eq!(old_view.len(), 100);
+    let file_count = std::fs::read_dir(directory.path()).unwrap().count();
+    assert!(file_count < 12, "old segments and snapshots are removed, {file_count} files are left");
 }
 
 #[test]
@@ -111,8 +111,8 @@ fn open_and_create_check_the_directory() {
     assert!(matches!(Replica::create_joining(open(), config(1)), Err(OpenError::NotEmpty { .. })));
     assert!(matches!(Replica::open(open(), config(2)), Err(OpenError::OtherNode { .. })));
 
-    let other = Config { cluster: ClusterId([4; 16]), ..config(1) };
-    assert!(matches!(Replica::open(open(), other), Err(OpenError::OtherCluster { .. })));
+    let other_cluster = Config { cluster: ClusterId([4; 16]), ..config(1) };
+    assert!(matches!(Replica::open(open(), other_cluster), Err(OpenError::OtherCluster { .. })));
 }
 
 /// A measurement, not a test: `cargo test --release -p raft-store --test file_disk -- --ignored --nocapture`.

@@ -77,9 +77,9 @@ fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
         }
     }
 
-    let usable = |id: &&NodeId| world.nodes.get(&id.0).is_some_and(|node| !node.broken);
+    let is_usable = |id: &&NodeId| world.nodes.get(&id.0).is_some_and(|node| !node.broken);
     let usable_ids = |sets: &[Vec<NodeId>]| {
-        let mut ids: Vec<u64> = sets.iter().flatten().filter(usable).map(|id| id.0).collect();
+        let mut ids: Vec<u64> = sets.iter().flatten().filter(is_usable).map(|id| id.0).collect();
         ids.sort_unstable();
         ids.dedup();
         ids
@@ -97,13 +97,13 @@ fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
     // end of a joint configuration still needs both sets. One that has all committed entries, but does not
     // know that the last change is committed, uses the previous voters.
     let views = world.nodes.values().filter_map(|node| node.replica.as_ref()).map(Replica::view);
-    let newest = views.map(|view| view.applied().0).max().unwrap_or_default();
+    let highest_applied = views.map(|view| view.applied().0).max().unwrap_or_default();
 
     for id in usable_ids(&sets) {
         let Some(replica) = &world.nodes[&id].replica else { continue };
         let applied_members = replica.view().members().clone();
 
-        let may_win = replica.status().last_index >= newest;
+        let may_win = replica.status().last_index >= highest_applied;
         let differs = (&applied_members.voters, &applied_members.voters_outgoing)
             != (&members.voters, &members.voters_outgoing);
         let needs_other_sets = applied_members.is_joint() || (may_win && differs);
@@ -111,9 +111,10 @@ fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
             continue;
         }
 
-        let more = [sets.clone(), vec![applied_members.voters, applied_members.voters_outgoing]].concat();
-        if is_quorum(&more, &usable_ids(&more)) {
-            sets = more;
+        let extended_sets =
+            [sets.clone(), vec![applied_members.voters, applied_members.voters_outgoing]].concat();
+        if is_quorum(&extended_sets, &usable_ids(&extended_sets)) {
+            sets = extended_sets;
         }
     }
 
@@ -121,15 +122,15 @@ fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
     assert!(is_quorum(&sets, &core), "too much is broken");
 
     loop {
-        let at = world.rng.random_range(0..core.len());
-        let mut smaller = core.clone();
-        smaller.remove(at);
+        let position = world.rng.random_range(0..core.len());
+        let mut smaller_core = core.clone();
+        smaller_core.remove(position);
 
-        if !is_quorum(&sets, &smaller) {
+        if !is_quorum(&sets, &smaller_core) {
             break;
         }
 
-        core = smaller;
+        core = smaller_core;
     }
 
     let has_progressed = crate::partial_healing::core_makes_progress(world, &core);
@@ -177,36 +178,41 @@ fn have_all_keys_expired(world: &World) -> bool {
 fn has_no_broken_members(world: &World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let members = world.view(leader).members().clone();
-    let broken = |id: &NodeId| world.nodes.get(&id.0).is_none_or(|node| node.broken);
-    !members.voters.iter().chain(&members.learners).any(broken)
+    let is_broken = |id: &NodeId| world.nodes.get(&id.0).is_none_or(|node| node.broken);
+    !members.voters.iter().chain(&members.learners).any(is_broken)
 }
 
 fn has_converged(world: &World) -> bool {
     let Some(leader) = world.leader() else { return false };
-    let first = world.view(leader);
-    let members = first.members();
-    let equal = world.nodes.values().filter(|node| !node.broken).all(|node| {
+    let leader_view = world.view(leader);
+    let members = leader_view.members();
+    let are_all_equal = world.nodes.values().filter(|node| !node.broken).all(|node| {
         let view = node.replica.as_ref().map(Replica::view);
-        view.is_some_and(|view| view.applied() == first.applied() && view.hash() == first.hash())
+        view.is_some_and(|view| view.applied() == leader_view.applied() && view.hash() == leader_view.hash())
     });
 
-    let nodes = world.nodes.values().filter(|node| !node.broken).count();
-    let settled = !world.uses_autopilot || members.voters.len() == autopilot::wanted_voters(nodes, None);
+    let node_count = world.nodes.values().filter(|node| !node.broken).count();
+    let are_voters_settled =
+        !world.uses_autopilot || members.voters.len() == autopilot::wanted_voters(node_count, None);
 
-    world.clients.open() == 0 && equal && settled && !members.is_joint() && has_no_broken_members(world)
+    world.clients.open() == 0
+        && are_all_equal
+        && are_voters_settled
+        && !members.is_joint()
+        && has_no_broken_members(world)
 }
 
 /// C7: compares the states themselves, not just their hashes, whether they came from the log or a snapshot.
 fn assert_equal_contents(world: &World, leader: u64) {
-    let first = world.view(leader);
+    let leader_view = world.view(leader);
     for id in world.nodes.iter().filter(|(_, node)| !node.broken).map(|(id, _)| id) {
         let view = world.view(*id);
-        assert!(first.prefix(b"", None).eq(view.prefix(b"", None)), "C7: {id} holds other objects");
+        assert!(leader_view.prefix(b"", None).eq(view.prefix(b"", None)), "C7: {id} holds other objects");
 
         let history =
             |view: &View| view.changes(view.floor()).map(|changes| changes.cloned().collect::<Vec<_>>());
-        assert_eq!(history(&first).ok(), history(&view).ok(), "C7: {id} holds another history");
-        assert!(first.sessions().eq(view.sessions()), "C7: {id} holds other sessions");
+        assert_eq!(history(&leader_view).ok(), history(&view).ok(), "C7: {id} holds another history");
+        assert!(leader_view.sessions().eq(view.sessions()), "C7: {id} holds other sessions");
     }
 }
 
@@ -340,13 +346,13 @@ const FAILPOINTS: [&str; 28] = [
 
 /// Runs the seeds on `threads` threads. Every `repeat_every`-th seed is run again, and must produce the same trace.
 fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
-    let began = clock();
-    let next = AtomicU64::new(seeds.start);
+    let started_at = clock();
+    let next_seed = AtomicU64::new(seeds.start);
     let report = Mutex::new(Report::default());
     let work = || {
-        let _stop = StopAll { next: &next, end: seeds.end };
+        let _stop = StopAll { next: &next_seed, end: seeds.end };
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
+            let seed = next_seed.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 return;
             }
@@ -368,19 +374,19 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
     });
 
     let report = report.into_inner();
-    report.print(began.elapsed().as_secs_f64());
+    report.print(started_at.elapsed().as_secs_f64());
     let runs = report.runs as usize;
     assert!(report.writes > 10 * runs && report.reads as usize > 5 * runs, "the runs do too little");
     assert!(runs < 20 || report.leaders > 2 * runs, "the runs do too little");
 
-    let undecided = report.counters.get(UNDECIDED_KEYS).copied().unwrap_or_default();
+    let undecided_keys = report.counters.get(UNDECIDED_KEYS).copied().unwrap_or_default();
     assert!(
-        undecided <= 1 + report.runs / 50,
-        "{undecided} keys without an order: too many for correct histories"
+        undecided_keys <= 1 + report.runs / 50,
+        "{undecided_keys} keys without an order: too many for correct histories"
     );
 
-    let rare = report.deletes.min(report.expired).min(report.closed as u64);
-    assert!(runs < 20 || rare > 2 * report.runs, "the runs do too little");
+    let rarest_count = report.deletes.min(report.expired).min(report.closed as u64);
+    assert!(runs < 20 || rarest_count > 2 * report.runs, "the runs do too little");
 }
 
 /// Stops the other threads after their current run if one thread fails.
@@ -473,9 +479,9 @@ fn for_hours() {
     let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let mut from = env_number("SKEIN_SIM_FROM", since_1970 * 1_000);
     let time = Duration::from_secs(env_number("SKEIN_SIM_HOURS", 1) * 3_600);
-    let began = clock();
-    while began.elapsed() < time {
-        println!("seeds from {from}, {:.2} hours so far", began.elapsed().as_secs_f64() / 3_600.0);
+    let started_at = clock();
+    while started_at.elapsed() < time {
+        println!("seeds from {from}, {:.2} hours so far", started_at.elapsed().as_secs_f64() / 3_600.0);
         sweep(from..from + 200, CHAOS_MS, REPEAT_EVERY, cores());
         from += 200;
     }

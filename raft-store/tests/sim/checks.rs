@@ -37,16 +37,16 @@ pub struct Checks {
 impl Checks {
     /// C1: at most one leader per term.
     pub fn check_leader(&mut self, node: NodeId, term: u64) {
-        let known = *self.leaders.entry(term).or_insert(node);
-        assert_eq!(known, node, "C1: two leaders in term {term}");
+        let first_leader = *self.leaders.entry(term).or_insert(node);
+        assert_eq!(first_leader, node, "C1: two leaders in term {term}");
     }
 
     /// C4, C5: a node votes once in a term, across its restarts, and never forgets the term that it voted in.
     pub fn check_vote(&mut self, node: NodeId, term: u64, candidate: NodeId) {
         let highest_term = self.terms.entry(node).or_insert(0);
         *highest_term = term.max(*highest_term);
-        let known = *self.votes.entry((node, term)).or_insert(candidate);
-        assert_eq!(known, candidate, "C4: {node} voted twice in term {term}");
+        let first_vote = *self.votes.entry((node, term)).or_insert(candidate);
+        assert_eq!(first_vote, candidate, "C4: {node} voted twice in term {term}");
     }
 
     /// Whether to check a node's status: it applied entries, its role changed, or enough time has passed.
@@ -54,12 +54,12 @@ impl Checks {
         let last_checked = self.last_checked.entry(node).or_default();
         let changes_status =
             |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
-        let due = effects.iter().any(changes_status) || now >= *last_checked + STATUS_CHECK_MS;
-        if due {
+        let is_due = effects.iter().any(changes_status) || now >= *last_checked + STATUS_CHECK_MS;
+        if is_due {
             *last_checked = now;
         }
 
-        due
+        is_due
     }
 
     /// Forgets a dead process's state. The next one restarts from the commit index on its disk.
@@ -75,8 +75,8 @@ impl Checks {
     /// C4: a reported term never decreases, nor do the commit and applied indexes while a process runs. C6: a
     /// leader that loses its vote steps down.
     pub fn check_status(&mut self, node: NodeId, status: &Status, now: u64) {
-        let before = self.terms.insert(node, status.term).unwrap_or(0);
-        assert!(status.term >= before, "C4: {node} went from term {before} back to {}", status.term);
+        let old_term = self.terms.insert(node, status.term).unwrap_or(0);
+        assert!(status.term >= old_term, "C4: {node} went from term {old_term} back to {}", status.term);
 
         let position = (status.commit, status.applied);
         let (commit, applied) = self.positions.insert(node, position).unwrap_or_default();
@@ -114,46 +114,51 @@ impl Checks {
 
     /// A6: what may be served locally is never older than what was served before, restarts included.
     pub fn check_served(&mut self, node: NodeId, revision: Revision) {
-        let before = self.last_served.insert(node, revision).unwrap_or_default();
-        assert!(revision >= before, "A6: {node} served revision {before}, now {revision}");
+        let old_revision = self.last_served.insert(node, revision).unwrap_or_default();
+        assert!(revision >= old_revision, "A6: {node} served revision {old_revision}, now {revision}");
     }
 
     fn check_watch(&mut self, node: NodeId, view: &View) {
-        let last = self.watched.get(&node).copied().unwrap_or_default();
-        if view.revision() <= last {
+        let last_revision = self.watched.get(&node).copied().unwrap_or_default();
+        if view.revision() <= last_revision {
             return;
         }
 
         self.watched.insert(node, view.revision());
-        let Ok(changes) = view.changes(last) else {
+        let Ok(changes) = view.changes(last_revision) else {
             // The history was compacted, so a watcher on this node would list again.
-            return assert!(view.floor() > last, "A4: {node} calls revision {last} compacted");
+            return assert!(
+                view.floor() > last_revision,
+                "A4: {node} calls revision {last_revision} compacted"
+            );
         };
 
         let mut changes = changes.peekable();
-        let mut expected = last.0 + 1;
+        let mut expected = last_revision.0 + 1;
         while let Some(revision) = changes.peek().map(|change| change.revision) {
             assert_eq!(revision.0, expected, "A4: {node}'s watch has a gap");
             expected += 1;
 
-            let mut of_revision =
+            let mut revision_changes =
                 std::iter::from_fn(|| changes.next_if(|change| change.revision == revision));
-            if let Some(known) = self.changes.get(&revision) {
-                let same = known.iter().all(|(key, after)| {
-                    of_revision.next().is_some_and(|change| *change.key() == *key.0 && change.after == *after)
+            if let Some(known_changes) = self.changes.get(&revision) {
+                let is_same = known_changes.iter().all(|(key, after)| {
+                    revision_changes
+                        .next()
+                        .is_some_and(|change| *change.key() == *key.0 && change.after == *after)
                 });
                 assert!(
-                    same && of_revision.next().is_none(),
+                    is_same && revision_changes.next().is_none(),
                     "A4: {node}'s watch differs at revision {revision}"
                 );
                 continue;
             }
 
-            let new: Vec<_> = of_revision.inspect(|change| check_revisions(change)).collect();
-            let new: Vec<_> =
-                new.iter().map(|change| (Key::from(change.key()), change.after.clone())).collect();
-            self.check_epochs(&new);
-            self.changes.insert(revision, new);
+            let new_changes: Vec<_> = revision_changes.inspect(|change| check_revisions(change)).collect();
+            let new_changes: Vec<_> =
+                new_changes.iter().map(|change| (Key::from(change.key()), change.after.clone())).collect();
+            self.check_epochs(&new_changes);
+            self.changes.insert(revision, new_changes);
         }
 
         assert_eq!(expected, view.revision().0 + 1, "A4: {node}'s watch ends early");
@@ -174,9 +179,10 @@ impl Checks {
 
     /// All changes that any watcher saw.
     pub fn changes(&self) -> impl Iterator<Item = (Revision, &Key, Option<&Entry>)> {
-        let each =
-            self.changes.iter().flat_map(|(revision, all)| all.iter().map(move |change| (*revision, change)));
-        each.map(|(revision, (key, after))| (revision, key, after.as_ref()))
+        let changes = self.changes.iter().flat_map(|(revision, revision_changes)| {
+            revision_changes.iter().map(move |change| (*revision, change))
+        });
+        changes.map(|(revision, (key, after))| (revision, key, after.as_ref()))
     }
 
     /// The keys that changed at a revision, if any watcher saw it.
@@ -202,10 +208,10 @@ impl Checks {
 /// its create revision, and only existing objects are deleted. (`watchers` checks the old values.)
 fn check_revisions(change: &Change) {
     let Change { revision, before, after } = change;
-    let created = before.as_ref().map_or(*revision, Entry::create_revision);
-    let fits = match after {
-        Some(after) => (after.create_revision(), after.mod_revision()) == (created, *revision),
+    let create_revision = before.as_ref().map_or(*revision, Entry::create_revision);
+    let is_consistent = match after {
+        Some(after) => (after.create_revision(), after.mod_revision()) == (create_revision, *revision),
         None => before.is_some(),
     };
-    assert!(fits, "A4: at {revision} {before:?} became {after:?}");
+    assert!(is_consistent, "A4: at {revision} {before:?} became {after:?}");
 }

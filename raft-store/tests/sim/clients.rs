@@ -218,19 +218,19 @@ impl Clients {
     }
 
     fn opened(&mut self, id: SessionId) {
-        let opened = self.sessions.iter_mut().find(|session| session.id == id);
-        opened.unwrap().phase = Phase::Open;
+        let opened_session = self.sessions.iter_mut().find(|session| session.id == id);
+        opened_session.unwrap().phase = Phase::Open;
     }
 
     /// Moves the client to a new session. It also sends one more request in the closed session, like a task
     /// that has not noticed yet.
     fn handle_closed(&mut self, request: &Request, revision: Revision, now: u64) {
         self.closed_at_revision.insert(request.session, revision);
-        let fresh = self.new_session();
-        let ended = self.sessions.iter_mut().find(|session| session.id == request.session);
-        *ended.unwrap() = fresh;
+        let new_session = self.new_session();
+        let closed_session = self.sessions.iter_mut().find(|session| session.id == request.session);
+        *closed_session.unwrap() = new_session;
 
-        let late = Request {
+        let late_request = Request {
             sequence: request.sequence + 1,
             intent: Intent::Unique,
             called: now,
@@ -241,7 +241,7 @@ impl Clients {
             ..*request
         };
 
-        self.open.push(late);
+        self.open.push(late_request);
     }
 
     fn new_session(&mut self) -> Session {
@@ -251,12 +251,12 @@ impl Clients {
 
     /// Checks that a session reported as unknown was really closed. The outcome of earlier attempts remains unknown.
     fn unknown_session(&mut self, request: Request) {
-        let open = self
+        let is_open = self
             .sessions
             .iter()
             .any(|session| session.id == request.session && session.phase != Phase::Closing);
         let is_session_request = matches!(request.intent, Intent::Open | Intent::Close);
-        assert!(!open && !is_session_request, "A3: nobody closed the session of {request:?}");
+        assert!(!is_open && !is_session_request, "A3: nobody closed the session of {request:?}");
 
         self.undecided.push(request);
     }
@@ -359,14 +359,14 @@ impl Request {
             Intent::Close => return Command::CloseSession { session },
             Intent::Unique => {
                 let text = format!("{session:?} {sequence} attempt {attempt} {}", "x".repeat(100));
-                let shared = Key::from(format!("shared/{}", sequence % 5));
-                let to_shared = if self.deletes_shared() {
-                    Op::Delete { key: shared }
+                let shared_key = Key::from(format!("shared/{}", sequence % 5));
+                let shared_op = if self.deletes_shared() {
+                    Op::Delete { key: shared_key }
                 } else {
-                    put(shared, text.clone())
+                    put(shared_key, text.clone())
                 };
 
-                vec![put(self.key(), text), to_shared]
+                vec![put(self.key(), text), shared_op]
             }
             Intent::Write { hot, .. } => vec![self.hot_op(hot)],
             Intent::Swap { hot, revision, .. } => {
@@ -375,9 +375,9 @@ impl Request {
                 vec![self.hot_op(hot)]
             }
             Intent::Expiring { number, seconds } => vec![crate::ttl::write(number, seconds)],
-            Intent::Decide(decided) => {
-                epoch = Some(decided);
-                vec![put(Key::from("decision"), decided.0.to_string())]
+            Intent::Decide(decision_epoch) => {
+                epoch = Some(decision_epoch);
+                vec![put(Key::from("decision"), decision_epoch.0.to_string())]
             }
         };
 
@@ -419,8 +419,8 @@ fn start_request(world: &mut World) {
 
     let clients = &mut world.clients;
     while clients.sessions.len() < SESSIONS {
-        let fresh = clients.new_session();
-        clients.sessions.push(fresh);
+        let new_session = clients.new_session();
+        clients.sessions.push(new_session);
     }
 
     let at = world.rng.random_range(0..SESSIONS);
@@ -498,6 +498,7 @@ fn send_pending(world: &mut World) {
     let leader = world.leader();
     for at in 0..world.clients.open.len() {
         let request = &world.clients.open[at];
+        // A request without a response is sent again after 700 ms.
         if request.waiting.is_some() && world.now < request.sent_at + 700 {
             continue;
         }
@@ -511,19 +512,19 @@ fn send_pending(world: &mut World) {
         let id = world.clients.next_proposal_id();
         let now = world.now;
         let request = &mut world.clients.open[at];
-        let stale = request.waiting.replace(id);
+        let old_proposal = request.waiting.replace(id);
         request.node = node;
         request.sent_at = now;
         request.attempt += 1;
 
         let command = request.command();
-        let name = (request.session, request.sequence);
+        let request_id = (request.session, request.sequence);
 
-        if let Some(stale) = stale {
-            world.clients.by_proposal.remove(&stale);
+        if let Some(old_proposal) = old_proposal {
+            world.clients.by_proposal.remove(&old_proposal);
         }
 
-        world.clients.by_proposal.insert(id, name);
+        world.clients.by_proposal.insert(id, request_id);
         world.input(node, Input::Propose { id, command });
     }
 }

@@ -24,24 +24,24 @@ fn stop_clock(world: &mut World, id: u64) {
 /// With a stopped clock the leader never steps down, and a lease would never expire either.
 #[test]
 fn isolated_leader_with_a_stopped_clock_serves_nothing() {
-    let (mut world, old, _) = settled_cluster();
-    stop_clock(&mut world, old);
-    world.isolate(old);
-    let started = world.now;
-    assert!(world.run_until(2_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    let (mut world, old_leader, _) = settled_cluster();
+    stop_clock(&mut world, old_leader);
+    world.isolate(old_leader);
+    let started_at = world.now;
+    assert!(world.run_until(2_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
-    world.input(old, Input::Read { id: ReadId(1) });
+    world.input(old_leader, Input::Read { id: ReadId(1) });
 
     let id = world.clients.next_proposal_id();
-    world.input(old, Input::Propose { id, command: put(2, "a", "2", None) });
+    world.input(old_leader, Input::Propose { id, command: put(2, "a", "2", None) });
     world.run_for(1_000);
-    assert!(world.now < started + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
-    assert_eq!(world.status(old).unwrap().role, Role::Leader, "it has not stepped down");
+    assert!(world.now < started_at + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
+    assert_eq!(world.status(old_leader).unwrap().role, Role::Leader, "it has not stepped down");
 
     world.cut_links.clear();
     assert!(world.run_until(STALL_MS + 1_000, |w| !w.reads.is_empty()));
-    assert!(world.reads[0].2.is_ok_and(|seen| seen >= revision), "{:?}", world.reads);
+    assert!(world.reads[0].2.is_ok_and(|read_revision| read_revision >= revision), "{:?}", world.reads);
     assert_eq!(await_outcome(&mut world, id), Outcome::Lost);
 
     settle(&mut world);
@@ -126,8 +126,8 @@ fn cluster_tolerates_one_cpu_starved_node() {
         assert!(world.run_until(3_000, |w| w.leader().is_some()));
 
         let mut write = |n: u64| propose(&mut world, put(n, "a", &n.to_string(), None));
-        let written: Vec<Outcome> = (1..=20).map(&mut write).collect();
-        assert!(written.iter().all(is_applied), "node {starved} of leader {leader}: {written:?}");
+        let outcomes: Vec<Outcome> = (1..=20).map(&mut write).collect();
+        assert!(outcomes.iter().all(is_applied), "node {starved} of leader {leader}: {outcomes:?}");
 
         world.run_for(STALL_MS);
         settle(&mut world);

@@ -45,15 +45,15 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
 /// Stops the observer and gives it a disk on which a different value was written at the same index.
 fn with_diverged_observer() -> World {
     let mut world = world_with_value("one");
-    let other = world_with_value("two");
-    assert_eq!(world.view(OBSERVER).applied(), other.view(OBSERVER).applied());
+    let other_world = world_with_value("two");
+    assert_eq!(world.view(OBSERVER).applied(), other_world.view(OBSERVER).applied());
     assert_eq!(world.view(OBSERVER).applied(), world.view(1).applied());
-    assert_ne!(world.view(OBSERVER).hash(), other.view(OBSERVER).hash());
+    assert_ne!(world.view(OBSERVER).hash(), other_world.view(OBSERVER).hash());
 
     // The simulator's own divergence check would fail the run.
     world.expects_divergence = true;
     world.kill(OBSERVER);
-    world.nodes.get_mut(&OBSERVER).unwrap().disk = other.nodes[&OBSERVER].disk.image();
+    world.nodes.get_mut(&OBSERVER).unwrap().disk = other_world.nodes[&OBSERVER].disk.image();
 
     world
 }
@@ -78,12 +78,12 @@ fn assert_stays_detached(world: &mut World) {
     assert!(world.run_until(10_000, |w| w.status(OBSERVER).unwrap().fed_by.is_none()));
 
     let voters = 3;
-    let before = subscriptions(world);
+    let subscriptions_before = subscriptions(world);
     world.run_for(timing::FEEDER_BAN_MS - 15_000);
     assert!(
-        subscriptions(world) - before <= voters,
+        subscriptions(world) - subscriptions_before <= voters,
         "it subscribed to banned feeders: {} times",
-        subscriptions(world) - before
+        subscriptions(world) - subscriptions_before
     );
 
     let status = world.status(OBSERVER).unwrap();
@@ -120,8 +120,8 @@ fn divergence_is_detected_at_the_first_batch() {
 pub fn with_detected_divergence() -> World {
     let mut world = with_diverged_observer();
     write(&mut world, 2..=MANY, "later");
-    let (before, _) = world.view(1).applied();
-    assert!(before > MANY);
+    let (applied_index, _) = world.view(1).applied();
+    assert!(applied_index > MANY);
 
     let batches = world.feed_messages["batch"];
     let chunks = world.feed_messages.get("chunk").copied();
@@ -132,7 +132,7 @@ pub fn with_detected_divergence() -> World {
         world.feed_messages["batch"] > batches && world.feed_messages.get("chunk").copied() == chunks,
         "by entries"
     );
-    assert_eq!(world.view(OBSERVER).applied().0, before, "it applied them before it compared hashes");
+    assert_eq!(world.view(OBSERVER).applied().0, applied_index, "it applied them before it compared hashes");
     assert_eq!(diverged_nodes(&world), [NodeId(OBSERVER)]);
 
     world

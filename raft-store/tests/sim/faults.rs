@@ -135,8 +135,8 @@ impl FaultMix {
     /// are counted when they occur.
     fn inject(&self, world: &mut World, fault: Fault, id: u64, ids: &[u64]) -> bool {
         let now = world.now;
-        let runs = world.is_running(id);
-        let cuts = world.cut_links.len();
+        let is_running = world.is_running(id);
+        let cut_count = world.cut_links.len();
 
         match fault {
             Fault::Crash => crash_and_restart(world, id),
@@ -186,10 +186,10 @@ impl FaultMix {
             }
             Fault::Isolate | Fault::CutOneWay | Fault::Partition => {
                 partition(world, fault, id, ids);
-                return world.cut_links.len() > cuts;
+                return world.cut_links.len() > cut_count;
             }
             Fault::Heal => {
-                let had_faults = cuts > 0 || !world.muted.is_empty();
+                let had_faults = cut_count > 0 || !world.muted.is_empty();
                 world.cut_links.clear();
                 world.muted.clear();
 
@@ -227,7 +227,7 @@ impl FaultMix {
             Fault::Nothing => return false,
         }
 
-        runs
+        is_running
     }
 }
 
@@ -278,16 +278,16 @@ fn restart_soon(world: &mut World, id: u64) {
 fn may_break(world: &World, id: u64) -> bool {
     let members = world.members();
     // A pending membership change could promote the node that breaks now.
-    let settled = world.leader().and_then(|leader| world.status(leader)).is_some_and(|status| {
+    let is_settled = world.leader().and_then(|leader| world.status(leader)).is_some_and(|status| {
         !status.joint && status.commit == status.last_index && status.voters == members.voters
     });
-    if !settled {
+    if !is_settled {
         return false;
     }
 
-    let broken =
+    let broken_count =
         world.nodes.iter().filter(|(other, node)| node.broken && members.contains(NodeId(**other))).count();
-    broken == 0 && (!members.is_voter(NodeId(id)) || (members.voters.len() >= 3 && !members.is_joint()))
+    broken_count == 0 && (!members.is_voter(NodeId(id)) || (members.voters.len() >= 3 && !members.is_joint()))
 }
 
 /// Flips a bit, zeroes a sector, or overwrites one with another. The log's last batch is spared, because
@@ -305,7 +305,7 @@ fn corrupt_disk(world: &mut World, id: u64) -> bool {
     // The reserve holds no data, and temporary or obsolete files are never read.
     names.retain(|name| ![".new", ".old"].iter().any(|end| name.ends_with(end)) && name != "reserve");
 
-    let last = names.iter().filter(|name| name.starts_with("log-")).max().cloned();
+    let last_segment = names.iter().filter(|name| name.starts_with("log-")).max().cloned();
     let snapshot = names.iter().filter(|name| name.starts_with("snap-")).max().cloned();
     names.retain(|name| !name.starts_with("snap-") || Some(name) == snapshot.as_ref());
 
@@ -320,12 +320,13 @@ fn corrupt_disk(world: &mut World, id: u64) -> bool {
 
     let name = names[world.rng.random_range(0..names.len())].clone();
     let bytes = disk.read(&name).unwrap_or_default();
-    let length = if Some(&name) == last.as_ref() { before_the_last_batches(&bytes) } else { bytes.len() };
+    let length =
+        if Some(&name) == last_segment.as_ref() { before_the_last_batches(&bytes) } else { bytes.len() };
     let offset = world.rng.random_range(0..length.max(1));
 
     let sector = offset / SECTOR;
     let sectors = length / SECTOR;
-    let changed = length > 0
+    let has_changed = length > 0
         && match world.rng.random_range(0..3) {
             1 if sector < sectors => disk.misplace(&name, sector, None),
             2 if sector < sectors => {
@@ -335,7 +336,7 @@ fn corrupt_disk(world: &mut World, id: u64) -> bool {
             _ => disk.flip(&name, offset, 1 << world.rng.random_range(0..8)),
         };
 
-    if !changed {
+    if !has_changed {
         world.schedule(restart_at, Event::Restart(id));
         return false;
     }
@@ -365,21 +366,20 @@ fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -
     let index =
         snapshot.and_then(|name| u64::from_str_radix(name.strip_prefix("snap-")?, 16).ok()).unwrap_or(0);
     let segments: Vec<&String> = names.iter().filter(|name| name.starts_with("log-")).collect();
-    let begins_after = |name: &String| {
+    let base_index = |name: &String| {
         let header = disk.read(name).ok()?;
         Some(u64::from_le_bytes(header.get(BASE..BASE + 8)?.try_into().ok()?))
     };
-    let pairs =
-        segments.windows(2).take_while(|pair| begins_after(pair[1]).is_some_and(|base| base <= index));
+    let pairs = segments.windows(2).take_while(|pair| base_index(pair[1]).is_some_and(|base| base <= index));
 
     pairs.map(|pair| pair[0].clone()).collect()
 }
 
 /// The length of a segment before its last three batches, one of which may be torn.
 fn before_the_last_batches(segment: &[u8]) -> usize {
-    let begins: Vec<usize> =
+    let batch_offsets: Vec<usize> =
         (512..segment.len()).step_by(8).filter(|at| segment[*at..].starts_with(b"BAT1")).collect();
-    begins.len().checked_sub(3).map_or(0, |third| begins[third])
+    batch_offsets.len().checked_sub(3).map_or(0, |third_last| batch_offsets[third_last])
 }
 
 /// Wipes a node's disk. The node must not come back under its old ID.
@@ -389,8 +389,8 @@ fn wipe(world: &mut World, id: u64) -> bool {
     }
 
     world.crash(id);
-    let opened = Replica::open(sim_disk::MemDisk::new(), world.config(id, 9_998));
-    assert!(matches!(opened, Err(OpenError::Empty)), "C10: a node without its disk starts again");
+    let result = Replica::open(sim_disk::MemDisk::new(), world.config(id, 9_998));
+    assert!(matches!(result, Err(OpenError::Empty)), "C10: a node without its disk starts again");
 
     replace_broken(world, id);
     true
@@ -401,8 +401,8 @@ fn replace_broken(world: &mut World, id: u64) {
     let node = world.nodes.get_mut(&id).unwrap();
     node.broken = true;
     node.replica = None;
-    let fresh = world.nodes.keys().max().unwrap() + 1;
-    world.add(fresh);
+    let new_id = world.nodes.keys().max().unwrap() + 1;
+    world.add(new_id);
     world.count("node lost permanently");
 }
 
@@ -413,15 +413,15 @@ pub fn change_members(world: &mut World) -> bool {
 
     let members = world.view(leader).members().clone();
     let is_broken = |id: &NodeId| world.nodes.get(&id.0).is_none_or(|node| node.broken);
-    let listed: Vec<NodeId> = members.voters.iter().chain(&members.learners).copied().collect();
-    let broken: Vec<NodeId> = listed.iter().copied().filter(is_broken).collect();
+    let member_ids: Vec<NodeId> = members.voters.iter().chain(&members.learners).copied().collect();
+    let broken: Vec<NodeId> = member_ids.iter().copied().filter(is_broken).collect();
 
-    let fresh: Vec<NodeId> = world
+    let spare: Vec<NodeId> = world
         .nodes
         .iter()
         .filter(|(_, node)| !node.broken)
         .map(|(id, _)| NodeId(*id))
-        .filter(|id| !listed.contains(id))
+        .filter(|id| !member_ids.contains(id))
         .collect();
 
     let has_caught_up =
@@ -429,15 +429,15 @@ pub fn change_members(world: &mut World) -> bool {
     let learner = members.learners.iter().copied().find(|id| has_caught_up(id) && !is_broken(id));
 
     let rng = &mut world.rng;
-    let fresh = (!fresh.is_empty()).then(|| fresh[rng.random_range(0..fresh.len())]);
+    let spare = (!spare.is_empty()).then(|| spare[rng.random_range(0..spare.len())]);
     let voter = members.voters[rng.random_range(0..members.voters.len())];
-    let many = members.voters.len() > 3;
-    let changes = match (broken.first(), learner, fresh) {
+    let has_many_voters = members.voters.len() > 3;
+    let changes = match (broken.first(), learner, spare) {
         (Some(broken), Some(learner), _) if members.is_voter(*broken) => {
             vec![MemberChange::Remove(*broken), MemberChange::AddVoter(learner)]
         }
-        (Some(broken), None, Some(fresh)) if members.is_voter(*broken) && rng.random_bool(0.7) => {
-            vec![MemberChange::AddLearner(fresh)]
+        (Some(broken), None, Some(spare)) if members.is_voter(*broken) && rng.random_bool(0.7) => {
+            vec![MemberChange::AddLearner(spare)]
         }
         (Some(broken), ..) => vec![MemberChange::Remove(*broken)],
         (None, Some(learner), _) => match rng.random_range(0..6) {
@@ -446,9 +446,9 @@ pub fn change_members(world: &mut World) -> bool {
             3 => vec![MemberChange::Remove(learner)],
             _ => vec![MemberChange::AddVoter(learner)],
         },
-        (None, None, Some(fresh)) if rng.random_bool(0.6) => vec![MemberChange::AddLearner(fresh)],
-        (None, None, _) if many && rng.random_bool(0.5) => vec![MemberChange::AddLearner(voter)],
-        (None, None, _) if many => vec![MemberChange::Remove(voter)],
+        (None, None, Some(spare)) if rng.random_bool(0.6) => vec![MemberChange::AddLearner(spare)],
+        (None, None, _) if has_many_voters && rng.random_bool(0.5) => vec![MemberChange::AddLearner(voter)],
+        (None, None, _) if has_many_voters => vec![MemberChange::Remove(voter)],
         (None, None, _) => vec![MemberChange::Remove(NodeId(leader))],
     };
 

@@ -36,13 +36,13 @@ fn observer_replicates_without_joining_raft() {
     assert_eq!((status.voters.len(), status.learners.len()), (3, 0));
     assert_eq!(world.view(4).hash(), world.view(1).hash());
 
-    let fed = status.fed_by.expect("it is fed");
-    assert_eq!(fed.hops, 1);
-    assert_ne!(Some(fed.feeder.0), world.leader(), "not by the leader, while others can");
+    let feed = status.fed_by.expect("it is fed");
+    assert_eq!(feed.hops, 1);
+    assert_ne!(Some(feed.feeder.0), world.leader(), "not by the leader, while others can");
     assert_eq!(status.leader, world.leader().map(NodeId), "it knows whom to send writes to");
 
     world.run_for(30_000);
-    assert_eq!(feeder_of(&world, 4), Some(fed.feeder.0), "at rest it stays with its feeder");
+    assert_eq!(feeder_of(&world, 4), Some(feed.feeder.0), "at rest it stays with its feeder");
 }
 
 #[test]
@@ -51,18 +51,18 @@ fn observer_resumes_after_its_feeder_dies() {
     write(&mut world, 1, 5);
     settle(&mut world);
 
-    let dead = feeder_of(&world, 4).unwrap();
-    let sent = world.bulk_sent;
+    let crashed_node = feeder_of(&world, 4).unwrap();
+    let snapshots_before = world.bulk_sent;
     let chunks = *world.feed_messages.get("chunk").unwrap_or(&0);
-    world.crash(dead);
-    assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != dead)));
+    world.crash(crashed_node);
+    assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != crashed_node)));
 
     write(&mut world, 6, 40);
     let revision = world.view(world.leader().unwrap()).revision();
     assert!(world.run_until(2_000, |w| w.view(4).revision() == revision));
     assert_eq!(
         (world.bulk_sent, *world.feed_messages.get("chunk").unwrap_or(&0)),
-        (sent, chunks),
+        (snapshots_before, chunks),
         "no snapshot was sent"
     );
 }
@@ -83,7 +83,7 @@ fn observer_snapshot_leaves_no_gap_in_its_watch() {
     let mut world = world(4, &[2, 3], &[]);
     world.isolate(4);
 
-    let before = world.view(4).revision();
+    let old_revision = world.view(4).revision();
     write(&mut world, 1, 400);
 
     let chunks = *world.feed_messages.get("chunk").unwrap();
@@ -91,8 +91,9 @@ fn observer_snapshot_leaves_no_gap_in_its_watch() {
     settle(&mut world);
     assert!(world.feed_messages["chunk"] > chunks, "by snapshot");
 
-    let changes = world.view(4).changes(before).unwrap().map(|change| change.revision.0).collect::<Vec<_>>();
-    assert_eq!(changes, (before.0 + 1..=400).collect::<Vec<_>>());
+    let changes =
+        world.view(4).changes(old_revision).unwrap().map(|change| change.revision.0).collect::<Vec<_>>();
+    assert_eq!(changes, (old_revision.0 + 1..=400).collect::<Vec<_>>());
 
     world.crash(4);
     world.restart(4);
@@ -127,30 +128,30 @@ fn promotion_and_demotion_need_no_snapshot() {
     write(&mut world, 1, 300);
     settle(&mut world);
 
-    let sent = world.bulk_sent;
+    let snapshots_before = world.bulk_sent;
     let leader = world.leader().unwrap();
-    let removed = (1..=3).find(|id| *id != leader).unwrap();
+    let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
 
     world.change(vec![MemberChange::AddLearner(NodeId(4))], |s| s.learners == [NodeId(4)]);
-    let caught_up = |w: &World| {
+    let has_caught_up = |w: &World| {
         let status = w.leader().and_then(|leader| w.status(leader));
         status.is_some_and(|s| s.peers.iter().any(|p| p.id.0 == 4 && p.matched == s.last_index))
     };
-    assert!(world.run_until(500, caught_up), "its log ends where the leader's does");
+    assert!(world.run_until(500, has_caught_up), "its log ends where the leader's does");
 
-    let swap = vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
-    world.change(swap, |s| s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(removed)));
+    let swap = vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))];
+    world.change(swap, |s| s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(removed_voter)));
     assert!(
-        world.run_until(500, |w| feeder_of(w, removed).is_some()),
+        world.run_until(500, |w| feeder_of(w, removed_voter).is_some()),
         "it asks for a feed as soon as it knows"
     );
 
     write(&mut world, 301, 310);
     settle(&mut world);
-    assert_eq!(world.bulk_sent, sent, "no snapshot was sent");
+    assert_eq!(world.bulk_sent, snapshots_before, "no snapshot was sent");
 
     let members = |id: u64| world.status(id).unwrap().voters;
-    assert_eq!(members(removed), members(leader));
+    assert_eq!(members(removed_voter), members(leader));
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_none()), "a voter hears its leader and is not fed");
 }
 
@@ -160,15 +161,15 @@ fn voter_removed_while_down_returns_as_an_observer() {
     write(&mut world, 1, 5);
 
     let leader = world.leader().unwrap();
-    let down = (1..=4).find(|id| *id != leader).unwrap();
-    world.crash(down);
-    world.change(vec![MemberChange::Remove(NodeId(down))], |s| s.voters.len() == 3);
+    let crashed_node = (1..=4).find(|id| *id != leader).unwrap();
+    world.crash(crashed_node);
+    world.change(vec![MemberChange::Remove(NodeId(crashed_node))], |s| s.voters.len() == 3);
 
     write(&mut world, 6, 9);
-    world.restart(down);
+    world.restart(crashed_node);
     settle(&mut world);
-    assert!(!world.status(down).unwrap().voters.contains(&NodeId(down)));
-    assert!(world.run_until(500, |w| w.status(down).unwrap().leader == Some(NodeId(leader))));
+    assert!(!world.status(crashed_node).unwrap().voters.contains(&NodeId(crashed_node)));
+    assert!(world.run_until(500, |w| w.status(crashed_node).unwrap().leader == Some(NodeId(leader))));
 }
 
 #[test]
@@ -186,8 +187,9 @@ fn observers_feed_each_other_without_a_voter() {
 
     // With node 4 cut off too, neither may pretend to feed the other.
     world.cut_links.extend((1..=3).flat_map(|voter| [(4, voter), (voter, 4)]));
-    let alone = |w: &World| [4, 5].iter().all(|id| w.status(*id).is_some_and(|s| s.leader.is_none()));
-    assert!(world.run_until(10_000, alone), "{:?} {:?}", world.status(4), world.status(5));
+    let know_no_leader =
+        |w: &World| [4, 5].iter().all(|id| w.status(*id).is_some_and(|s| s.leader.is_none()));
+    assert!(world.run_until(10_000, know_no_leader), "{:?} {:?}", world.status(4), world.status(5));
 
     world.cut_links.clear();
     settle(&mut world);
@@ -256,17 +258,17 @@ fn feed_limits_hold_with_two_hundred_observers() {
 
     // A non-leader voter, which many feeds depend on, crashes.
     let leader = world.leader().unwrap();
-    let dead = (1..=3).find(|id| *id != leader).unwrap();
-    world.crash(dead);
+    let crashed_node = (1..=3).find(|id| *id != leader).unwrap();
+    world.crash(crashed_node);
     write(&mut world, 21, 40);
 
     let revision = world.view(leader).revision();
-    let all = |w: &World| (4..=203).all(|id| w.view(id).revision() == revision);
-    assert!(world.run_until(20_000, all), "all catch up");
+    let have_all_caught_up = |w: &World| (4..=203).all(|id| w.view(id).revision() == revision);
+    assert!(world.run_until(20_000, have_all_caught_up), "all catch up");
 
     // Its subscribers have found other feeders.
-    let near = |w: &World| all_fed(w, 4..=203) && max_hops(w) <= limits::FEED_HOPS;
-    assert!(world.run_until(5_000, near), "one is {} feeds away", max_hops(&world));
+    let are_all_near = |w: &World| all_fed(w, 4..=203) && max_hops(w) <= limits::FEED_HOPS;
+    assert!(world.run_until(5_000, are_all_near), "one is {} feeds away", max_hops(&world));
 
     assert_within_limits(&world);
 }
@@ -293,8 +295,8 @@ fn leader_sheds_its_subscribers_under_load() {
     assert!(world.run_until(20_000, |w| all_fed(w, 4..=11)), "all find a feeder");
 
     let mut writes = 0;
-    let begun = world.now;
-    while world.now < begun + 20_000 {
+    let started_at = world.now;
+    while world.now < started_at + 20_000 {
         write(&mut world, writes + 1, writes + 20);
         writes += 20;
     }
@@ -306,15 +308,15 @@ fn leader_sheds_its_subscribers_under_load() {
 #[test]
 fn full_disks_do_not_block_other_subscribers() {
     let mut world = world(8, &[2, 3], &[]);
-    let full: Vec<u64> = (4..=7).collect();
-    for id in &full {
+    let full_nodes: Vec<u64> = (4..=7).collect();
+    for id in &full_nodes {
         world.isolate(*id);
     }
 
     world.isolate(8);
     write(&mut world, 1, 400);
 
-    for id in &full {
+    for id in &full_nodes {
         let used = world.nodes[id].disk.used();
         world.nodes[id].disk.set_capacity(Some(used + (8 << 10)));
     }
@@ -322,14 +324,14 @@ fn full_disks_do_not_block_other_subscribers() {
     // The nodes with full disks reconnect first, and take the available slots.
     world.cut_links.retain(|(from, to)| *from == 8 || *to == 8);
     world.run_for(10_000);
-    assert!(full.iter().all(|id| world.view(*id).revision().0 < 400), "none of them has room");
+    assert!(full_nodes.iter().all(|id| world.view(*id).revision().0 < 400), "none of them has room");
 
     world.cut_links.clear();
 
     // Node 8 may try one of those first. Such a node stops feeding once it has lagged for ten seconds.
     assert!(world.run_until(15_000, |w| w.view(8).revision().0 == 400), "{:?}", world.status(8));
 
-    for id in &full {
+    for id in &full_nodes {
         world.nodes[id].disk.set_capacity(None);
     }
 
@@ -342,10 +344,11 @@ fn start_transfer(world: &mut World, observer: u64) -> u64 {
     world.isolate(observer);
     write(world, 1, 400);
 
-    let before = world.feed_messages.get("chunk").copied().unwrap_or(0);
+    let chunks_before = world.feed_messages.get("chunk").copied().unwrap_or(0);
     world.cut_links.clear();
 
-    let has_chunks = |w: &World| w.feed_messages.get("chunk").is_some_and(|chunks| *chunks > before + 8);
+    let has_chunks =
+        |w: &World| w.feed_messages.get("chunk").is_some_and(|chunks| *chunks > chunks_before + 8);
     for _ in 0..5_000 {
         if has_chunks(world) {
             break;
@@ -400,9 +403,9 @@ fn snapshot_waits_for_disk_space() {
     assert!(world.nodes[&4].disk.used() < used, "the partial file was removed");
     assert!(world.status(4).unwrap().fed_by.is_some(), "it still hears who leads");
 
-    let taken = world.feed_messages["chunk"];
+    let chunks_before = world.feed_messages["chunk"];
     world.run_for(4_000);
-    assert!(world.feed_messages["chunk"] < taken + 100, "it is not sent over and over");
+    assert!(world.feed_messages["chunk"] < chunks_before + 100, "it is not sent over and over");
 
     world.nodes[&4].disk.set_capacity(None);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 400));
@@ -443,8 +446,8 @@ fn snapshot_survives_duplicated_messages() {
         world.faults.max_delay_ms = 30;
         write(&mut world, 401, 460);
 
-        let soon = world.run_until(8_000, |w| w.view(4).revision().0 >= 400);
-        assert!(soon, "{:?} {:?}", world.status(4), world.feed_messages);
+        let has_caught_up = world.run_until(8_000, |w| w.view(4).revision().0 >= 400);
+        assert!(has_caught_up, "{:?} {:?}", world.status(4), world.feed_messages);
 
         world.faults = crate::world::NO_FAULTS;
         settle(&mut world);
@@ -456,11 +459,11 @@ fn writes_during_a_transfer_need_no_second_snapshot() {
     let mut world = world(4, &[2, 3], &[]);
     start_transfer(&mut world, 4);
 
-    let began = world.feed_messages["subscribe"];
+    let subscriptions_before = world.feed_messages["subscribe"];
     // Write far more than the log keeps in memory, enough to trigger snapshots.
     write(&mut world, 401, 700);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 700));
-    assert_eq!(world.feed_messages["subscribe"], began, "by the same feed");
+    assert_eq!(world.feed_messages["subscribe"], subscriptions_before, "by the same feed");
 
     settle(&mut world);
 }

@@ -8,13 +8,13 @@ use crate::world::World;
 #[test]
 fn leader_with_a_full_disk_transfers_leadership() {
     let mut world = world(3, &[2, 3], &[]);
-    let old = world.leader().unwrap();
-    let used = world.nodes[&old].disk.used();
-    world.nodes[&old].disk.set_capacity(Some(used));
+    let old_leader = world.leader().unwrap();
+    let used = world.nodes[&old_leader].disk.used();
+    world.nodes[&old_leader].disk.set_capacity(Some(used));
 
     let mut sequence = 0;
-    let moved = |w: &World| w.leader().is_some_and(|leader| leader != old);
-    while !moved(&world) {
+    let has_new_leader = |w: &World| w.leader().is_some_and(|leader| leader != old_leader);
+    while !has_new_leader(&world) {
         sequence += 1;
         let Some(leader) = world.leader() else {
             world.run_for(100);
@@ -25,23 +25,24 @@ fn leader_with_a_full_disk_transfers_leadership() {
         assert!(sequence < 500, "it never hands over");
     }
 
-    let written = sequence + 1;
+    let next_sequence = sequence + 1;
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
 
-    let mut tries = (0..20u64).map(|n| propose(&mut world, put(written + n, "after", &n.to_string(), None)));
-    assert!(tries.any(|outcome| is_applied(&outcome)), "writes go on at the new leader");
+    let mut outcomes =
+        (0..20u64).map(|n| propose(&mut world, put(next_sequence + n, "after", &n.to_string(), None)));
+    assert!(outcomes.any(|outcome| is_applied(&outcome)), "writes go on at the new leader");
 
-    world.nodes[&old].disk.set_capacity(None);
+    world.nodes[&old_leader].disk.set_capacity(None);
     settle(&mut world);
 }
 
 /// Takes away the node's free space, and writes until it reports a full disk.
-fn fill(world: &mut World, full: u64) {
-    let used = world.nodes[&full].disk.used();
-    world.nodes[&full].disk.set_capacity(Some(used));
+fn fill(world: &mut World, node: u64) {
+    let used = world.nodes[&node].disk.used();
+    world.nodes[&node].disk.set_capacity(Some(used));
 
     for sequence in 1..500 {
-        if world.status(full).is_some_and(|status| status.disk_full) {
+        if world.status(node).is_some_and(|status| status.disk_full) {
             return;
         }
 
@@ -79,33 +80,35 @@ fn reads_and_elections_survive_two_full_disks() {
     }
 
     let leader = world.leader().unwrap();
-    let other = (1..=3).find(|id| *id != leader).unwrap();
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
 
     // The order matters: client entries that the third node accepted now would keep it from establishing
     // itself as leader.
-    fill(&mut world, other);
+    fill(&mut world, follower);
     fill(&mut world, leader);
 
     for _ in 0..3 {
         world.run_for(10_000);
-
         // The node that filled up first is missing what the other two have written since.
-        assert!((1..=3).all(|id| id == other || can_read_at(&mut world, id)), "reads go on");
+        assert!((1..=3).all(|id| id == follower || can_read_at(&mut world, id)), "reads go on");
 
-        let old = world.leader().expect("somebody leads");
-        world.isolate(old);
+        let old_leader = world.leader().expect("somebody leads");
+        world.isolate(old_leader);
         world.run_for(5_000);
         world.cut_links.clear();
     }
 
-    let last = |w: &World| (1..=3).filter_map(|id| w.status(id)).map(|status| status.last_index).max();
+    let last_index = |w: &World| (1..=3).filter_map(|id| w.status(id)).map(|status| status.last_index).max();
     world.run_for(100_000);
 
-    let before = last(&world).unwrap();
+    let index_before = last_index(&world).unwrap();
     world.run_for(900_000);
-    assert!(last(&world).unwrap() <= before + 6, "repeated leadership transfers use up the reserve");
+    assert!(
+        last_index(&world).unwrap() <= index_before + 6,
+        "repeated leadership transfers use up the reserve"
+    );
 
-    for id in &[leader, other] {
+    for id in &[leader, follower] {
         world.nodes[id].disk.set_capacity(None);
     }
 
@@ -125,26 +128,26 @@ fn membership_changes_despite_two_full_disks() {
     }
 
     let leader = world.leader().unwrap();
-    let full: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    for id in &full {
+    let full_nodes: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    for id in &full_nodes {
         fill(&mut world, *id);
     }
 
     world.run_for(1_000);
     assert_eq!(world.leader(), Some(leader));
 
-    let write = world.clients.next_proposal_id();
-    world.input(leader, Input::Propose { id: write, command: put(1_000, "k", "small", None) });
+    let write_id = world.clients.next_proposal_id();
+    world.input(leader, Input::Propose { id: write_id, command: put(1_000, "k", "small", None) });
     world.run_for(5_000);
-    assert!(!world.outcomes.iter().any(|(_, id, _)| *id == write), "nobody takes it");
+    assert!(!world.outcomes.iter().any(|(_, id, _)| *id == write_id), "nobody takes it");
 
     let id = world.clients.next_proposal_id();
-    let changes = vec![MemberChange::Remove(NodeId(full[0])), MemberChange::AddVoter(NodeId(4))];
+    let changes = vec![MemberChange::Remove(NodeId(full_nodes[0])), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
 
     // A write after the change does not block it either.
-    let next = world.clients.next_proposal_id();
-    world.input(leader, Input::Propose { id: next, command: put(1_001, "k", "behind it", None) });
+    let next_write_id = world.clients.next_proposal_id();
+    world.input(leader, Input::Propose { id: next_write_id, command: put(1_001, "k", "behind it", None) });
     assert!(matches!(await_outcome(&mut world, id), Outcome::MembersChanged { .. }));
     assert!(can_read_at(&mut world, 4));
 }
@@ -165,17 +168,17 @@ fn sole_voter_with_a_full_disk_keeps_feeding() {
 fn follower_with_a_full_disk_lags_until_it_has_space() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
-    let full = (1..=3).find(|id| *id != leader).unwrap();
-    let used = world.nodes[&full].disk.used();
-    world.nodes[&full].disk.set_capacity(Some(used));
+    let full_node = (1..=3).find(|id| *id != leader).unwrap();
+    let used = world.nodes[&full_node].disk.used();
+    world.nodes[&full_node].disk.set_capacity(Some(used));
 
     for n in 1..=200 {
         assert!(is_applied(&propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(300)), None))));
     }
 
-    let behind = world.view(full).revision();
-    assert!(behind < world.view(leader).revision(), "it lags, and runs");
+    let lagging_revision = world.view(full_node).revision();
+    assert!(lagging_revision < world.view(leader).revision(), "it lags, and runs");
 
-    world.nodes[&full].disk.set_capacity(None);
+    world.nodes[&full_node].disk.set_capacity(None);
     settle(&mut world);
 }

@@ -21,24 +21,24 @@ fn large_backlog_is_sent_as_several_appends() {
     settle(&mut world);
 
     let leader = world.leader().unwrap();
-    let lagging = (1..=3).find(|id| *id != leader).unwrap();
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
 
     // Messages between two nodes use one stream, so they stay in order.
     world.faults.max_delay_ms = 1;
 
-    let sent = world.bulk_sent;
-    world.nodes.get_mut(&lagging).unwrap().paused_until = world.now + 3_000;
+    let snapshots_before = world.bulk_sent;
+    world.nodes.get_mut(&follower).unwrap().paused_until = world.now + 3_000;
 
     let value = "x".repeat(limits::VALUE_BYTES - 100);
     for n in 1..=(MISSED_BYTES / value.len()) as u64 {
         propose(&mut world, put(n, "k", &format!("{n} {value}"), None));
     }
 
-    assert!(world.nodes[&lagging].paused_until > world.now, "it lacks all of that");
+    assert!(world.nodes[&follower].paused_until > world.now, "it lacks all of that");
     world.run_for(3_000);
     settle(&mut world);
-    assert_eq!(world.status(lagging).unwrap().refused_messages, 0, "messages that are too long");
-    assert_eq!(world.bulk_sent, sent, "no snapshot");
+    assert_eq!(world.status(follower).unwrap().refused_messages, 0, "messages that are too long");
+    assert_eq!(world.bulk_sent, snapshots_before, "no snapshot");
 }
 
 #[test]
@@ -46,17 +46,17 @@ fn voter_gets_a_large_snapshot_over_a_feed() {
     let mut world = grown(World::new(45, 3), &[2, 3], &[]);
     settle(&mut world);
 
-    let sent = world.bulk_sent;
+    let snapshots_before = world.bulk_sent;
     let (leader, term) = leader_and_term(&world);
-    let lagging = (1..=3).find(|id| *id != leader).unwrap();
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
 
     let mut sequence = 0;
     let mut write = |world: &mut World| {
         sequence += 1;
         propose(world, put(sequence, &format!("k{}", sequence % 20), &"x".repeat(200), None));
     };
-    world.isolate(lagging);
 
+    world.isolate(follower);
     for _ in 0..300 {
         write(&mut world);
     }
@@ -69,11 +69,11 @@ fn voter_gets_a_large_snapshot_over_a_feed() {
     let reconnected_at = world.now;
     let has_caught_up = |world: &World| {
         let peers = world.status(leader).unwrap().peers;
-        peers.iter().any(|peer| peer.id.0 == lagging && peer.matched + 5 > world.view(leader).applied().0)
+        peers.iter().any(|peer| peer.id.0 == follower && peer.matched + 5 > world.view(leader).applied().0)
     };
 
     while !has_caught_up(&world) {
-        assert!(world.now < reconnected_at + 5_000, "{:?}", world.status(lagging));
+        assert!(world.now < reconnected_at + 5_000, "{:?}", world.status(follower));
         write(&mut world);
         world.run_for(20);
     }
@@ -81,13 +81,12 @@ fn voter_gets_a_large_snapshot_over_a_feed() {
     // After that the leader replicates to it directly, so it needs no feed.
     world.run_for(timing::SNAPSHOT_NOTICE_TTL_MS + 100);
     write(&mut world);
-
     settle(&mut world);
-    assert_eq!(world.status(lagging).unwrap().fed_by, None);
-    assert_eq!(world.view(lagging).hash(), world.view(leader).hash());
+    assert_eq!(world.status(follower).unwrap().fed_by, None);
+    assert_eq!(world.view(follower).hash(), world.view(leader).hash());
     assert_eq!(
         (leader_and_term(&world), world.bulk_sent),
-        ((leader, term), sent),
+        ((leader, term), snapshots_before),
         "nobody else led, and no snapshot was sent"
     );
 }

@@ -65,24 +65,25 @@ impl MembershipChecker {
 
     /// Checks that three voters shrink to fewer only on request, or if fewer than three nodes remain in the cluster.
     fn check_view(&mut self, view: &View, nodes: usize) {
-        let (newest, before) = &self.voters;
+        let (newest_index, old_voters) = &self.voters;
         let members = view.members();
 
         let (index, _) = view.applied();
-        if index <= *newest {
+        if index <= *newest_index {
             return;
         }
 
-        let removed: Vec<NodeId> = before.iter().copied().filter(|id| !members.voters.contains(id)).collect();
-        let is_requested = removed.iter().all(|id| self.requested.contains(id));
-        let shrinks = before.len() >= MIN_SAFE_VOTERS && members.voters.len() < MIN_SAFE_VOTERS;
+        let removed_voters: Vec<NodeId> =
+            old_voters.iter().copied().filter(|id| !members.voters.contains(id)).collect();
+        let is_requested = removed_voters.iter().all(|id| self.requested.contains(id));
+        let shrinks = old_voters.len() >= MIN_SAFE_VOTERS && members.voters.len() < MIN_SAFE_VOTERS;
         assert!(
             !shrinks || is_requested || nodes < MIN_SAFE_VOTERS,
-            "C6: the voters shrank from {before:?} to {:?} with {nodes} nodes, without a request",
+            "C6: the voters shrank from {old_voters:?} to {:?} with {nodes} nodes, without a request",
             members.voters
         );
 
-        self.requested.retain(|id| before.contains(id) || !members.voters.contains(id));
+        self.requested.retain(|id| old_voters.contains(id) || !members.voters.contains(id));
         self.voters = (index, members.voters.clone());
     }
 }
@@ -96,16 +97,17 @@ pub fn check_view(world: &mut World, view: &View) {
 
 /// Checks that a joint configuration does not last too long.
 pub fn check_joint_duration(world: &mut World) {
-    let since = leader_able_to_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
-        Some((before, at, since)) if (before, at) == (leader, term) => (leader, term, since),
-        _ => (leader, term, world.now),
-    });
-    let changes = &mut world.checks.membership;
-    changes.could_leave = since;
+    let opportunity =
+        leader_able_to_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
+            Some((before, at, since)) if (before, at) == (leader, term) => (leader, term, since),
+            _ => (leader, term, world.now),
+        });
+    let checker = &mut world.checks.membership;
+    checker.could_leave = opportunity;
 
-    if let Some((leader, term, since)) = since {
+    if let Some((leader, term, since)) = opportunity {
         let duration_ms = world.now - since;
-        changes.longest_joint_ms = changes.longest_joint_ms.max(duration_ms);
+        checker.longest_joint_ms = checker.longest_joint_ms.max(duration_ms);
         assert!(
             duration_ms < JOINT_MS,
             "C6: joint for {duration_ms} ms, though {leader} leads in term {term} and has a quorum"
@@ -124,11 +126,11 @@ fn leader_able_to_leave(world: &World) -> Option<(u64, u64)> {
     let term = world.nodes[&leader].replica.as_ref().and_then(Replica::established_term)?;
 
     let is_healthy = |id: &u64| {
-        let slow = world.nodes.get(id).is_none_or(|node| {
+        let is_slow = world.nodes.get(id).is_none_or(|node| {
             let until = node.slow_until.max(node.starved_until);
             until > world.now || node.clock.stopped_until(world.now).is_some()
         });
-        !slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
+        !is_slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
     };
 
     let is_connected = |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader);

@@ -52,10 +52,10 @@ pub fn core_makes_progress(world: &mut World, core: &[u64]) -> bool {
         world.revive(*id);
     }
 
-    let before = world.clients.acked();
+    let acked_before = world.clients.acked();
     let end = world.now + CORE_MS;
     let mut has_led = false;
-    while world.now < end && !(has_led && world.clients.acked() > before + 3) {
+    while world.now < end && !(has_led && world.clients.acked() > acked_before + 3) {
         has_led |= world.leader().is_some_and(|leader| core.contains(&leader));
         for id in &crash_looping {
             if world.is_running(*id) && world.rng.random_bool(STEP_MS as f64 / CRASH_INTERVAL_MS as f64) {
@@ -66,5 +66,5 @@ pub fn core_makes_progress(world: &mut World, core: &[u64]) -> bool {
         world.run_for(STEP_MS);
     }
 
-    has_led && world.clients.acked() > before + 3
+    has_led && world.clients.acked() > acked_before + 3
 }

@@ -44,22 +44,22 @@ enum Run {
 /// The scenario or first seed that finds the bug, and its failure message.
 fn find(bug: Bug) -> Option<(String, String)> {
     plant(Some(bug));
-    let named = SCENARIOS.into_iter().map(|(name, scenario)| (name.to_owned(), Run::Scenario(scenario)));
+    let scenarios = SCENARIOS.into_iter().map(|(name, scenario)| (name.to_owned(), Run::Scenario(scenario)));
     let seeds = (0..SEEDS).map(|seed| (format!("seed {seed}"), Run::Seed(seed)));
-    let found = named.chain(seeds).find_map(|(name, scenario)| {
+    let detection = scenarios.chain(seeds).find_map(|(name, scenario)| {
         let scenario = || match scenario {
             Run::Scenario(scenario) => scenario(),
             Run::Seed(seed) => drop(run(seed, CHAOS_MS)),
         };
-        let failed = catch_unwind(AssertUnwindSafe(scenario)).err()?;
-        let text = failed.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| failed.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+        let payload = catch_unwind(AssertUnwindSafe(scenario)).err()?;
+        let text = payload.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| payload.downcast_ref::<&str>().map(|text| (*text).to_owned()));
 
         Some((name, text.unwrap_or_default().lines().next().unwrap_or_default().chars().take(140).collect()))
     });
 
     plant(None);
-    found
+    detection
 }
 
 thread_local! {
@@ -86,9 +86,10 @@ fn assert_finds_all(bugs: &[Bug]) {
     expect_failures();
 
     // To test a single bug, set for example `SKEIN_PLANTED=StaleFeedWithGap`.
-    let named = std::env::var("SKEIN_PLANTED").ok();
-    let wanted = bugs.iter().filter(|bug| named.as_ref().is_none_or(|name| *name == format!("{bug:?}")));
-    let found: Vec<(Bug, Option<(String, String)>)> = wanted.map(|bug| (*bug, find(*bug))).collect();
+    let selected_bug = std::env::var("SKEIN_PLANTED").ok();
+    let selected_bugs =
+        bugs.iter().filter(|bug| selected_bug.as_ref().is_none_or(|name| *name == format!("{bug:?}")));
+    let found: Vec<(Bug, Option<(String, String)>)> = selected_bugs.map(|bug| (*bug, find(*bug))).collect();
     EXPECTED.set(false);
 
     for (bug, found) in &found {
@@ -111,12 +112,12 @@ fn quarter(first: usize) {
 #[test]
 fn diverged_replicas_are_detected_by_their_hashes() {
     let mut world = crate::scenarios::three_voters_after_a_write(1);
-    let diverged = |world: &World| {
+    let diverged_nodes = |world: &World| {
         let marks = (1..=3).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
         let found = compare(&marks.collect());
         found.iter().map(|found| found.node).collect::<Vec<_>>()
     };
-    assert_eq!(diverged(&world), [], "they are the same");
+    assert_eq!(diverged_nodes(&world), [], "they are the same");
 
     let leader = NodeId(world.leader().unwrap());
     // Only the leader increments its revision, every five seconds. The simulator's own divergence check would
@@ -127,7 +128,7 @@ fn diverged_replicas_are_detected_by_their_hashes() {
     world.run_for(6_000);
     plant(None);
     crate::scenarios::write_and_settle(&mut world, 2);
-    assert_eq!(diverged(&world), [leader]);
+    assert_eq!(diverged_nodes(&world), [leader]);
 }
 
 #[test]

@@ -36,17 +36,18 @@ pub fn vote_is_not_cast_twice_across_a_power_cut() {
         let mut world = world(3, &[2, 3], &[]);
         world.run_for(delay);
 
-        let leads = world.leader().unwrap();
-        let before = world.status(leads).unwrap().term;
+        let old_leader = world.leader().unwrap();
+        let old_term = world.status(old_leader).unwrap().term;
 
         // Voters campaign in the order of their IDs.
-        let candidate = leads % 3 + 1;
-        let voter = 6 - leads - candidate;
+        let candidate = old_leader % 3 + 1;
+        // The three IDs add up to 6.
+        let voter = 6 - old_leader - candidate;
         world.nodes.get_mut(&voter).unwrap().slow_until = world.now + 1_000;
 
-        world.crash(leads);
-        assert!(world.run_until(10_000, |w| w.status(candidate).unwrap().term > before));
-        assert!(world.run_until(1_000, |w| w.status(voter).unwrap().leader != Some(NodeId(leads))));
+        world.crash(old_leader);
+        assert!(world.run_until(10_000, |w| w.status(candidate).unwrap().term > old_term));
+        assert!(world.run_until(1_000, |w| w.status(voter).unwrap().leader != Some(NodeId(old_leader))));
 
         // Power fails after the early messages are sent, but before the sync. A vote sent early would elect
         // its candidate.
@@ -54,9 +55,9 @@ pub fn vote_is_not_cast_twice_across_a_power_cut() {
         world.run_for(10);
         world.isolate(candidate);
 
-        world.restart(leads);
+        world.restart(old_leader);
         world.restart(voter);
-        lost_votes += usize::from(world.status(voter).unwrap().term == before);
+        lost_votes += usize::from(world.status(voter).unwrap().term == old_term);
         assert!(world.run_until(10_000, |w| w.leader().is_some_and(|leader| leader != candidate)));
     }
 
@@ -99,8 +100,8 @@ pub fn data_of_a_failed_sync_is_made_durable_at_start() {
 #[test]
 pub fn snapshot_is_resent_after_its_receiver_crashes() {
     let mut world = world(3, &[2, 3], &[]);
-    let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
-    world.isolate(behind);
+    let follower = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
+    world.isolate(follower);
 
     for n in 1..=400 {
         propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
@@ -112,21 +113,21 @@ pub fn snapshot_is_resent_after_its_receiver_crashes() {
     // Keep the snapshot in flight long enough to be lost.
     world.faults.max_delay_ms = 100;
 
-    let mut sent = world.bulk_sent;
+    let mut snapshots_before = world.bulk_sent;
     world.cut_links.clear();
 
-    let mut lost = 0;
-    while lost < 3 {
+    let mut lost_snapshots = 0;
+    while lost_snapshots < 3 {
         world.run_for(1);
-        if world.bulk_sent > sent {
-            world.crash(behind);
+        if world.bulk_sent > snapshots_before {
+            world.crash(follower);
             world.run_for(200);
-            world.restart(behind);
-            sent = world.bulk_sent;
-            lost += 1;
+            world.restart(follower);
+            snapshots_before = world.bulk_sent;
+            lost_snapshots += 1;
         }
 
-        assert!(world.now < 60_000, "it is not sent again, after {lost}");
+        assert!(world.now < 60_000, "it is not sent again, after {lost_snapshots}");
     }
 
     world.faults = crate::world::NO_FAULTS;

@@ -25,23 +25,23 @@ pub fn isolated_leader_steps_down_and_serves_nothing() {
         let mut world = world(size, voters, &[]);
         settle(&mut world);
 
-        let old = world.leader().unwrap();
-        world.isolate(old);
+        let old_leader = world.leader().unwrap();
+        world.isolate(old_leader);
 
-        let cut = world.now;
-        let taken = submit(&mut world, old, put(1, "a", "taken", None));
-        world.input(old, Input::Read { id: ReadId(1) });
-        let deposed = world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old));
-        assert!(deposed, "it still leads {} ms after it was cut off", world.now - cut);
-        assert_eq!(await_outcome(&mut world, taken), Outcome::Lost);
+        let isolated_at = world.now;
+        let accepted_id = submit(&mut world, old_leader, put(1, "a", "taken", None));
+        world.input(old_leader, Input::Read { id: ReadId(1) });
+        let has_stepped_down = world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old_leader));
+        assert!(has_stepped_down, "it still leads {} ms after it was cut off", world.now - isolated_at);
+        assert_eq!(await_outcome(&mut world, accepted_id), Outcome::Lost);
 
-        let refused = submit(&mut world, old, put(2, "a", "refused", None));
-        assert_eq!(await_outcome(&mut world, refused), Outcome::NotLeader { leader: None });
+        let refused_id = submit(&mut world, old_leader, put(2, "a", "refused", None));
+        assert_eq!(await_outcome(&mut world, refused_id), Outcome::NotLeader { leader: None });
 
-        world.input(old, Input::Read { id: ReadId(2) });
+        world.input(old_leader, Input::Read { id: ReadId(2) });
         world.run_for(timing::READ_DEADLINE_MS + 100);
         let results: Vec<_> =
-            world.reads.iter().filter(|(node, ..)| *node == old).map(|read| read.2).collect();
+            world.reads.iter().filter(|(node, ..)| *node == old_leader).map(|read| read.2).collect();
         assert_eq!(results, [Err(ReadFailure::Timeout); 2]);
 
         world.cut_links.clear();
@@ -49,7 +49,7 @@ pub fn isolated_leader_steps_down_and_serves_nothing() {
         assert!(is_applied(&propose(&mut world, put(3, "b", "1", None))));
 
         settle(&mut world);
-        assert!(world.view(old).get(b"a").is_none(), "neither took effect");
+        assert!(world.view(old_leader).get(b"a").is_none(), "neither took effect");
     }
 }
 
@@ -59,16 +59,16 @@ fn leader_with_half_of_the_voters_steps_down() {
     let mut world = world(4, &[2, 3, 4], &[]);
     settle(&mut world);
 
-    let old = world.leader().unwrap();
-    let reachable = (1..=4).find(|id| *id != old).unwrap();
-    let isolated: Vec<u64> = (1..=4).filter(|id| ![old, reachable].contains(id)).collect();
-    for here in [old, reachable] {
+    let old_leader = world.leader().unwrap();
+    let reachable = (1..=4).find(|id| *id != old_leader).unwrap();
+    let isolated: Vec<u64> = (1..=4).filter(|id| ![old_leader, reachable].contains(id)).collect();
+    for here in [old_leader, reachable] {
         for &there in &isolated {
             world.cut_links.extend([(here, there), (there, here)]);
         }
     }
 
-    assert!(world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old)));
+    assert!(world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old_leader)));
     world.run_for(3_000);
     assert!((1..=4).all(|id| !is_leader(&world, id)), "nobody has a majority");
 }

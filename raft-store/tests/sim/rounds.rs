@@ -65,10 +65,10 @@ fn follower_acknowledges_between_sync_and_apply() {
             "nothing is promised before the sync"
         );
 
-        let before = follower.view().revision();
+        let old_revision = follower.view().revision();
         let acknowledgements = messages_to(&follower.persist(now).unwrap(), leader_id);
         assert_eq!(acknowledgements.len(), 1);
-        assert_eq!(follower.view().revision(), before, "nothing is applied yet");
+        assert_eq!(follower.view().revision(), old_revision, "nothing is applied yet");
 
         // Input that arrives mid-round is queued, and no step is repeated.
         follower.handle(now, Input::Tick);
@@ -77,7 +77,7 @@ fn follower_acknowledges_between_sync_and_apply() {
         follower.advance(now).unwrap();
         assert_eq!(
             follower.view().revision().0,
-            before.0 + u64::from(n > 1),
+            old_revision.0 + u64::from(n > 1),
             "the one before it has applied"
         );
 
@@ -110,13 +110,13 @@ fn acknowledged_entries_survive_a_power_cut() {
     follower.outbox(now);
     assert_eq!(messages_to(&follower.persist(now).unwrap(), leader_id).len(), 1);
 
-    let promised = leader.status().last_index;
+    let promised_index = leader.status().last_index;
     drop(follower);
 
     let disk = world.nodes[&follower_id].disk.clone();
     disk.lose_unsynced();
     let follower = Replica::open(disk, world.config(follower_id, 9)).unwrap();
-    assert_eq!(follower.status().last_index, promised);
+    assert_eq!(follower.status().last_index, promised_index);
 }
 
 #[test]

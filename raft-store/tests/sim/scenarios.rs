@@ -6,6 +6,7 @@ use crate::world::World;
 
 pub const SESSION: SessionId = SessionId(1);
 
+/// A cluster of `size` nodes with an open session. Node 1 and `voters` vote, and unlisted nodes are observers.
 pub fn world(size: u64, voters: &[u64], learners: &[u64]) -> World {
     grown(World::new(42, size), voters, learners)
 }
@@ -32,8 +33,8 @@ pub fn propose_at(world: &mut World, node: u64, command: Command) -> Outcome {
 
 pub fn await_outcome(world: &mut World, id: ProposalId) -> Outcome {
     world.run_until(3_000, |w| w.outcomes.iter().any(|(_, answered, _)| *answered == id));
-    let found = world.outcomes.iter().find(|(_, answered, _)| *answered == id);
-    found.unwrap_or_else(|| panic!("{id:?} is never answered")).2.clone()
+    let answer = world.outcomes.iter().find(|(_, answered, _)| *answered == id);
+    answer.unwrap_or_else(|| panic!("{id:?} is never answered")).2.clone()
 }
 
 pub fn put(sequence: u64, key: &str, value: &str, epoch: Option<Epoch>) -> Command {
@@ -50,9 +51,10 @@ pub fn is_applied(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Applied { changed: true, .. })
 }
 
+/// Runs until all nodes have applied the same entries.
 pub fn settle(world: &mut World) {
-    let equal = |w: &World| w.nodes.keys().all(|id| w.view(*id).applied() == w.view(1).applied());
-    assert!(world.run_until(10_000, equal), "all apply the same");
+    let are_all_equal = |w: &World| w.nodes.keys().all(|id| w.view(*id).applied() == w.view(1).applied());
+    assert!(world.run_until(10_000, are_all_equal), "all apply the same");
 }
 
 /// Three voters that have written a little.
@@ -119,10 +121,10 @@ fn new_learner_gets_a_snapshot_and_is_promoted() {
         propose(&mut world, put(n, &format!("k{}", n % 20), &format!("{n} {}", "x".repeat(200)), None));
     }
 
-    let sent = world.bulk_sent;
+    let snapshots_before = world.bulk_sent;
     world.cut_links.clear();
     world.grow(&[4], &[]);
-    assert!(world.bulk_sent > sent, "by snapshot");
+    assert!(world.bulk_sent > snapshots_before, "by snapshot");
 
     settle(&mut world);
     assert_eq!(world.status(4).unwrap().voters, [1, 2, 3, 4].map(NodeId));
@@ -135,10 +137,10 @@ fn new_learner_gets_a_snapshot_and_is_promoted() {
 #[test]
 fn follower_snapshot_leaves_no_gap_in_its_watch() {
     let mut world = world(3, &[2, 3], &[]);
-    let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
-    world.isolate(behind);
+    let follower = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
+    world.isolate(follower);
 
-    let before = world.view(behind).revision();
+    let old_revision = world.view(follower).revision();
     for n in 1..=400 {
         propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
     }
@@ -147,26 +149,26 @@ fn follower_snapshot_leaves_no_gap_in_its_watch() {
     world.run_for(timing::PEER_RETENTION_MS);
     propose(&mut world, put(401, "k", "401", None));
 
-    let sent = world.bulk_sent;
+    let snapshots_before = world.bulk_sent;
     world.cut_links.clear();
     settle(&mut world);
-    assert!(world.bulk_sent > sent, "by snapshot");
+    assert!(world.bulk_sent > snapshots_before, "by snapshot");
 
     let revisions: Vec<u64> =
-        world.view(behind).changes(before).unwrap().map(|change| change.revision.0).collect();
-    assert_eq!(revisions, (before.0 + 1..=401).collect::<Vec<_>>());
+        world.view(follower).changes(old_revision).unwrap().map(|change| change.revision.0).collect();
+    assert_eq!(revisions, (old_revision.0 + 1..=401).collect::<Vec<_>>());
 }
 
 #[test]
 fn deposed_leaders_writes_take_no_effect() {
     let mut world = world(3, &[2, 3], &[]);
-    let old = world.leader().unwrap();
-    let epoch = world.view(old).epoch();
-    world.isolate(old);
+    let old_leader = world.leader().unwrap();
+    let epoch = world.view(old_leader).epoch();
+    world.isolate(old_leader);
 
     let id = world.clients.next_proposal_id();
-    world.input(old, Input::Propose { id, command: put(1, "a", "old", Some(epoch)) });
-    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    world.input(old_leader, Input::Propose { id, command: put(1, "a", "old", Some(epoch)) });
+    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
     assert_eq!(await_outcome(&mut world, id), Outcome::Lost);
 
     world.cut_links.clear();
@@ -183,15 +185,15 @@ fn deposed_leaders_writes_take_no_effect() {
 #[test]
 fn retry_after_a_lost_response_is_applied_once() {
     let mut world = world(3, &[2, 3], &[]);
-    let first = propose(&mut world, put(1, "a", "1", None));
-    assert!(is_applied(&first));
+    let first_outcome = propose(&mut world, put(1, "a", "1", None));
+    assert!(is_applied(&first_outcome));
 
-    let old = world.leader().unwrap();
-    world.crash(old);
+    let old_leader = world.leader().unwrap();
+    world.crash(old_leader);
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
 
     propose(&mut world, put(2, "a", "2", None));
-    assert_eq!(propose(&mut world, put(1, "a", "1", None)), first, "the first result");
+    assert_eq!(propose(&mut world, put(1, "a", "1", None)), first_outcome, "the first result");
 
     let leader = world.leader().unwrap();
     assert_eq!(world.view(leader).get(b"a").map(|entry| entry.value()), Some(b"2".as_slice()));
@@ -216,7 +218,9 @@ fn linearizable_reads_need_a_majority() {
     }
 
     assert!(world.run_until(500, |w| w.reads.len() == 5));
-    assert!(world.reads.iter().all(|(_, _, result)| result.is_ok_and(|seen| seen >= revision)));
+    assert!(
+        world.reads.iter().all(|(_, _, result)| result.is_ok_and(|read_revision| read_revision >= revision))
+    );
 
     let isolated = world.leader().unwrap();
     world.isolate(isolated);
@@ -228,31 +232,31 @@ fn linearizable_reads_need_a_majority() {
 #[test]
 fn read_at_an_isolated_leader_is_never_stale() {
     let mut world = world(3, &[2, 3], &[]);
-    let old = world.leader().unwrap();
-    world.isolate(old);
-    world.input(old, Input::Read { id: ReadId(1) });
-    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    let old_leader = world.leader().unwrap();
+    world.isolate(old_leader);
+    world.input(old_leader, Input::Read { id: ReadId(1) });
+    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
-    world.input(old, Input::Read { id: ReadId(2) });
+    world.input(old_leader, Input::Read { id: ReadId(2) });
     world.run_for(200);
     world.cut_links.clear();
     assert!(world.run_until(5_000, |w| w.reads.len() == 2));
 
     let second = world.reads.iter().find(|(_, id, _)| *id == ReadId(2)).unwrap();
-    assert!(second.2.is_ok_and(|seen| seen >= revision));
+    assert!(second.2.is_ok_and(|read_revision| read_revision >= revision));
 }
 
 #[test]
 fn one_voter_replaces_another_in_one_joint_change() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
-    let removed = (1..=3).find(|id| *id != leader).unwrap();
+    let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
     let id = world.clients.next_proposal_id();
-    let changes = vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
+    let changes = vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
 
-    let voters: Vec<NodeId> = (1..=4).filter(|id| *id != removed).map(NodeId).collect();
+    let voters: Vec<NodeId> = (1..=4).filter(|id| *id != removed_voter).map(NodeId).collect();
     assert_eq!(await_outcome(&mut world, id), Outcome::MembersChanged { voters, learners: vec![] });
     assert!(!world.status(leader).unwrap().joint);
 }
@@ -262,15 +266,17 @@ fn new_leader_ends_an_inherited_joint_configuration() {
     for delay in 1..30 {
         let mut world = world(4, &[2, 3], &[4]);
         let leader = world.leader().unwrap();
-        let removed = (1..=3).find(|id| *id != leader).unwrap();
+        let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
         let id = world.clients.next_proposal_id();
-        let changes = vec![MemberChange::AddLearner(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
+        let changes =
+            vec![MemberChange::AddLearner(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))];
         world.input(leader, Input::ChangeMembers { id, changes });
         world.run_for(delay);
         world.crash(leader);
 
-        let ended = |w: &World| w.leader().and_then(|leader| w.status(leader)).is_some_and(|s| !s.joint);
-        assert!(world.run_until(10_000, ended), "crash after {delay} ms");
+        let has_left_joint =
+            |w: &World| w.leader().and_then(|leader| w.status(leader)).is_some_and(|s| !s.joint);
+        assert!(world.run_until(10_000, has_left_joint), "crash after {delay} ms");
     }
 }
 
@@ -278,21 +284,27 @@ fn new_leader_ends_an_inherited_joint_configuration() {
 fn invalid_membership_changes_are_rejected() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
-    let mut refused = |changes: Vec<MemberChange>| {
+    let mut request_change = |changes: Vec<MemberChange>| {
         let id = world.clients.next_proposal_id();
         world.input(leader, Input::ChangeMembers { id, changes });
         await_outcome(&mut world, id)
     };
 
-    let other = NodeId(if leader == 1 { 2 } else { 1 });
+    let follower = NodeId(if leader == 1 { 2 } else { 1 });
     let refusal = Outcome::Refused;
-    assert_eq!(refused(vec![]), refusal(Refusal::BadChange));
-    assert_eq!(refused(vec![MemberChange::Remove(NodeId(0))]), refusal(Refusal::BadChange));
+    assert_eq!(request_change(vec![]), refusal(Refusal::BadChange));
+    assert_eq!(request_change(vec![MemberChange::Remove(NodeId(0))]), refusal(Refusal::BadChange));
 
-    let twice = vec![MemberChange::Remove(other), MemberChange::AddVoter(other)];
-    assert_eq!(refused(twice), refusal(Refusal::BadChange));
-    assert_eq!(refused(vec![MemberChange::Remove(NodeId(leader))]), refusal(Refusal::LeaderWouldLeave));
-    assert_eq!(refused(vec![MemberChange::AddLearner(NodeId(leader))]), refusal(Refusal::LeaderWouldLeave));
+    let conflicting_changes = vec![MemberChange::Remove(follower), MemberChange::AddVoter(follower)];
+    assert_eq!(request_change(conflicting_changes), refusal(Refusal::BadChange));
+    assert_eq!(
+        request_change(vec![MemberChange::Remove(NodeId(leader))]),
+        refusal(Refusal::LeaderWouldLeave)
+    );
+    assert_eq!(
+        request_change(vec![MemberChange::AddLearner(NodeId(leader))]),
+        refusal(Refusal::LeaderWouldLeave)
+    );
 }
 
 #[test]
@@ -345,15 +357,15 @@ fn idle_cluster_writes_nothing() {
     world.run_for(1_000);
 
     let syncs = |w: &World| w.nodes.values().map(|node| node.disk.syncs()).sum::<u64>();
-    let before = syncs(&world);
+    let syncs_before = syncs(&world);
     world.run_for(60_000);
-    assert_eq!(syncs(&world), before);
+    assert_eq!(syncs(&world), syncs_before);
 }
 
 #[test]
 fn many_proposals_share_one_sync() {
     let mut world = world(1, &[], &[]);
-    let before = world.nodes[&1].disk.syncs();
+    let syncs_before = world.nodes[&1].disk.syncs();
     let now = Millis(world.now);
     let replica = world.nodes.get_mut(&1).unwrap().replica.as_mut().unwrap();
 
@@ -367,7 +379,7 @@ fn many_proposals_share_one_sync() {
         effects.iter().filter(|e| matches!(e, Effect::Answer { outcome, .. } if is_applied(outcome))).count(),
         64
     );
-    assert!(world.nodes[&1].disk.syncs() - before <= 1 + 3, "one batch, and a new segment at most");
+    assert!(world.nodes[&1].disk.syncs() - syncs_before <= 1 + 3, "one batch, and a new segment at most");
 }
 
 #[test]
@@ -423,13 +435,13 @@ pub fn rolled_back_disk_stops_its_replica() {
     let mut replica = Replica::open(image, config).unwrap();
     let status = world.status(leader).unwrap();
 
-    let leading = world.nodes.get_mut(&leader).unwrap().replica.as_mut().unwrap();
-    let mut stopped = None;
+    let leader_replica = world.nodes.get_mut(&leader).unwrap().replica.as_mut().unwrap();
+    let mut fatal = None;
     for step in 1..60 {
         let now = Millis(world.now + step * 25);
-        leading.handle(now, Input::Tick);
+        leader_replica.handle(now, Input::Tick);
 
-        for effect in leading.advance(now).unwrap() {
+        for effect in leader_replica.advance(now).unwrap() {
             if let Effect::Send { to, bytes, .. } = effect
                 && to.0 == victim
             {
@@ -437,12 +449,12 @@ pub fn rolled_back_disk_stops_its_replica() {
             }
         }
 
-        stopped = stopped.or(replica.advance(now).err());
+        fatal = fatal.or(replica.advance(now).err());
     }
 
-    let stopped = stopped.expect("it notices");
-    let noticed = matches!(stopped, Fatal::RolledBack { promised, .. } if promised <= status.last_index);
-    assert!(noticed, "{stopped}");
+    let fatal = fatal.expect("it notices");
+    let is_rollback = matches!(fatal, Fatal::RolledBack { promised, .. } if promised <= status.last_index);
+    assert!(is_rollback, "{fatal}");
 }
 
 #[test]
@@ -464,15 +476,15 @@ fn history_is_compacted_after_five_minutes() {
 #[test]
 fn leader_with_a_slow_disk_transfers_leadership() {
     let mut world = world(3, &[2, 3], &[]);
-    let old = world.leader().unwrap();
-    world.nodes.get_mut(&old).unwrap().slow_until = u64::MAX;
+    let old_leader = world.leader().unwrap();
+    world.nodes.get_mut(&old_leader).unwrap().slow_until = u64::MAX;
     world.run_for(3_000);
-    assert_eq!(world.leader(), Some(old), "a slow disk that nothing is written to hurts nobody");
+    assert_eq!(world.leader(), Some(old_leader), "a slow disk that nothing is written to hurts nobody");
 
     // Many rounds between these writes write nothing. They must not count as fast syncs.
     for sequence in 1..=u64::from(timing::SLOW_SYNCS) {
         world.input(
-            old,
+            old_leader,
             Input::Propose {
                 id: ProposalId(sequence),
                 command: put(sequence, "k", &sequence.to_string(), None),
@@ -483,7 +495,7 @@ fn leader_with_a_slow_disk_transfers_leadership() {
         world.run_for(400);
     }
 
-    assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 }
 
 #[test]
@@ -493,19 +505,19 @@ fn keys_expire_across_a_leader_change() {
     let transaction = Transaction { compares: vec![], ops };
     propose(&mut world, Command::Transact { session: SESSION, sequence: 1, epoch: None, transaction });
 
-    let old = world.leader().unwrap();
+    let old_leader = world.leader().unwrap();
     world.run_for(3_000);
-    world.crash(old);
-    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    world.crash(old_leader);
+    assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 
     world.run_for(3_000);
     let leader = world.leader().unwrap();
     assert!(world.view(leader).get(b"t").is_some(), "a new leader restarts the TTL");
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| w.view(leader).get(b"t").is_none())));
 
-    world.restart(old);
+    world.restart(old_leader);
     settle(&mut world);
-    assert!(world.view(old).get(b"t").is_none());
+    assert!(world.view(old_leader).get(b"t").is_none());
 }
 
 #[test]
@@ -515,7 +527,7 @@ fn responsive_lagging_follower_needs_no_snapshot() {
 
     let leader = world.leader().unwrap();
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
-    let sent = world.bulk_sent;
+    let snapshots_before = world.bulk_sent;
 
     for burst in 0..5 {
         // Pause the follower for many writes, but briefly enough that it still counts as responsive.
@@ -533,7 +545,7 @@ fn responsive_lagging_follower_needs_no_snapshot() {
         settle(&mut world);
     }
 
-    assert_eq!(world.bulk_sent, sent);
+    assert_eq!(world.bulk_sent, snapshots_before);
 }
 
 /// Writes more than a replica with these settings keeps in memory when no peer needs it.
@@ -549,17 +561,17 @@ fn restarted_leader_needs_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
 
-    let old = world.leader().unwrap();
-    let sent = world.bulk_sent;
-    world.crash(old);
-    assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
+    let old_leader = world.leader().unwrap();
+    let snapshots_before = world.bulk_sent;
+    world.crash(old_leader);
+    assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old_leader)));
 
     // Let the new leader check its peers' activity once.
     world.run_for(100);
     write_much(&mut world, 1);
-    world.restart(old);
+    world.restart(old_leader);
     settle(&mut world);
-    assert_eq!(world.bulk_sent, sent);
+    assert_eq!(world.bulk_sent, snapshots_before);
 }
 
 #[test]
@@ -571,7 +583,7 @@ fn lagging_observer_needs_no_snapshot() {
 
     settle(&mut world);
     let feeder = |world: &World| world.status(4).and_then(|status| status.fed_by).map(|fed| fed.feeder);
-    let before = chunks(&world);
+    let chunks_before = chunks(&world);
     let first_feeder = feeder(&world);
 
     // Shorter than the feeder timeout.
@@ -580,5 +592,5 @@ fn lagging_observer_needs_no_snapshot() {
     assert!(world.view(1).revision().0 - world.view(4).revision().0 > 60);
 
     settle(&mut world);
-    assert_eq!((chunks(&world), feeder(&world)), (before, first_feeder));
+    assert_eq!((chunks(&world), feeder(&world)), (chunks_before, first_feeder));
 }

@@ -65,7 +65,7 @@ impl Load {
 
     fn run(&mut self, duration_ms: u64) -> Service {
         let end = self.world.now + duration_ms;
-        let mut confirmed = self.world.now;
+        let mut last_confirmed_at = self.world.now;
         let mut read_gap_ms = 0;
         self.world.outcomes.clear();
 
@@ -73,10 +73,10 @@ impl Load {
             self.send_requests();
             self.world.run_for(REQUEST_INTERVAL_MS);
 
-            read_gap_ms = read_gap_ms.max(self.world.now - confirmed);
+            read_gap_ms = read_gap_ms.max(self.world.now - last_confirmed_at);
             for (_, id, result) in self.world.reads.drain(..) {
                 if result.is_ok() {
-                    confirmed = confirmed.max(self.reads[id.0 as usize]);
+                    last_confirmed_at = last_confirmed_at.max(self.reads[id.0 as usize]);
                 }
             }
         }

@@ -6,8 +6,8 @@ use crate::scenarios::{propose, put, settle, world};
 use crate::world::{Faults, NO_FAULTS, World};
 
 /// Isolates a follower until it needs a snapshot. The writes continue from `sequence`.
-fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
-    world.isolate(behind);
+fn fall_behind(world: &mut World, follower: u64, sequence: &mut u64) {
+    world.isolate(follower);
     for _ in 0..300 {
         *sequence += 1;
         let value = format!("{sequence} {}", "x".repeat(200));
@@ -29,11 +29,11 @@ fn snapshot_survives_broken_and_repeated_transfers() {
     // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=3);
 
-    let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
+    let follower = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     let mut sequence = 0;
     for round in 0..8 {
-        fall_behind(&mut world, behind, &mut sequence);
-        let sent = world.bulk_sent;
+        fall_behind(&mut world, follower, &mut sequence);
+        let snapshots_before = world.bulk_sent;
         world.faults = Faults { snapshot_failure: 1.0, max_delay_ms: 50, ..NO_FAULTS };
         world.cut_links.clear();
 
@@ -42,13 +42,13 @@ fn snapshot_survives_broken_and_repeated_transfers() {
 
         // This must not take until the timeout for an unreported snapshot.
         assert!(
-            world.run_until(10_000, |w| w.view(behind).revision() >= revision),
+            world.run_until(10_000, |w| w.view(follower).revision() >= revision),
             "in round {round}: {:?}",
             world.counters
         );
 
         assert!(
-            world.bulk_sent > sent,
+            world.bulk_sent > snapshots_before,
             "by snapshot, in round {round}: {:?} {:?}",
             world.counters,
             world.status(leader)
@@ -59,7 +59,7 @@ fn snapshot_survives_broken_and_repeated_transfers() {
 
         // A late duplicate changes nothing.
         world.run_for(500);
-        assert_eq!(world.view(behind).hash(), world.view(leader).hash());
+        assert_eq!(world.view(follower).hash(), world.view(leader).hash());
 
         let peers = world.status(leader).unwrap().peers;
         assert!(peers.iter().all(|peer| !peer.in_snapshot), "{peers:?}");

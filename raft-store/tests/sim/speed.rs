@@ -9,16 +9,16 @@ const OPERATION_MS: u64 = 100;
 const WRITES: u64 = 7;
 const SESSION: SessionId = SessionId(1);
 
-fn operation(world: &mut World, number: u64, written: &mut u64) {
+fn operation(world: &mut World, number: u64, write_count: &mut u64) {
     let Some(leader) = world.leader() else { return };
     if number % 10 >= WRITES {
         return world.input(leader, Input::Read { id: ReadId(number) });
     }
 
-    *written += 1;
+    *write_count += 1;
     let op = Op::Put { key: format!("key/{}", number % 1_000).into(), value: vec![7u8; 256].into() };
     let transaction = Transaction { compares: vec![], ops: vec![op] };
-    let command = Command::Transact { session: SESSION, sequence: *written, epoch: None, transaction };
+    let command = Command::Transact { session: SESSION, sequence: *write_count, epoch: None, transaction };
     world.input(leader, Input::Propose { id: ProposalId(number), command });
 }
 
@@ -42,21 +42,21 @@ fn measure_without_checkers(virtual_ms: u64) -> String {
     world.run_for(1_000);
     world.outcomes.clear();
 
-    let began = Stopwatch::now();
+    let stopwatch = Stopwatch::now();
     let from = world.now;
 
     let mut number = 0;
-    let mut written = 0;
+    let mut write_count = 0;
     while world.now < from + virtual_ms {
-        operation(&mut world, number, &mut written);
+        operation(&mut world, number, &mut write_count);
         number += 1;
         world.run_for(OPERATION_MS);
     }
 
-    let speedup = began.speedup(world.now - from);
+    let speedup = stopwatch.speedup(world.now - from);
     world.run_for(1_000);
-    assert_eq!(world.outcomes.len() as u64, written, "each write is answered");
-    assert_eq!(world.reads.len() as u64, number - written, "and each read");
+    assert_eq!(world.outcomes.len() as u64, write_count, "each write is answered");
+    assert_eq!(world.reads.len() as u64, number - write_count, "and each read");
 
     speedup
 }
@@ -98,11 +98,11 @@ fn how_fast_it_is() {
     }
 
     for round in 0..3 {
-        let began = Stopwatch::now();
+        let stopwatch = Stopwatch::now();
         let virtual_ms = (0..20).map(|seed| crate::chaos::run(round * 20 + seed, 60_000).now).sum();
         println!(
             "all faults and all checkers, 20 seeds of 60 s and their end: {}",
-            began.speedup(virtual_ms)
+            stopwatch.speedup(virtual_ms)
         );
     }
 }

@@ -30,12 +30,12 @@ fn behind(world: &World) -> Vec<u64> {
 #[test]
 fn isolated_write_broadcasts_its_commit_at_once() {
     let mut world = streaming();
-    let before = world.appends;
+    let appends_before = world.appends;
     let leader = world.leader().unwrap();
     propose(&mut world, put(1, "k", "v", None));
     world.run_for(5);
     assert_eq!(behind(&world), Vec::<u64>::new(), "before the next tick");
-    assert_eq!(world.appends - before, 4, "{leader}: two with the entry, two with the commit");
+    assert_eq!(world.appends - appends_before, 4, "{leader}: two with the entry, two with the commit");
 }
 
 #[test]
@@ -44,12 +44,15 @@ fn consecutive_writes_carry_the_commit_index() {
     let leader = world.leader().unwrap();
     stream(&mut world, leader, 1..=2);
 
-    let before = world.appends;
+    let appends_before = world.appends;
     stream(&mut world, leader, 3..=62);
-    let sent = world.appends - before;
+    let append_count = world.appends - appends_before;
 
     // Separate commit notifications would take 120 more messages.
-    assert!((120..180).contains(&sent), "sixty to each, plus commit notices on ticks: {sent}");
+    assert!(
+        (120..180).contains(&append_count),
+        "sixty to each, plus commit notices on ticks: {append_count}"
+    );
 
     world.run_for(50);
     assert_eq!(behind(&world), Vec::<u64>::new());
@@ -66,9 +69,9 @@ fn follower_read_does_not_wait_for_a_delayed_commit() {
         stream(&mut world, leader, number + 1..=number + 5);
 
         let id = ReadId(1_000 + follower);
-        let began = world.now;
+        let started_at = world.now;
         world.input(follower, Input::Read { id });
         assert!(world.run_until(1_000, |w| w.reads.iter().any(|(_, read, _)| *read == id)));
-        assert!(world.now - began <= 20, "{follower}: {} ms", world.now - began);
+        assert!(world.now - started_at <= 20, "{follower}: {} ms", world.now - started_at);
     }
 }

@@ -48,8 +48,8 @@ fn seconds(entry: &Entry) -> u64 {
 
 /// The keys with a TTL that have not expired yet.
 pub fn unexpired(view: &View) -> Vec<Key> {
-    let timed = view.prefix(PREFIX, None).filter(|entry| seconds(entry) > 0);
-    timed.map(|entry| Key::from(entry.key())).collect()
+    let with_ttl = view.prefix(PREFIX, None).filter(|entry| seconds(entry) > 0);
+    with_ttl.map(|entry| Key::from(entry.key())).collect()
 }
 
 /// Records that a node became the leader.
@@ -64,8 +64,8 @@ pub fn check_view(world: &mut World, view: &View) {
     let epochs = world.ttls.epoch..=view.epoch();
     world.ttls.epoch = world.ttls.epoch.max(view.epoch());
 
-    let seen = world.ttls.seen;
-    if view.revision() <= seen {
+    let checked_revision = world.ttls.seen;
+    if view.revision() <= checked_revision {
         return;
     }
 
@@ -74,25 +74,25 @@ pub fn check_view(world: &mut World, view: &View) {
     world.ttls.first_visible.insert(view.revision(), clocks);
 
     // Changes that were compacted in the meantime cannot be checked.
-    let Ok(changes) = view.changes(seen.max(view.floor())) else { return };
+    let Ok(changes) = view.changes(checked_revision.max(view.floor())) else { return };
 
     for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(PREFIX)) {
-        let before = change.before.as_ref().unwrap();
+        let old_entry = change.before.as_ref().unwrap();
         let key = Key::from(change.key());
-        let seconds = seconds(before);
+        let seconds = seconds(old_entry);
         assert!(
             seconds > 0,
             "A7: {key:?} was written without a TTL at {}, and expired",
-            before.mod_revision()
+            old_entry.mod_revision()
         );
 
-        let written = before.mod_revision();
+        let write_revision = old_entry.mod_revision();
         let terms = epochs.start().0..=epochs.end().0;
         let elapsed: Vec<u64> =
-            terms.filter_map(|term| world.ttls.max_elapsed_ms(world, term, written)).collect();
+            terms.filter_map(|term| world.ttls.max_elapsed_ms(world, term, write_revision)).collect();
         assert!(
             elapsed.iter().any(|elapsed| *elapsed >= seconds * 1_000),
-            "A7: {key:?}, written at {written} for {seconds} s, expired at {}, and its leader counted {elapsed:?} ms",
+            "A7: {key:?}, written at {write_revision} for {seconds} s, expired at {}, and its leader counted {elapsed:?} ms",
             change.revision
         );
 
@@ -103,10 +103,10 @@ pub fn check_view(world: &mut World, view: &View) {
 impl TtlChecker {
     /// The longest that the leader of `term` can have been counting the TTL of a key written at `revision`.
     fn max_elapsed_ms(&self, world: &World, term: u64, revision: Revision) -> Option<u64> {
-        let (leader, began) = self.elected.get(&term)?;
+        let (leader, elected_at) = self.elected.get(&term)?;
         let (_, clocks) = self.first_visible.range(revision..).next()?;
-        let written = clocks.get(leader).copied().unwrap_or_default();
-        Some(world.clock(*leader).since(written.max(*began)))
+        let written_at = clocks.get(leader).copied().unwrap_or_default();
+        Some(world.clock(*leader).since(written_at.max(*elected_at)))
     }
 }
 
@@ -134,10 +134,10 @@ pub fn rewrite_wins_over_a_concurrent_expiry() {
     let (mut world, index_before) = three_voters_and_a_key();
     assert!(world.run_until(3_000, |world| last_index(world) > index_before), "its removal is proposed");
 
-    let proposed = world.now;
+    let proposed_at = world.now;
     // Repeat the run, up to shortly before that moment.
     let (mut world, index_before) = three_voters_and_a_key();
-    world.run_for(proposed - 15 - world.now);
+    world.run_for(proposed_at - 15 - world.now);
 
     let leader = world.leader().unwrap();
     let id = world.clients.next_proposal_id();

@@ -13,8 +13,8 @@ fn three_old() -> World {
 }
 
 fn three_of(newest: Version) -> World {
-    let old = (1..=3).map(|id| (id, newest)).collect::<BTreeMap<u64, Version>>();
-    let mut world = World::with_binaries(11, 3, old);
+    let binaries = (1..=3).map(|id| (id, newest)).collect::<BTreeMap<u64, Version>>();
+    let mut world = World::with_binaries(11, 3, binaries);
     assert!(world.run_until(2_000, |w| w.leader().is_some()));
 
     world.grow(&[2, 3], &[]);
@@ -73,16 +73,16 @@ fn old_leader_rejects_a_newer_version() {
     world.input(leader, Input::Propose { id, command });
     world.run_for(1_000);
 
-    let refused = Outcome::Refused(Refusal::Version);
-    assert!(world.outcomes.iter().any(|(_, answered, outcome)| *answered == id && *outcome == refused));
+    let refusal = Outcome::Refused(Refusal::Version);
+    assert!(world.outcomes.iter().any(|(_, answered, outcome)| *answered == id && *outcome == refusal));
     assert_eq!(versions(&world), [3, 3, 3]);
 }
 
 #[test]
 fn old_binary_stops_at_a_newer_version() {
-    let old = version::OLDEST;
-    let newer = raft_store::Version(4);
-    let mut world = three_of(old);
+    let old_version = version::OLDEST;
+    let new_version = raft_store::Version(4);
+    let mut world = three_of(old_version);
     world.uses_autopilot = false;
 
     // Force a version raise while one node still has the old binary.
@@ -100,29 +100,30 @@ fn old_binary_stops_at_a_newer_version() {
     let leader = world.leader().unwrap();
     let id = world.clients.next_proposal_id();
     let epoch = world.view(leader).epoch();
-    let command = Command::SetVersion { version: newer, epoch };
+    let command = Command::SetVersion { version: new_version, epoch };
     world.input(leader, Input::Propose { id, command });
 
     let message = catch_unwind(AssertUnwindSafe(|| world.run_for(3_000))).unwrap_err();
     let message = message.downcast_ref::<String>().cloned().unwrap_or_default();
     let expected = format!(
-        "requires cluster version {newer}, but this binary supports up to {old}; upgrade skein on this node"
+        "requires cluster version {new_version}, but this binary supports up to {old_version}; upgrade skein on this node"
     );
     assert!(message.contains("node 3") && message.contains(&expected), "{message}");
 
     let config = world.config(3, 9);
     // A store that was written at the newer version is not opened at all.
     let view = world.view(leader);
-    assert_eq!(view.version(), newer);
+    assert_eq!(view.version(), new_version);
 
     let disk = sim_disk::MemDisk::new();
     let backup = rescue::backup(&view, crate::world::CLUSTER);
     let (rescued, _) = rescue::Rescued::from_backup(&backup).unwrap();
-    let ours = Config { supported: Supported::OURS, ..config.clone() };
-    drop(rescued.bootstrap_new_epoch(disk.clone(), ours, &Transaction::default()).unwrap());
+    let current_config = Config { supported: Supported::OURS, ..config.clone() };
+    drop(rescued.bootstrap_new_epoch(disk.clone(), current_config, &Transaction::default()).unwrap());
 
     let error = Replica::open(disk, config).err().map(|error| error.to_string()).unwrap_or_default();
-    let expected =
-        format!("belongs to a cluster at version {newer}, but this binary supports {old} to {old}");
+    let expected = format!(
+        "belongs to a cluster at version {new_version}, but this binary supports {old_version} to {old_version}"
+    );
     assert!(error.contains(&expected), "{error}");
 }

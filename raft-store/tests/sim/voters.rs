@@ -16,29 +16,32 @@ fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
 pub fn concurrent_membership_change_is_rejected() {
     let mut world = world(5, &[2, 3], &[]);
     let add_learner = |id: u64| vec![MemberChange::AddLearner(NodeId(id))];
-    let first = change(&mut world, add_learner(4));
-    let second = change(&mut world, add_learner(5));
-    assert_eq!(await_outcome(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
+    let first_id = change(&mut world, add_learner(4));
+    let second_id = change(&mut world, add_learner(5));
+    assert_eq!(await_outcome(&mut world, second_id), Outcome::Refused(Refusal::ChangeInProgress));
 
     let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
-    let done = |learners: &[u64]| Outcome::MembersChanged {
+    let success_with = |learners: &[u64]| Outcome::MembersChanged {
         voters: voters.clone(),
         learners: learners.iter().copied().map(NodeId).collect(),
     };
-    assert_eq!(await_outcome(&mut world, first), done(&[4]));
+    assert_eq!(await_outcome(&mut world, first_id), success_with(&[4]));
 
-    let again = change(&mut world, add_learner(5));
-    assert_eq!(await_outcome(&mut world, again), done(&[4, 5]));
+    let retry_id = change(&mut world, add_learner(5));
+    assert_eq!(await_outcome(&mut world, retry_id), success_with(&[4, 5]));
 }
 
 #[test]
 fn change_is_rejected_in_a_joint_configuration() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
-    let removed = (1..=3).find(|id| *id != leader).unwrap();
-    let other = 6 - leader - removed;
-    let first =
-        change(&mut world, vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))]);
+    let removed_voter = (1..=3).find(|id| *id != leader).unwrap();
+    // The three IDs add up to 6.
+    let remaining_follower = 6 - leader - removed_voter;
+    let first_id = change(
+        &mut world,
+        vec![MemberChange::Remove(NodeId(removed_voter)), MemberChange::AddVoter(NodeId(4))],
+    );
 
     // Poll every millisecond, because the joint configuration may last only a few.
     let is_joint = |world: &mut World| {
@@ -47,9 +50,9 @@ fn change_is_rejected_in_a_joint_configuration() {
     };
     assert!((0..1_000).any(|_| is_joint(&mut world)));
 
-    let second = change(&mut world, vec![MemberChange::AddLearner(NodeId(other))]);
-    assert_eq!(await_outcome(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
-    assert!(matches!(await_outcome(&mut world, first), Outcome::MembersChanged { .. }));
+    let second_id = change(&mut world, vec![MemberChange::AddLearner(NodeId(remaining_follower))]);
+    assert_eq!(await_outcome(&mut world, second_id), Outcome::Refused(Refusal::ChangeInProgress));
+    assert!(matches!(await_outcome(&mut world, first_id), Outcome::MembersChanged { .. }));
 }
 
 #[test]

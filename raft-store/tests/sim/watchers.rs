@@ -36,35 +36,36 @@ pub fn step(world: &mut World) {
     let index = world.rng.random_range(0..WATCHERS);
     world.watchers.all.resize_with(WATCHERS, Watcher::default);
 
-    let relisted = world.watchers.all[index].resume(&view);
-    world.watchers.relisted += u64::from(relisted);
-    world.watchers.resumed += u64::from(!relisted);
+    let has_relisted = world.watchers.all[index].resume(&view);
+    world.watchers.relisted += u64::from(has_relisted);
+    world.watchers.resumed += u64::from(!has_relisted);
 }
 
 impl Watcher {
     /// Applies the view's changes after the watcher's revision. Returns true if it had to list again.
     fn resume(&mut self, view: &View) -> bool {
-        let at = Revision(self.state.at);
-        if view.revision() < at {
+        let watched_revision = Revision(self.state.at);
+        if view.revision() < watched_revision {
             // On a lagging node, a watch from a future revision must yield nothing, not old changes.
-            let future = view.changes(at).map(|changes| changes.count());
+            let future = view.changes(watched_revision).map(|changes| changes.count());
             assert!(matches!(future, Ok(0) | Err(_)), "A4: old changes for a watch of the future");
             return false;
         }
 
-        let Ok(changes) = view.changes(at) else {
+        let Ok(changes) = view.changes(watched_revision) else {
             self.state = WatcherState { at: view.revision().0, entries: listed(view) };
             return true;
         };
 
         for change in changes {
             let revision = change.revision.0;
-            let last = self.state.at;
-            assert!(revision <= last + 1, "A4: revision {} is missing", last + 1);
+            let last_revision = self.state.at;
+            assert!(revision <= last_revision + 1, "A4: revision {} is missing", last_revision + 1);
 
-            let before = self.state.apply(revision, Key::from(change.key()), change.after.clone()).unwrap();
+            let old_entry =
+                self.state.apply(revision, Key::from(change.key()), change.after.clone()).unwrap();
             assert_eq!(
-                before,
+                old_entry,
                 change.before,
                 "A4: the old object of {:?} differs from the watcher's",
                 change.key()

@@ -255,8 +255,8 @@ impl World {
         };
 
         self.nodes.insert(id, node);
-        let first = self.now + 1 + id % 7;
-        self.schedule(first, Event::Tick(id));
+        let first_tick = self.now + 1 + id % 7;
+        self.schedule(first_tick, Event::Tick(id));
         self.wake(id);
     }
 
@@ -311,13 +311,13 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until `counters` is true or the time is up, and returns whether it is true.
-    pub fn run_until(&mut self, milliseconds: u64, done: impl Fn(&World) -> bool) -> bool {
+    /// Runs until `is_done` is true or the time is up, and returns whether it is true.
+    pub fn run_until(&mut self, milliseconds: u64, is_done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + milliseconds;
-        while self.now < end && !done(self) {
+        while self.now < end && !is_done(self) {
             self.run_for(5);
         }
-        done(self)
+        is_done(self)
     }
 
     fn dispatch(&mut self, event: Event) {
@@ -356,8 +356,8 @@ impl World {
             return self.schedule(until, Event::Tick(id));
         }
 
-        let next = self.now + clock.true_duration(ticks * timing::TICK_MS) + self.scheduling_delay(id);
-        self.schedule(next, Event::Tick(id));
+        let next_tick = self.now + clock.true_duration(ticks * timing::TICK_MS) + self.scheduling_delay(id);
+        self.schedule(next_tick, Event::Tick(id));
         self.report_peers(id);
 
         for _ in 0..ticks {
@@ -429,9 +429,9 @@ impl World {
 
     /// The established leader of the newest term.
     pub fn leader(&self) -> Option<u64> {
-        let leading =
+        let term_and_id =
             |(id, node): (&u64, &Node)| node.replica.as_ref()?.established_term().map(|term| (term, *id));
-        self.nodes.iter().filter_map(leading).max().map(|(_, id)| id)
+        self.nodes.iter().filter_map(term_and_id).max().map(|(_, id)| id)
     }
 
     /// The membership at the highest index that any node has applied.

@@ -21,10 +21,10 @@ impl Clients {
                 "A1: {key:?}"
             );
 
-            if let Some(changed) = world.checks.changed_at(*revision) {
+            if let Some(changed_keys) = world.checks.changed_at(*revision) {
                 assert!(
-                    changed.contains(&key) && (*changes..=2).contains(&changed.len()),
-                    "A4: a transaction was split at {revision}: {changed:?}"
+                    changed_keys.contains(&key) && (*changes..=2).contains(&changed_keys.len()),
+                    "A4: a transaction was split at {revision}: {changed_keys:?}"
                 );
             }
         }
@@ -33,21 +33,21 @@ impl Clients {
             assert!(count == 1 || !key.0.starts_with(b"op/"), "A3: {key:?} was applied more than once");
         }
 
-        let mut undecided = 0;
+        let mut undecided_count = 0;
         for (hot, operations) in &self.hot {
-            let mut all = operations.clone();
+            let mut history = operations.clone();
             // A request without a result may or may not have taken effect.
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
-            all.extend(unanswered.filter_map(Request::as_unknown));
+            history.extend(unanswered.filter_map(Request::as_unknown));
 
-            let verdict = check_with_limit(&all, MAX_SEARCH_STEPS);
-            undecided += u64::from(verdict == Err(Undecided));
-            assert_ne!(verdict, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
+            let verdict = check_with_limit(&history, MAX_SEARCH_STEPS);
+            undecided_count += u64::from(verdict == Err(Undecided));
+            assert_ne!(verdict, Ok(false), "A1: the history of hot/{hot} is not linearizable: {history:?}");
         }
 
         self.check_expiry(view);
         self.check_closed_sessions(world);
-        undecided
+        undecided_count
     }
 
     /// C3: a TTL key whose last write had no TTL still exists. L1: all others have expired.
@@ -72,11 +72,15 @@ impl Clients {
     /// A3: no request was applied after its session was closed.
     fn check_closed_sessions(&self, world: &World) {
         for (revision, key, after) in world.checks.changes() {
-            let Some(ended) = writer(key, after).and_then(|session| self.closed_at_revision.get(&session))
+            let Some(closed_at) =
+                writer(key, after).and_then(|session| self.closed_at_revision.get(&session))
             else {
                 continue;
             };
-            assert!(revision <= *ended, "A3: {key:?} at {revision} is of a session that ended at {ended}");
+            assert!(
+                revision <= *closed_at,
+                "A3: {key:?} at {revision} is of a session that ended at {closed_at}"
+            );
         }
     }
 }

@@ -57,9 +57,9 @@ impl World {
             Stage::Started(job) => {
                 let syncs_before = node.disk.syncs();
                 let finished = job.run();
-                let further_syncs = (node.disk.syncs() - syncs_before).saturating_sub(1);
+                let extra_syncs = (node.disk.syncs() - syncs_before).saturating_sub(1);
 
-                let slow_ms = (further_syncs * node.slow_ms).min(node.slow_until.saturating_sub(self.now));
+                let slow_ms = (extra_syncs * node.slow_ms).min(node.slow_until.saturating_sub(self.now));
                 let has_failed = node.disk.failed_at().is_some();
                 self.enter_stage(id, Stage::Done(finished), if has_failed { 0 } else { slow_ms });
             }

@@ -43,9 +43,9 @@ impl World {
         // An outdated log tail may have the same length, so check the entry's term too.
         let status_at_index = self.status(id).filter(|status| status.last_index == index && index > 0);
         if let Some(entry_term) = status_at_index.map(|status| status.last_term) {
-            let held = has_entry(survivor, index, entry_term);
+            let is_stored = has_entry(survivor, index, entry_term);
             assert!(
-                held,
+                is_stored,
                 "C5: node {id} promises entry {index} of term {entry_term}, and its disk has another"
             );
         }
@@ -91,7 +91,7 @@ impl World {
 /// Whether a replica's log has this entry, tested as a leader would, with an empty append that follows it. (A
 /// replica accepts that for any committed index.)
 fn has_entry(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
-    let Status { id, term: newest, last_index, .. } = replica.status();
+    let Status { id, term: current_term, last_index, .. } = replica.status();
     if last_index < index {
         return false;
     }
@@ -101,7 +101,7 @@ fn has_entry(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
         msg_type: kind,
         from: PROBE_ID,
         to: id.0,
-        term: newest.max(term) + 1,
+        term: current_term.max(term) + 1,
         index,
         log_term: term,
         ..Message::default()

@@ -65,25 +65,25 @@ fn events_are_ordered_by_time_and_insertion() {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut queue = EventQueue::new();
     let mut now = 0;
-    let mut added = 0;
+    let mut event_count = 0;
     let mut waiting = BTreeSet::new();
     for round in 0..20_000 {
         for _ in 0..rng.random_range(0..3) * u64::from(round < 15_000) {
-            let ahead = if rng.random_bool(0.2) { 5_000 } else { 20 };
-            let time = now + rng.random_range(0..ahead);
-            added += 1;
-            waiting.insert((time, added));
-            queue.add(time, Event::Tick(added));
+            let max_delay_ms = if rng.random_bool(0.2) { 5_000 } else { 20 };
+            let time = now + rng.random_range(0..max_delay_ms);
+            event_count += 1;
+            waiting.insert((time, event_count));
+            queue.add(time, Event::Tick(event_count));
         }
 
         let end = now + rng.random_range(0..4);
         while let Some((time, event)) = queue.next(end) {
             let (due, number) = waiting.pop_first().unwrap();
-            assert!(matches!(event, Event::Tick(it) if it == number) && time == due && time <= end);
+            assert!(matches!(event, Event::Tick(id) if id == number) && time == due && time <= end);
         }
 
         assert!(waiting.iter().all(|(time, _)| *time > end));
         now = end;
     }
-    assert!(added > 10_000 && waiting.is_empty());
+    assert!(event_count > 10_000 && waiting.is_empty());
 }

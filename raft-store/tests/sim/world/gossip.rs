@@ -12,8 +12,8 @@ impl World {
     /// Whether node `id` responds to gossip from `prober`. A node that is blocked on its disk still responds.
     pub fn responds_to(&self, prober: u64, id: u64) -> bool {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return false };
-        let runs = node.paused_until <= self.now || node.stall.is_some();
-        runs && (id == prober || (self.reaches(prober, id) && self.reaches(id, prober)))
+        let is_running = node.paused_until <= self.now || node.stall.is_some();
+        is_running && (id == prober || (self.reaches(prober, id) && self.reaches(id, prober)))
     }
 
     /// Whether the leader considers a node dead: neither it nor any voter that it can reach gets a response

@@ -10,22 +10,22 @@ impl World {
         }
 
         for id in voters {
-            let caught_up = |world: &World| {
+            let has_caught_up = |world: &World| {
                 let leader = world.leader().and_then(|leader| world.status(leader));
                 leader.is_some_and(|s| s.peers.iter().any(|p| p.id.0 == *id && p.matched + 5 > s.last_index))
             };
-            assert!(self.run_until(5_000, caught_up), "{id} catches up");
+            assert!(self.run_until(5_000, has_caught_up), "{id} catches up");
 
             self.change(vec![MemberChange::AddVoter(NodeId(*id))], |s| s.voters.contains(&NodeId(*id)));
         }
     }
 
-    pub fn change(&mut self, changes: Vec<MemberChange>, done: impl Fn(&Status) -> bool) {
+    pub fn change(&mut self, changes: Vec<MemberChange>, is_done: impl Fn(&Status) -> bool) {
         for _ in 0..100 {
             let leader = self.leader();
-            let finished =
-                leader.and_then(|leader| self.status(leader)).is_some_and(|s| done(&s) && !s.joint);
-            if finished {
+            let is_complete =
+                leader.and_then(|leader| self.status(leader)).is_some_and(|s| is_done(&s) && !s.joint);
+            if is_complete {
                 return;
             }
 

@@ -16,8 +16,8 @@ impl World {
 
     /// The faults that apply between two nodes, or to one node given twice. Healed nodes have none.
     pub(super) fn faults_of(&self, ids: [u64; 2]) -> Faults {
-        let healed = ids.iter().all(|id| self.core.contains(id));
-        if healed { NO_FAULTS } else { self.faults }
+        let are_healed = ids.iter().all(|id| self.core.contains(id));
+        if are_healed { NO_FAULTS } else { self.faults }
     }
 
     pub(super) fn delay(&mut self, faults: &Faults) -> u64 {
@@ -38,6 +38,7 @@ impl World {
         let faults = self.faults_of([from, to]);
         let is_feed = bytes[0] == FEED;
         if is_feed {
+            // The variant number follows the 8 bytes of the stream ID.
             let kind = FEED_KINDS.get(bytes[ENVELOPE_BYTES + 8] as usize).unwrap_or(&"?");
             *self.feed_messages.entry(kind).or_default() += 1;
         }
@@ -125,8 +126,8 @@ impl World {
 
     /// Decodes a Raft message for checking. Long messages and feed messages are skipped.
     fn decode_for_checks(&self, bytes: &[u8]) -> Option<Message> {
-        let skipped = self.skips_checks || bytes.len() > 200 || bytes[0] == FEED;
-        if skipped { None } else { Message::decode(&bytes[ENVELOPE_BYTES..]).ok() }
+        let is_skipped = self.skips_checks || bytes.len() > 200 || bytes[0] == FEED;
+        if is_skipped { None } else { Message::decode(&bytes[ENVELOPE_BYTES..]).ok() }
     }
 
     /// C5: checks that messages sent before the sync acknowledge nothing that is not already durable.

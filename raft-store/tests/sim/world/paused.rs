@@ -36,10 +36,10 @@ impl World {
     pub(super) fn stall(&mut self, id: u64, effects: Vec<Effect>, disk: MemDisk) {
         let node = self.nodes.get_mut(&id).unwrap();
         let took_ms = node.slow_ms;
-        let done = self.now + took_ms;
-        node.paused_until = node.paused_until.max(done);
+        let ends_at = self.now + took_ms;
+        node.paused_until = node.paused_until.max(ends_at);
         node.stall = Some(Stall { effects, took_ms, disk });
-        self.schedule(done, Event::Resume(id));
+        self.schedule(ends_at, Event::Resume(id));
         self.count(if took_ms > 1_000 { "sync of seconds" } else { "sync of 300 ms" });
     }
 

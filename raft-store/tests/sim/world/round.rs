@@ -10,8 +10,8 @@ impl World {
 
         if node.paused_until > self.now {
             node.advance_due = true;
-            let later = node.paused_until;
-            return self.schedule(later, Event::Advance(id));
+            let resumes_at = node.paused_until;
+            return self.schedule(resumes_at, Event::Advance(id));
         }
 
         // Perform the effects left over from the previous round first.
@@ -26,6 +26,7 @@ impl World {
         node.advance_due = false;
 
         let Some(replica) = &mut node.replica else { return };
+        // First the outbox, after which power may fail.
         let is_slow = node.slow_until > self.now;
         let uses_outbox = is_slow || self.rng.random_bool(0.5);
         let effects = if uses_outbox { replica.outbox(now) } else { Vec::new() };
@@ -52,16 +53,17 @@ impl World {
             }
         }
 
-        let syncs = node.disk.syncs();
-        let before = is_slow.then(|| node.disk.image());
+        // Then the sync, after which power may fail too.
+        let syncs_before = node.disk.syncs();
+        let disk_before = is_slow.then(|| node.disk.image());
 
-        let persisted =
+        let persist_result =
             if uses_outbox && self.rng.random_bool(0.5) { replica.persist(now) } else { Ok(Vec::new()) };
-        if let Ok(early) = &persisted
-            && !early.is_empty()
+        if let Ok(early_effects) = &persist_result
+            && !early_effects.is_empty()
         {
             if crash_rate > 0.0 && self.rng.random_bool(crash_rate) {
-                let effects = concat(effects, persisted.unwrap_or_default());
+                let effects = concat(effects, persist_result.unwrap_or_default());
                 for effect in effects {
                     self.perform(id, effect);
                 }
@@ -78,9 +80,11 @@ impl World {
             }
         }
 
-        let advanced = persisted.and_then(|early| Ok(concat(early, replica.advance(now)?)));
-        let late = match advanced {
-            Ok(late) => late,
+        // Then the rest of the round. On a slow disk its effects are withheld until the sync ends.
+        let result =
+            persist_result.and_then(|early_effects| Ok(concat(early_effects, replica.advance(now)?)));
+        let late_effects = match result {
+            Ok(late_effects) => late_effects,
             Err(Fatal::Log(error)) if is_injected(&node.disk, &error) => {
                 for effect in effects {
                     self.perform(id, effect);
@@ -90,19 +94,19 @@ impl World {
             Err(fatal) => panic!("node {id}: {fatal}"),
         };
 
-        match before.filter(|_| node.disk.syncs() > syncs) {
+        match disk_before.filter(|_| node.disk.syncs() > syncs_before) {
             Some(disk) => {
                 for effect in effects {
                     self.perform(id, effect);
                 }
-                self.stall(id, late, disk);
+                self.stall(id, late_effects, disk);
             }
             None => {
                 if node.slow_until > 0 {
                     // The disk was slow earlier, but is not now.
                     replica.handle(now, Input::Synced { took_ms: 0 });
                 }
-                self.finish_round(id, concat(effects, late));
+                self.finish_round(id, concat(effects, late_effects));
             }
         }
     }
@@ -192,12 +196,12 @@ impl World {
     }
 }
 
-fn concat(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
+fn concat(mut first: Vec<Effect>, second: Vec<Effect>) -> Vec<Effect> {
     if first.is_empty() {
-        return then;
+        return second;
     }
 
-    first.extend(then);
+    first.extend(second);
     first
 }
 

@@ -162,12 +162,12 @@ impl Transaction {
             let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
             format!("{}{value} is {fault} in {}", element.key(), element.set())
         };
-        let chains = self
+        let chain_differences = self
             .put_chains
             .iter()
             .map(|chain| format!("chain {} is missing or has different rules", chain.name));
 
-        chains
+        chain_differences
             .chain(self.delete_chains.iter().map(|name| format!("chain {name} is stale")))
             .chain(self.add.iter().map(|element| describe(element, "missing")))
             .chain(self.remove.iter().map(|element| describe(element, "stale")))
@@ -287,15 +287,16 @@ impl Report {
 
     /// The conditions, including one for failures that affect more than one pod.
     pub fn all_conditions(&self) -> Vec<Condition> {
-        let node_wide = self
+        let node_failures = self
             .failures
             .iter()
             .filter(|failure| !matches!(failure.subject, Subject::Pod(_) | Subject::SpareTunnel));
-        let reasons: Vec<String> = node_wide.map(|failure| failure.reason.to_string()).take(3).collect();
+        // Three reasons keep the message readable.
+        let reasons: Vec<String> = node_failures.map(|failure| failure.reason.to_string()).take(3).collect();
         let unavailable = (!reasons.is_empty()).then(|| Condition::NetworkUnavailable(reasons.join("; ")));
-        let rules = self.rules_failure().map(|reason| Condition::RulesFailed(reason.to_string()));
+        let rules_failed = self.rules_failure().map(|reason| Condition::RulesFailed(reason.to_string()));
 
-        self.conditions.iter().cloned().chain(unavailable).chain(rules).collect()
+        self.conditions.iter().cloned().chain(unavailable).chain(rules_failed).collect()
     }
 
     /// Why the packet rules could not be changed. A pod that was attached in this pass then has no network.

@@ -52,16 +52,16 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
 
 fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let socket = open()?;
-    let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
+    let interfaces: Vec<InterfaceAddress> = getifaddrs()?.collect();
 
-    for held in &all {
-        let address = held.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
+    for entry in &interfaces {
+        let address = entry.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
         let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
 
         let is_its_link = |link: &&InterfaceAddress| {
-            format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
+            format!("{:.12}{HELD_LABEL}", link.interface_name) == entry.interface_name
         };
-        for link in all.iter().filter(is_its_link) {
+        for link in interfaces.iter().filter(is_its_link) {
             request(&socket, link, address, address);
         }
     }
@@ -73,20 +73,22 @@ fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
 pub fn announce_unassigned(address: Ipv4Addr) -> io::Result<()> {
     let bits =
         |address: Option<nix::sys::socket::SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
-    let all: Vec<_> = getifaddrs()?
+    let interfaces: Vec<_> = getifaddrs()?
         .filter(|link| {
             !is_our_link(&link.interface_name) && link.flags.contains(InterfaceFlags::IFF_BROADCAST)
         })
         .collect();
 
-    let subnets = all.iter().filter_map(|link| {
+    // Each interface's name, after whether its subnet contains the address. `true` sorts last.
+    let subnets = interfaces.iter().filter_map(|link| {
         Some(((bits(link.address)? ^ address.to_bits()) & bits(link.netmask)? == 0, &link.interface_name))
     });
+
     let socket = open()?;
     let subnets: BTreeSet<_> = subnets.collect();
     let is_in_subnet = subnets.last().is_some_and(|(is_in_subnet, _)| *is_in_subnet);
 
-    for link in all.iter().filter(|link| subnets.contains(&(is_in_subnet, &link.interface_name))) {
+    for link in interfaces.iter().filter(|link| subnets.contains(&(is_in_subnet, &link.interface_name))) {
         request(&socket, link, address, address);
     }
 
@@ -96,13 +98,14 @@ pub fn announce_unassigned(address: Ipv4Addr) -> io::Result<()> {
 /// Answers ARP requests for an unassigned address, until the future is dropped. Does not block.
 pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
     let socket = crate::sys::watched_descriptor(open()?.into())?;
-    let wanted = address.octets();
+    let octets = address.octets();
+    // Offsets in a frame: the sender's MAC at 22, the sender's address at 28, and the target's address at 38.
     let mut frame = [0; 42];
     loop {
         let (_, from) = socket
             .async_io(Interest::READABLE, |socket| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame)?))
             .await?;
-        let is_request = frame[12..22] == REQUEST && frame[38..] == wanted && frame[28..32] != wanted;
+        let is_request = frame[12..22] == REQUEST && frame[38..] == octets && frame[28..32] != octets;
         let Some(from) = from.filter(|from| is_request && from.pkttype() <= libc::PACKET_BROADCAST) else {
             continue;
         };
@@ -111,7 +114,8 @@ pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
         if let Some((link, mac)) =
             links.find(|link| link.ifindex() == from.ifindex()).and_then(|link| Some((link, link.addr()?)))
         {
-            let reply = [&frame[22..28], &mac, &REQUEST[..9], &[2], &mac, &wanted, &frame[22..32]].concat();
+            // The last byte of the header is the opcode, which is 2 in a reply.
+            let reply = [&frame[22..28], &mac, &REQUEST[..9], &[2], &mac, &octets, &frame[22..32]].concat();
             send(&socket, &reply, &link);
         }
     }
@@ -139,13 +143,15 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
     });
 
     // Ignore frames from interfaces that were not probed, because a pod can send any frame on its own.
-    let probed: BTreeSet<usize> =
+    let probed_indexes: BTreeSet<usize> =
         links.iter().filter_map(|link| Some(link.address?.as_link_addr()?.ifindex())).collect();
-    let frames =
-        frames.take(MAX_FRAMES).filter(|(_, from)| from.is_some_and(|from| probed.contains(&from.ifindex())));
-    let foreign =
+    let frames = frames
+        .take(MAX_FRAMES)
+        .filter(|(_, from)| from.is_some_and(|from| probed_indexes.contains(&from.ifindex())));
+    // A frame has its sender's MAC at offset 22, and its sender's address at 28.
+    let foreign_frames =
         frames.map(|(frame, _)| frame).filter(|frame| own_macs.iter().all(|mac| *mac != frame[22..28]));
-    let senders = foreign.map(|frame| Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]));
+    let senders = foreign_frames.map(|frame| Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]));
 
     Ok(senders.filter(|sender| addresses.contains(sender)).collect())
 }

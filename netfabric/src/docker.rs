@@ -127,8 +127,8 @@ impl FilterTable {
     /// The change that the table needs, if any.
     pub fn update(&self, forwarding: Forwarding) -> Option<ChainUpdate> {
         let rules = self.wanted_rules(forwarding);
-
         let has_right_jump = rules.is_none() || (self.jumps == 1 && self.ends_with_jump);
+
         if rules == self.own_rules && has_right_jump {
             return None;
         }
@@ -222,23 +222,26 @@ mod tests {
 
     #[test]
     fn bridges_come_only_from_dockers_own_rules() {
-        let more = "-A DOCKER-BRIDGE -o shop -j DOCKER\n\
+        let more_rules = "-A DOCKER-BRIDGE -o shop -j DOCKER\n\
                     -A DOCKER-FORWARD -i shop ! -o other -j ACCEPT\n\
                     -A DOCKER-USER -o eth0 -j DROP\n\
                     -A FORWARD -o eth1 -m comment --comment \"not -j DOCKER\" -j ACCEPT\n";
 
-        let table = FilterTable::parse(&format!("{DOCKER}{more}"));
+        let table = FilterTable::parse(&format!("{DOCKER}{more_rules}"));
         assert_eq!(Vec::from_iter(table.docker_bridges), ["docker0", "shop"]);
     }
 
     #[test]
     fn dockers_networks_are_closed_if_it_lost_its_policy() {
         let rules = |saved: &str, forwarding| FilterTable::parse(saved).wanted_rules(forwarding);
-        let open = DOCKER.replace("DROP", "ACCEPT");
+        let accepting_table = DOCKER.replace("DROP", "ACCEPT");
 
-        assert_eq!(rules(&open, Forwarding::EnabledBySkein).unwrap(), ["-o docker0 -j DROP"]);
-        assert_eq!(rules(&open, Forwarding::EnabledByOthers), None);
-        assert_eq!(rules(&format!("{open}:DOCKER-FORWARD - [0:0]"), Forwarding::EnabledBySkein), None);
+        assert_eq!(rules(&accepting_table, Forwarding::EnabledBySkein).unwrap(), ["-o docker0 -j DROP"]);
+        assert_eq!(rules(&accepting_table, Forwarding::EnabledByOthers), None);
+        assert_eq!(
+            rules(&format!("{accepting_table}:DOCKER-FORWARD - [0:0]"), Forwarding::EnabledBySkein),
+            None
+        );
     }
 
     #[test]

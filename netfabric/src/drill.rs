@@ -38,9 +38,10 @@ pub struct Isolation {
 
 /// Loads the tables, replacing those of an earlier drill.
 pub fn isolate(isolation: &Isolation) -> io::Result<()> {
-    let listed = nft::list(&["table", "inet", table::NAME]).map_err(io::Error::other)?;
-    let fabric = listed.and_then(|text| read::parse(&read::items(&text)?)).unwrap_or_default();
-    let published = rules::Published::of(&fabric.elements, &isolation.nodes);
+    let listing = nft::list(&["table", "inet", table::NAME]).map_err(io::Error::other)?;
+    let fabric_table = listing.and_then(|text| read::parse(&read::items(&text)?)).unwrap_or_default();
+    let published = rules::Published::of(&fabric_table.elements, &isolation.nodes);
+
     if let Some(script) = rules::arp(isolation, &published)
         && let Err(error) = nft::run_once(&script, |_| ())
     {

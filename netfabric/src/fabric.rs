@@ -89,10 +89,10 @@ impl Fabric {
     /// Checks the kernel's features and starts the thread, without changing anything yet.
     pub async fn open(config: FabricConfig) -> Result<Self, OpenError> {
         let (commands, inbox) = unbounded_channel();
-        let (ready, opened) = oneshot::channel();
+        let (ready_sender, open_result) = oneshot::channel();
         let drift = Arc::new(Notify::new());
-        start(config, inbox, drift.clone(), ready);
-        opened.await.map_err(|_| OpenError::Ended)??;
+        start(config, inbox, drift.clone(), ready_sender);
+        open_result.await.map_err(|_| OpenError::Ended)??;
         Ok(Self { commands, drift })
     }
 
@@ -193,6 +193,7 @@ impl Worker {
             enter().map_err(|error| OpenError::Namespace(path.clone(), error))?;
         }
 
+        // Try the rules with the socket match first, and then without it.
         let has_socket_match = probe::probe(pass::probe_script(true)).is_ok();
         if !has_socket_match {
             probe::probe(pass::probe_script(false))?;
@@ -228,20 +229,21 @@ impl Worker {
                     None => std::future::pending().await,
                 }
             };
-
-            let notified = async {
+            let notification = async {
                 self.monitor.notified().await;
                 tokio::time::sleep(BURST).await;
             };
+
             let command = self.route.wait(async {
                 tokio::select! {
                     command = inbox.recv() => Some(command),
-                    () = notified => None,
+                    () = notification => None,
                     () = backoff => None,
                 }
             });
 
             match command {
+                // The handle was dropped.
                 Some(None) => return,
                 Some(Some(Command::Reconcile { desired, full, reply })) => {
                     let report = self.reconcile(&desired, full);

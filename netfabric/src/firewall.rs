@@ -65,9 +65,9 @@ pub fn ignore_dockers_policy(items: &mut [Value], tables: &BTreeMap<Iptables, Fi
 ///
 /// The command is for the program that owns the rules, because rules added with nft are lost when that
 /// program restarts.
-pub fn describe_blocking(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Option<String> {
+pub fn describe_blocking(items: &[Value], network_count: usize, ports: &[(u16, &str)]) -> Option<String> {
     let chains = items.iter().filter_map(|item| foreign_chain(item.get("chain")?));
-    let blocking: Vec<_> = chains.filter(|chain| drops(chain, items, networks)).collect();
+    let blocking: Vec<_> = chains.filter(|chain| drops(chain, items, network_count)).collect();
     let verb = if blocking.len() == 1 { "drops" } else { "drop" };
     advice(&blocking, items, ports, verb)
 }
@@ -133,6 +133,7 @@ fn advice(
     if !rules.is_empty() {
         commands.push(format!("nft '{}'", rules.join("; ")));
     }
+
     if names.is_empty() {
         return None;
     }
@@ -151,13 +152,13 @@ fn iptables_program(chain: &ForeignChain<'_>, items: &[Value]) -> Option<&'stati
     }
 
     let rules = items.iter().filter_map(|item| item.get("rule"));
-    let mut own = rules.filter(|rule| rule["family"] == chain.family && rule["table"] == chain.table);
-    own.any(|rule| parts(rule).any(|part| part.get("xt").is_some())).then_some("iptables-nft")
+    let mut table_rules = rules.filter(|rule| rule["family"] == chain.family && rule["table"] == chain.table);
+    table_rules.any(|rule| parts(rule).any(|part| part.get("xt").is_some())).then_some("iptables-nft")
 }
 
 fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
     let text = |field: &str| chain.get(field).and_then(Value::as_str);
-    let found = ForeignChain {
+    let foreign = ForeignChain {
         family: text("family")?,
         table: text("table")?,
         name: text("name")?,
@@ -166,23 +167,23 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
     };
 
     let is_relevant =
-        matches!(found.family, "ip" | "inet" | LEGACY) && matches!(found.hook, "forward" | "input");
-    let ours = found.family == "inet" && [table::NAME, drill::TABLE].contains(&found.table);
+        matches!(foreign.family, "ip" | "inet" | LEGACY) && matches!(foreign.hook, "forward" | "input");
+    let is_ours = foreign.family == "inet" && [table::NAME, drill::TABLE].contains(&foreign.table);
 
-    (is_relevant && !ours).then_some(found)
+    (is_relevant && !is_ours).then_some(foreign)
 }
 
-fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
+fn drops(chain: &ForeignChain<'_>, items: &[Value], network_count: usize) -> bool {
     let rules: Vec<&Value> = rules_of(chain, items).collect();
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let is_ours =
         |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(ALLOW_COMMENT));
     let mentions = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
 
     // Rules that match an address range allow only one network. Rules that match our interfaces allow all.
-    let covers_all_networks = networks == 1 || mentions("skp*") || !mentions("prefix");
+    let covers_all_networks = network_count == 1 || mentions("skp*") || !mentions("prefix");
     for rule in &rules {
-        if (is_ours(rule) && covers_all_networks) || accepts_pods(rule, chain, items, &mut seen) {
+        if (is_ours(rule) && covers_all_networks) || accepts_pods(rule, chain, items, &mut visited) {
             return false;
         }
         if let Some(verdict) = unconditional_verdict(rule, chain, items, &mut BTreeSet::new()) {
@@ -194,13 +195,13 @@ fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
 }
 
 /// Whether any rule of the chain, or of those that it jumps to, can drop a packet.
-fn has_drop<'a>(chain: &ForeignChain<'_>, items: &'a [Value], seen: &mut BTreeSet<&'a str>) -> bool {
+fn has_drop<'a>(chain: &ForeignChain<'_>, items: &'a [Value], visited: &mut BTreeSet<&'a str>) -> bool {
     // Before 1.0.6, nft lists no names of iptables targets.
     let drops = |part: &Value| verdict(part) == Some("drop") || part.get("xt").is_some_and(Value::is_null);
     rules_of(chain, items).any(|rule| {
         parts(rule).any(drops)
             || target(rule).is_some_and(|name| {
-                seen.insert(name) && has_drop(&ForeignChain { name, ..*chain }, items, seen)
+                visited.insert(name) && has_drop(&ForeignChain { name, ..*chain }, items, visited)
             })
     })
 }
@@ -210,16 +211,16 @@ fn accepts_pods<'a>(
     rule: &'a Value,
     chain: &ForeignChain<'_>,
     items: &'a [Value],
-    seen: &mut BTreeSet<&'a str>,
+    visited: &mut BTreeSet<&'a str>,
 ) -> bool {
     if parts(rule).any(|part| part["match"]["right"] == "skp*" && part["match"]["op"] == "==") {
         return parts(rule).any(|part| part.get("accept").is_some())
             || target(rule).is_some_and(|zone| zone.ends_with("_trusted"));
     }
 
-    target(rule).filter(|name| seen.insert(name)).is_some_and(|name| {
+    target(rule).filter(|name| visited.insert(name)).is_some_and(|name| {
         let next = ForeignChain { name, ..*chain };
-        rules_of(&next, items).any(|rule| accepts_pods(rule, &next, items, seen))
+        rules_of(&next, items).any(|rule| accepts_pods(rule, &next, items, visited))
     })
 }
 
@@ -237,8 +238,10 @@ fn rules_of<'a>(chain: &ForeignChain<'_>, items: &'a [Value]) -> impl Iterator<I
 }
 
 fn belongs(rule: &Value, chain: &ForeignChain<'_>) -> bool {
-    let is = |field: &str, value: &str| rule.get(field).and_then(Value::as_str) == Some(value);
-    is("family", chain.family) && is("table", chain.table) && is("chain", chain.name)
+    let field_equals = |field: &str, value: &str| rule.get(field).and_then(Value::as_str) == Some(value);
+    field_equals("family", chain.family)
+        && field_equals("table", chain.table)
+        && field_equals("chain", chain.name)
 }
 
 /// `accept`, `return`, or `drop`, which includes rejecting.
@@ -253,20 +256,20 @@ fn unconditional_verdict<'a>(
     rule: &'a Value,
     chain: &ForeignChain<'_>,
     items: &'a [Value],
-    seen: &mut BTreeSet<&'a str>,
+    visited: &mut BTreeSet<&'a str>,
 ) -> Option<&'static str> {
     let is_neutral =
         |part: &Value| part.get("counter").or(part.get("log")).is_some() || part["xt"]["name"] == "comment";
     let first = parts(rule).find(|part| !is_neutral(part))?;
     let Some(jump) = first.get("jump").or(first.get("goto")) else { return verdict(first) };
 
-    let next = ForeignChain { name: jump["target"].as_str().filter(|name| seen.insert(name))?, ..*chain };
+    let next = ForeignChain { name: jump["target"].as_str().filter(|name| visited.insert(name))?, ..*chain };
+
     // A rule before the verdict may let our traffic leave that chain, as in a rate limit or an allow list.
     let returns = |rule: &Value| parts(rule).any(|part| verdict(part) == Some("return"));
-
     rules_of(&next, items)
         .take_while(|rule| !returns(rule))
-        .find_map(|rule| unconditional_verdict(rule, &next, items, seen))
+        .find_map(|rule| unconditional_verdict(rule, &next, items, visited))
 }
 
 fn qualified_name(chain: &ForeignChain<'_>) -> String {
@@ -275,29 +278,29 @@ fn qualified_name(chain: &ForeignChain<'_>) -> String {
 
 /// The nft commands that allow our traffic through a chain.
 fn nft_allow_commands(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
-    let ours = |side: &str| ["skp*", "skx*"].map(|links| format!(r#"{side} "{links}""#)).to_vec();
-    let more = match chain.hook {
-        "forward" => ours("oifname"),
+    let link_matches = |side: &str| ["skp*", "skx*"].map(|links| format!(r#"{side} "{links}""#)).to_vec();
+    let hook_matches = match chain.hook {
+        "forward" => link_matches("oifname"),
         _ => ports.iter().map(|(port, protocol)| format!("{protocol} dport {port}")).collect(),
     };
     let insert = |condition| {
         format!(r#"insert rule {} {condition} accept comment "{ALLOW_COMMENT}""#, qualified_name(chain))
     };
 
-    ours("iifname").into_iter().chain(more).map(insert).collect()
+    link_matches("iifname").into_iter().chain(hook_matches).map(insert).collect()
 }
 
 /// The iptables commands that allow our traffic through a chain.
 fn iptables_allow_commands(program: &str, chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
-    let ours = |side: &str| ["skp+", "skx+"].map(|links| format!("{side} {links}")).to_vec();
-    let more = match chain.hook {
-        "forward" => ours("-o"),
+    let link_matches = |side: &str| ["skp+", "skx+"].map(|links| format!("{side} {links}")).to_vec();
+    let hook_matches = match chain.hook {
+        "forward" => link_matches("-o"),
         _ => ports.iter().map(|(port, protocol)| format!("-p {protocol} --dport {port}")).collect(),
     };
     let table = if chain.table == "filter" { String::new() } else { format!(" -t {}", chain.table) };
     let insert = |condition| format!("{program}{table} -I {} {condition} -j ACCEPT", chain.name);
 
-    ours("-i").into_iter().chain(more).map(insert).collect()
+    link_matches("-i").into_iter().chain(hook_matches).map(insert).collect()
 }
 
 #[cfg(test)]
@@ -322,8 +325,8 @@ mod tests {
 
     #[test]
     fn drop_policy_is_reported_with_a_fix() {
-        let found = blocked(&ruleset("drop", r#""expr": []"#), &samples::desired());
-        let Some(Condition::NetworkBlocked(text)) = found else { panic!("not found") };
+        let condition = blocked(&ruleset("drop", r#""expr": []"#), &samples::desired());
+        let Some(Condition::NetworkBlocked(text)) = condition else { panic!("not found") };
         assert!(text.contains("chain ip filter FORWARD drops"), "{text}");
         assert!(text.contains("insert rule ip filter FORWARD iifname \"skp*\" accept"), "{text}");
     }
@@ -370,9 +373,9 @@ mod tests {
             ("-A INPUT -j OWN\n-A OWN -j OWN\n-A INPUT -j LOG", false, false),
         ] {
             let items = legacy(rules);
-            let found =
+            let verdicts =
                 (describe_blocking(&items, 1, &[]).is_some(), suspects(&items, Hook::Input).is_some());
-            assert_eq!(found, (is_certain, is_suspected), "{rules}");
+            assert_eq!(verdicts, (is_certain, is_suspected), "{rules}");
         }
     }
 

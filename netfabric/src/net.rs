@@ -24,7 +24,9 @@ impl Mac {
 
     /// The address of a node's VXLAN device. Every node can derive it for every other node.
     pub fn of_overlay(node: &str, network: u32) -> Self {
+        // Only the low two bytes of the network's number are hashed.
         let hash = fnv64(&[node.as_bytes(), b"/", &network.to_be_bytes()[2..]]).to_be_bytes();
+        // 0x06 makes it a locally administered unicast address.
         Self([0x06, hash[0], hash[1], hash[2], hash[3], hash[4]])
     }
 }

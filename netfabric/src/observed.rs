@@ -258,13 +258,13 @@ impl Observed {
             }
             Action::RepairLink { link, mac, mtu } => {
                 if mac.is_some() {
-                    self.neighbours.retain(|(on, _), _| *on != link);
+                    self.neighbours.retain(|(entry_link, _), _| *entry_link != link);
                 }
 
-                if let Some(known) = self.links.get_mut(&link) {
-                    known.mac = mac.unwrap_or(known.mac);
-                    known.mtu = mtu.unwrap_or(known.mtu);
-                    known.up = true;
+                if let Some(state) = self.links.get_mut(&link) {
+                    state.mac = mac.unwrap_or(state.mac);
+                    state.mtu = mtu.unwrap_or(state.mtu);
+                    state.up = true;
                 }
             }
             Action::DeleteLink { link } => self.remove_link(&link),
@@ -302,8 +302,8 @@ impl Observed {
                 self.forwarding.remove(&(link, mac));
             }
             Action::AttachPod { link, end } => {
-                let host = Link { mac: Mac::GATEWAY, mtu: end.mtu, up: true, kind: LinkKind::Veth };
-                self.links.insert(link.clone(), host);
+                let host_end = Link { mac: Mac::GATEWAY, mtu: end.mtu, up: true, kind: LinkKind::Veth };
+                self.links.insert(link.clone(), host_end);
                 self.pods.insert(link, end);
             }
             Action::ResizePod { link, end } => {
@@ -348,9 +348,9 @@ impl Observed {
         self.pods.remove(link);
         self.tunnels.remove(link);
         self.without_offload.remove(link);
-        self.addresses.retain(|(on, _)| on != link);
-        self.neighbours.retain(|(on, _), _| on != link);
-        self.forwarding.retain(|(on, _), _| on != link);
+        self.addresses.retain(|(entry_link, _)| entry_link != link);
+        self.neighbours.retain(|(entry_link, _), _| entry_link != link);
+        self.forwarding.retain(|(entry_link, _), _| entry_link != link);
         self.routes.retain(|_, route| route.link() != Some(link));
     }
 

@@ -121,10 +121,10 @@ mod tests {
     #[test]
     fn subnets_and_routes_overlap_but_default_routes_do_not() {
         let routes = ["0.0.0.0/0", "0.0.0.0/1", "10.42.7.0/24", "10.0.0.0/8", "192.168.0.0/16"];
-        let found =
+        let overlaps =
             host(&[([10, 42, 7, 5], 24), ([10, 44, 0, 1], 32)], &routes).overlaps(net("10.42.0.0/16"));
-        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        assert_eq!(found, ["10.42.7.5/24 on eth0", "the route to 10.0.0.0/8 through wg0"]);
+        let overlaps: Vec<String> = overlaps.iter().map(ToString::to_string).collect();
+        assert_eq!(overlaps, ["10.42.7.5/24 on eth0", "the route to 10.0.0.0/8 through wg0"]);
         assert_eq!(host(&[([10, 1, 0, 5], 8)], &[]).overlaps(net("10.42.0.0/16")).len(), 1, "a wider subnet");
     }
 

@@ -41,8 +41,8 @@ impl Planner {
         let frontends = services::frontends(desired, &pods, observed, &scope, &mut self.history.refused);
         draft.plan.refused.extend(self.history.refused.values().flatten().cloned());
 
-        let wanted = links::DesiredLinks::of(desired, &peers, &pods, observed, &mut draft);
-        wanted.remove_links(&mut draft);
+        let desired_links = links::DesiredLinks::of(desired, &peers, &pods, observed, &mut draft);
+        desired_links.remove_links(&mut draft);
 
         let mut table = rules::DesiredTable::new(&scope, observed);
         table.add_node(desired, &peers, &pods);
@@ -59,7 +59,7 @@ impl Planner {
         }
 
         forwarding::enable(&mut draft);
-        wanted.reconcile(&mut draft);
+        desired_links.reconcile(&mut draft);
         routing_rules::reconcile(desired, observed, &mut draft);
         forwarding::reconcile_chains(desired, observed, &mut draft);
         draft.table(changes.cleanup);

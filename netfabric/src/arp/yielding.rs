@@ -19,28 +19,30 @@ const SILENCE_SECONDS: u32 = 30;
 /// Replaces the table, which also ends any ARP suppression. If `held` is empty, the table is removed.
 pub fn yield_when_announced(held: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let links = getifaddrs()?.filter(|link| !is_our_link(&link.interface_name));
-    let own = links.filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
-    nft::run_once(&script(held, &own), |_| ()).map_err(io::Error::other)
+    let own_macs = links.filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
+    nft::run_once(&script(held, &own_macs), |_| ()).map_err(io::Error::other)
 }
 
-/// `own` lists this node's MAC addresses, because two of its interfaces may receive each other's frames.
-fn script(held: &BTreeSet<Ipv4Addr>, own: &BTreeSet<[u8; 6]>) -> String {
-    let remove = format!("add table arp {NAME}\ndelete table arp {NAME}\n");
+/// `own_macs` is a list, because two of this node's interfaces may receive each other's frames.
+fn script(held: &BTreeSet<Ipv4Addr>, own_macs: &BTreeSet<[u8; 6]>) -> String {
+    let removal = format!("add table arp {NAME}\ndelete table arp {NAME}\n");
     if held.is_empty() {
-        return remove;
+        return removal;
     }
 
     let announcements: Vec<String> = held.iter().map(|address| format!("{address} . {address}")).collect();
-    let own: Vec<String> = own.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect();
+    let own_macs: Vec<String> =
+        own_macs.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect();
     let announcements = announcements.join(", ");
-    let own = own.join(", ");
+    let own_macs = own_macs.join(", ");
+
     format!(
-        "{remove}table arp {NAME} {{
+        "{removal}table arp {NAME} {{
     set yielded {{ type ipv4_addr; flags dynamic, timeout; timeout {SILENCE_SECONDS}s; size 65535; }}
     chain announced {{
         type filter hook input priority 0;
         iifname \"{POD_LINK_PREFIX}*\" accept
-        arp saddr ether != {{ {own} }} arp saddr ip . arp daddr ip {{ {announcements} }} update @yielded {{ arp saddr ip }}
+        arp saddr ether != {{ {own_macs} }} arp saddr ip . arp daddr ip {{ {announcements} }} update @yielded {{ arp saddr ip }}
     }}
     chain silence {{
         type filter hook output priority 0;

@@ -47,7 +47,7 @@ impl<'a> Scope<'a> {
         let name = links.find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
 
         let namespace = self.client.and_then(|client| client.namespace.as_ref());
-        let expanded = namespace.into_iter().flat_map(|namespace| {
+        let expansions = namespace.into_iter().flat_map(|namespace| {
             [
                 format!("{name}.{namespace}.svc.{DOMAIN}"),
                 format!("{name}.svc.{DOMAIN}"),
@@ -56,16 +56,19 @@ impl<'a> Scope<'a> {
         });
 
         // An entry without records is only the ancestor of a name.
-        let with_records = |name: &str| {
-            let mut all = self.networks.iter().map(|records| records.find(name));
-            all.find(|found| matches!(found, LookupResult::Found(named) if !named.is_empty()))
+        let find_with_records = |name: &str| {
+            let mut results = self.networks.iter().map(|records| records.find(name));
+            results.find(|result| matches!(result, LookupResult::Found(record_set) if !record_set.is_empty()))
         };
-        let found = expanded.into_iter().find_map(|name| with_records(&name)).or_else(|| with_records(name));
-        let found =
-            found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(LookupResult::External);
+        let result = expansions
+            .into_iter()
+            .find_map(|name| find_with_records(&name))
+            .or_else(|| find_with_records(name));
+        let result =
+            result.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(LookupResult::External);
 
-        if found != LookupResult::External || *self.upstream() != Upstream::Node {
-            return found;
+        if result != LookupResult::External || *self.upstream() != Upstream::Node {
+            return result;
         }
 
         let find_expanded = || self.search_expansions(name).iter().find_map(|name| self.custom.find(name));
@@ -108,8 +111,8 @@ mod tests {
 
     #[test]
     fn client_resolves_names_only_in_its_networks() {
-        let network = |name: &str, second: u8| {
-            let address = Ipv4Addr::new(10, second, 0, 2);
+        let network = |name: &str, second_octet: u8| {
+            let address = Ipv4Addr::new(10, second_octet, 0, 2);
             let pod = NamedPod { namespace: "n".into(), address, names: vec![format!("in-{name}")] };
             (Ipv4Net::around(address, 16), Records::build(name, [], [&pod]))
         };
@@ -122,25 +125,25 @@ mod tests {
             ..Client::default()
         };
 
-        let both = Ipv4Addr::new(10, 44, 0, 9);
-        let single = Ipv4Addr::new(10, 44, 0, 8);
+        let in_both_networks = Ipv4Addr::new(10, 44, 0, 9);
+        let in_front_only = Ipv4Addr::new(10, 44, 0, 8);
         let mut records = default.with_networks(vec![front, back]);
-        records.set_client(both, "uid", Some(client));
+        records.set_client(in_both_networks, "uid", Some(client));
         records.set_search(&["lan".into()]);
 
         let is_known = |from, name| matches!(records.seen_by(from).find(name), LookupResult::Found(_));
         for name in ["in-front", "in-back", "in-back.back", "in-back.n", "in-back.n.svc.cluster.local", "db"]
         {
-            assert!(is_known(both, name), "{name}");
-            assert_eq!(is_known(single, name), name == "in-front", "{name}");
+            assert!(is_known(in_both_networks, name), "{name}");
+            assert_eq!(is_known(in_front_only, name), name == "in-front", "{name}");
         }
 
         for name in ["in-default", "other", "n", "svc"] {
-            assert_eq!(records.seen_by(both).find(name), LookupResult::External, "{name}");
+            assert_eq!(records.seen_by(in_both_networks).find(name), LookupResult::External, "{name}");
         }
 
-        assert_eq!(records.seen_by(both).search_expansions("nas"), ["nas.lan"]);
-        assert!(records.seen_by(both).search_expansions("example.com").is_empty());
-        assert!(records.seen_by(single).search_expansions("nas").is_empty());
+        assert_eq!(records.seen_by(in_both_networks).search_expansions("nas"), ["nas.lan"]);
+        assert!(records.seen_by(in_both_networks).search_expansions("example.com").is_empty());
+        assert!(records.seen_by(in_front_only).search_expansions("nas").is_empty());
     }
 }

@@ -20,29 +20,31 @@ impl CustomRecords {
         records: &BTreeMap<String, Target>,
         nodes: impl IntoIterator<Item = &'a (String, Ipv4Addr)>,
     ) -> CustomRecords {
-        let mut all: BTreeMap<_, _> = nodes
+        let mut targets: BTreeMap<_, _> = nodes
             .into_iter()
             .map(|(name, address)| (name.clone(), Target::Addresses(vec![*address])))
             .collect();
-        all.extend(records.clone());
+        targets.extend(records.clone());
 
         let mut custom = CustomRecords::default();
-        for (name, target) in all {
-            let named = match target {
+        for (name, target) in targets {
+            let record_set = match target {
                 Target::Addresses(addresses) => RecordSet { addresses, ..RecordSet::default() },
-                Target::Alias(other) => RecordSet { alias: Some(other), ..RecordSet::default() },
+                Target::Alias(canonical_name) => {
+                    RecordSet { alias: Some(canonical_name), ..RecordSet::default() }
+                }
             };
 
             if let Some(domain) = name.strip_prefix("*.") {
-                custom.wildcards.insert(domain.into(), named);
+                custom.wildcards.insert(domain.into(), record_set);
                 continue;
             }
 
-            for address in &named.addresses {
+            for address in &record_set.addresses {
                 custom.exact.entry(reverse_name(*address)).or_default().pointers.push(name.clone());
             }
 
-            custom.exact.insert(name, named);
+            custom.exact.insert(name, record_set);
         }
 
         custom

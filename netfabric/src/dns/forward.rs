@@ -33,6 +33,7 @@ pub struct Forwarded {
     pub authorities: Vec<Record>,
 }
 
+/// A name and a record type.
 type Key = (String, u16);
 
 #[derive(Debug)]
@@ -72,8 +73,8 @@ impl Forwarder {
     /// The cached response, or that of the first server that responds; `None` if none does.
     pub async fn resolve(&self, client: IpAddr, name: &str, query: &Query) -> Option<Forwarded> {
         let key = (name.to_owned(), u16::from(query.query_type()));
-        if let Some(found) = self.state().cached(&key, now()) {
-            return Some(found);
+        if let Some(reply) = self.state().cached(&key, now()) {
+            return Some(reply);
         }
 
         let _permit = IN_FLIGHT.acquire(client)?;
@@ -93,6 +94,7 @@ impl Forwarder {
                 }
                 Err(error) => {
                     tracing::debug!(%upstream, name, %error, "upstream DNS server is unreachable");
+                    // Move it to the end of the list.
                     self.state().servers(name).sort_by_key(|other| *other == upstream);
                 }
             }
@@ -149,29 +151,29 @@ impl State {
     fn cached(&self, key: &Key, now: Instant) -> Option<Forwarded> {
         let entry = self.cache.get(key).filter(|entry| entry.until > now)?;
         let age = now.duration_since(entry.since).as_secs() as u32;
-        let mut aged = entry.reply.clone();
-        for record in aged.answers.iter_mut().chain(&mut aged.authorities) {
+        let mut reply = entry.reply.clone();
+        for record in reply.answers.iter_mut().chain(&mut reply.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
         }
 
-        Some(aged)
+        Some(reply)
     }
 
     /// A negative response is cached for as long as the zone specifies (RFC 2308).
     fn store(&mut self, key: Key, reply: Forwarded, now: Instant) {
-        let negative = reply.authorities.iter().filter_map(|record| match &record.data {
+        let negative_ttls = reply.authorities.iter().filter_map(|record| match &record.data {
             RData::SOA(zone) => Some(record.ttl.min(zone.minimum).min(MAX_NEGATIVE_CACHE_SECONDS)),
             _ => None,
         });
-        let Some(seconds) = reply.answers.iter().map(|record| record.ttl).chain(negative).min() else {
+        let Some(seconds) = reply.answers.iter().map(|record| record.ttl).chain(negative_ttls).min() else {
             return;
         };
 
         if self.cache.len() >= MAX_CACHE_ENTRIES {
             // Evicts the half that expires first.
             let mut expiries: Vec<Instant> = self.cache.values().map(|entry| entry.until).collect();
-            let middle = *expiries.select_nth_unstable(MAX_CACHE_ENTRIES / 2).1;
-            self.cache.retain(|_, entry| entry.until > middle);
+            let median_expiry = *expiries.select_nth_unstable(MAX_CACHE_ENTRIES / 2).1;
+            self.cache.retain(|_, entry| entry.until > median_expiry);
         }
 
         let until = now + Duration::from_secs(u64::from(seconds.min(MAX_CACHE_SECONDS)));
@@ -192,8 +194,8 @@ async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> 
 
     let without_edns = request.to_vec().map_err(io::Error::other)?;
     request.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
-
     let bytes = request.to_vec().map_err(io::Error::other)?;
+
     let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
     let mut reply = timeout(UPSTREAM_TIMEOUT, query_udp(upstream, netns, request.metadata.id, query, &bytes))
         .await
@@ -227,14 +229,14 @@ async fn query_udp(
     query: &Query,
     bytes: &[u8],
 ) -> io::Result<Message> {
-    let any: SocketAddr = match upstream {
+    let wildcard_address: SocketAddr = match upstream {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
     };
-    let socket = open(netns, move || std::net::UdpSocket::bind(any)).await?;
+    let socket = open(netns, move || std::net::UdpSocket::bind(wildcard_address)).await?;
     socket.set_nonblocking(true)?;
-
     let socket = UdpSocket::from_std(socket)?;
+
     socket.connect(upstream).await?;
     socket.send(bytes).await?;
 
@@ -265,6 +267,7 @@ fn parse_datagram(bytes: &[u8]) -> Option<Message> {
 async fn query_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io::Result<Message> {
     let create = if upstream.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
     let mut stream = open(netns, create).await?.connect(upstream).await?;
+
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);
     stream.write_all(&framed).await?;
@@ -285,8 +288,8 @@ mod tests {
     async fn truncated_response_is_retried_over_tcp() {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap();
-
         let udp = UdpSocket::bind(address).await.unwrap();
+
         let name = Name::from_ascii("long.test.").unwrap();
         let upstream = async {
             let mut buffer = [0; 512];
@@ -296,13 +299,13 @@ mod tests {
                 .answers
                 .extend((0..60).map(|n| Record::from_rdata(name.clone(), 1, RData::A(A::new(192, 0, 2, n)))));
 
-            let whole = reply.to_vec().unwrap();
+            let full_reply = reply.to_vec().unwrap();
             reply.metadata.truncation = true;
             udp.send_to(&reply.to_vec().unwrap()[..512], client).await.unwrap();
 
             let mut stream = tcp.accept().await.unwrap().0;
-            stream.write_u16(whole.len() as u16).await.unwrap();
-            stream.write_all(&whole).await.unwrap();
+            stream.write_u16(full_reply.len() as u16).await.unwrap();
+            stream.write_all(&full_reply).await.unwrap();
 
             stream
         };

@@ -61,7 +61,9 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
     let mut buffer = vec![0; 4096];
     let mut batch = Vec::new();
     while socket.readable().await.is_ok() {
+        // Reap the tasks that have finished.
         while tasks.try_join_next().is_some() {}
+
         for _ in 0..BATCH {
             let Ok((length, client)) = socket.try_recv_from(&mut buffer) else { break };
             let Some(permit) = QUERIES.acquire(client.ip()) else { continue };
@@ -102,6 +104,7 @@ async fn serve_tcp(listener: TcpListener, handler: Handler) {
             continue;
         };
 
+        // Reap the tasks that have finished.
         while tasks.try_join_next().is_some() {}
         let Some(permit) = CONNECTIONS.acquire(client.ip()) else { continue };
 
@@ -124,7 +127,7 @@ async fn exchange(stream: &mut TcpStream, client: SocketAddr, handler: &Handler)
         Outcome::Done(response) => response?,
         Outcome::Forward(query_to_forward) => handler.finish(query_to_forward).await?,
     };
-    let framed = [&u16::try_from(response.len()).ok()?.to_be_bytes(), response.as_slice()].concat();
 
+    let framed = [&u16::try_from(response.len()).ok()?.to_be_bytes(), response.as_slice()].concat();
     timeout(TCP_TIMEOUT, stream.write_all(&framed)).await.ok()?.ok()
 }

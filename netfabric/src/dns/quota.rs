@@ -41,6 +41,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let Usage { total, clients } = &mut *self.0.used.lock();
         *total -= 1;
+        // A client's entry goes away with its last permit.
         if let Some(used @ 2..) = clients.remove(&self.1) {
             clients.insert(self.1, used - 1);
         }

@@ -153,8 +153,8 @@ impl Records {
         for zone in ["svc", "pod"] {
             // The zone exists without records. `is_ordered` distinguishes it from a claim that only reserves
             // the name.
-            let exists = RecordSet { is_ordered: true, ..RecordSet::EMPTY };
-            records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, exists), true);
+            let zone_marker = RecordSet { is_ordered: true, ..RecordSet::EMPTY };
+            records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, zone_marker), true);
         }
 
         for service in services {
@@ -195,9 +195,9 @@ impl Records {
     }
 
     fn apply(&mut self, claims: Claims, rank: Rank, is_present: bool) {
-        for (name, mut named) in claims.0 {
-            named.remove_duplicates();
-            self.names.set(&name, (rank, named), is_present);
+        for (name, mut record_set) in claims.0 {
+            record_set.remove_duplicates();
+            self.names.set(&name, (rank, record_set), is_present);
         }
     }
 
@@ -264,9 +264,10 @@ impl Records {
                 .find(|(range, _)| range.contains(address))
                 .map_or(self, |(_, records)| records)
         };
-        let next = self.clients.range((address, String::new())..).next();
-        let client =
-            next.filter(|((client_address, _), _)| *client_address == address).map(|(_, client)| client);
+        let next_entry = self.clients.range((address, String::new())..).next();
+        let client = next_entry
+            .filter(|((client_address, _), _)| *client_address == address)
+            .map(|(_, client)| client);
         let networks = match client {
             Some(client) => client.networks.iter().map(|range| records_of(range.address())).collect(),
             None => vec![records_of(address)],
@@ -277,15 +278,15 @@ impl Records {
 
     /// Adds a name for the cluster itself.
     pub fn with_name(mut self, name: &str, addresses: &[Ipv4Addr]) -> Self {
-        let named = RecordSet { addresses: addresses.to_vec(), is_ordered: true, ..RecordSet::EMPTY };
-        self.names.set(name, (Rank::Cluster, named), true);
+        let record_set = RecordSet { addresses: addresses.to_vec(), is_ordered: true, ..RecordSet::EMPTY };
+        self.names.set(name, (Rank::Cluster, record_set), true);
         self
     }
 
     /// Looks up `name`, which must be in lower case and have no trailing dot.
     pub fn find(&self, name: &str) -> LookupResult<'_> {
         match self.names.get(name) {
-            Some(named) => LookupResult::Found(named),
+            Some(record_set) => LookupResult::Found(record_set),
             None if name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.')) => {
                 LookupResult::NxDomain
             }
@@ -329,8 +330,8 @@ impl Claims {
             ServiceAddresses::Endpoints => {
                 self.records_mut(name.clone());
             }
-            ServiceAddresses::Alias(other) => {
-                self.records_mut(name).alias = Some(other.trim_end_matches('.').to_lowercase());
+            ServiceAddresses::Alias(target) => {
+                self.records_mut(name).alias = Some(target.trim_end_matches('.').to_lowercase());
                 return;
             }
         }
@@ -359,8 +360,9 @@ impl Claims {
         }
 
         for port in ports {
-            let named = port.name.iter().map(|name| format!("_{name}._{}.{service}", port.protocol.name()));
-            for name in named.chain([service.to_owned()]) {
+            let port_names =
+                port.name.iter().map(|name| format!("_{name}._{}.{service}", port.protocol.name()));
+            for name in port_names.chain([service.to_owned()]) {
                 self.records_mut(name).services.push((port.port, target.to_owned()));
             }
         }
@@ -369,8 +371,8 @@ impl Claims {
 
 /// The address that a name in the reverse zone encodes.
 fn address_of_reverse_name(name: &str) -> Option<Ipv4Addr> {
-    let backwards: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
-    Some(backwards.to_bits().swap_bytes().into())
+    let reversed_address: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
+    Some(reversed_address.to_bits().swap_bytes().into())
 }
 
 fn dashed(address: Ipv4Addr) -> String {
@@ -422,7 +424,7 @@ mod tests {
 
     fn lookup(name: &str) -> RecordSet {
         match records().find(name) {
-            LookupResult::Found(named) => named.clone(),
+            LookupResult::Found(record_set) => record_set.clone(),
             other => panic!("{name}: {other:?}"),
         }
     }
@@ -467,7 +469,9 @@ mod tests {
         };
 
         let addresses = |records: &Records, name| match records.find(name) {
-            LookupResult::Found(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
+            LookupResult::Found(record_set) => {
+                record_set.addresses.iter().map(|address| address.octets()[3]).collect()
+            }
             _ => Vec::new(),
         };
 
@@ -502,7 +506,7 @@ mod tests {
 
         for name in ["svc.cluster.local", "cluster.local"] {
             assert!(
-                matches!(Records::build("", &[], &[]).find(name), LookupResult::Found(named) if named.is_empty())
+                matches!(Records::build("", &[], &[]).find(name), LookupResult::Found(record_set) if record_set.is_empty())
             );
         }
     }

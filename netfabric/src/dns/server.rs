@@ -61,10 +61,10 @@ impl Sockets {
     pub fn bind(addresses: &[SocketAddr]) -> Result<Self, ServeError> {
         let mut sockets = Self::default();
         for address in addresses {
-            let failed = |error| ServeError::Bind(*address, error);
-            let udp = bound_socket(*address, SockType::Datagram).map_err(failed)?;
-            let tcp = bound_socket(*address, SockType::Stream).map_err(failed)?;
-            listen(&tcp, Backlog::MAXALLOWABLE).map_err(|error| failed(error.into()))?;
+            let bind_error = |error| ServeError::Bind(*address, error);
+            let udp = bound_socket(*address, SockType::Datagram).map_err(bind_error)?;
+            let tcp = bound_socket(*address, SockType::Stream).map_err(bind_error)?;
+            listen(&tcp, Backlog::MAXALLOWABLE).map_err(|error| bind_error(error.into()))?;
             sockets.0.push((*address, udp.into(), tcp.into()));
         }
 
@@ -199,9 +199,9 @@ impl Handler {
     }
 
     pub(super) async fn finish(&self, mut external: Box<ExternalQuery>) -> Option<Vec<u8>> {
-        let mut answer = self.forward(&external).await;
-        answer.answers.splice(0..0, external.aliases.drain(..));
-        encode(&external.request, &answer)
+        let mut response = self.forward(&external).await;
+        response.answers.splice(0..0, external.aliases.drain(..));
+        encode(&external.request, &response)
     }
 
     fn answer(&self, request: Request) -> Outcome {
@@ -221,11 +221,13 @@ impl Handler {
             return fail(ResponseCode::Refused);
         };
 
-        let all = self.records.borrow();
-        let records = &all.seen_by(client);
+        let all_records = self.records.borrow();
+        let records = &all_records.seen_by(client);
         let mut name = to_lookup_key(query.name());
         let mut aliases = Vec::new();
-        let mut found = loop {
+
+        // Follow CNAME records until a name has other records, or is outside the cluster.
+        let mut response = loop {
             match records.find(&name) {
                 LookupResult::Found(RecordSet { alias: Some(alias), .. }) => {
                     let Some(target) = absolute(alias).filter(|_| aliases.len() < MAX_ALIASES) else {
@@ -240,8 +242,8 @@ impl Handler {
                     name = alias.clone();
                     query = Query::query(target, query.query_type());
                 }
-                LookupResult::Found(named) => {
-                    break records_response(records, &name, &query, named, request.metadata.id);
+                LookupResult::Found(record_set) => {
+                    break records_response(records, &name, &query, record_set, request.metadata.id);
                 }
                 LookupResult::NxDomain => break empty_response(ResponseCode::NXDomain, &name),
                 LookupResult::External => {
@@ -259,8 +261,8 @@ impl Handler {
             }
         };
 
-        found.answers.splice(0..0, aliases);
-        Outcome::Done(encode(&request, &found))
+        response.answers.splice(0..0, aliases);
+        Outcome::Done(encode(&request, &response))
     }
 
     async fn forward(
@@ -275,9 +277,9 @@ impl Handler {
             }
         };
 
-        for expanded in expansions {
-            let Some(target) = absolute(expanded) else { continue };
-            match resolve(expanded, &Query::query(target.clone(), query.query_type())).await {
+        for expansion in expansions {
+            let Some(target) = absolute(expansion) else { continue };
+            match resolve(expansion, &Query::query(target.clone(), query.query_type())).await {
                 Some(Forwarded { code: ResponseCode::NoError, mut answers, .. }) => {
                     if !answers.is_empty() {
                         answers.insert(0, record(query.name(), RData::CNAME(CNAME(target))));
@@ -303,22 +305,25 @@ fn records_response(
     records: &Scope<'_>,
     name: &str,
     query: &Query,
-    named: &RecordSet,
+    record_set: &RecordSet,
     rotation: u16,
 ) -> Response {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
-        RecordType::A | RecordType::ANY => addresses(named).collect(),
+        RecordType::A | RecordType::ANY => addresses(record_set).collect(),
         RecordType::SRV => {
-            let weight = (100 / named.services.len().max(1)).max(1) as u16;
+            // All targets have the same priority (0) and an equal share of the weight.
+            let weight = (100 / record_set.services.len().max(1)).max(1) as u16;
             let service = |(port, target): &(u16, String)| {
                 Some(RData::SRV(SRV::new(0, weight, *port, absolute(target)?)))
             };
-            named.services.iter().filter_map(service).collect()
+            record_set.services.iter().filter_map(service).collect()
         }
-        RecordType::TXT => named.text.iter().map(|text| RData::TXT(TXT::new(vec![(*text).into()]))).collect(),
+        RecordType::TXT => {
+            record_set.text.iter().map(|text| RData::TXT(TXT::new(vec![(*text).into()]))).collect()
+        }
         RecordType::PTR => {
-            named.pointers.iter().filter_map(|name| Some(RData::PTR(PTR(absolute(name)?)))).collect()
+            record_set.pointers.iter().filter_map(|name| Some(RData::PTR(PTR(absolute(name)?)))).collect()
         }
         RecordType::SOA if name == DOMAIN => start_of_authority().into_iter().collect(),
         RecordType::NS if name == DOMAIN => {
@@ -331,15 +336,15 @@ fn records_response(
         return empty_response(ResponseCode::NoError, name);
     }
 
-    let first = if named.is_ordered { 0 } else { usize::from(rotation) % data.len() };
+    let first_index = if record_set.is_ordered { 0 } else { usize::from(rotation) % data.len() };
     let mut answers: Vec<Record> = data.into_iter().map(|data| record(query.name(), data)).collect();
-    answers.rotate_left(first);
+    answers.rotate_left(first_index);
 
     let mut additionals = Vec::new();
     if query.query_type() == RecordType::SRV {
-        for target in named.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
-            if let (LookupResult::Found(named), Some(name)) = (records.find(target), absolute(target)) {
-                additionals.extend(addresses(named).map(|data| record(&name, data)));
+        for target in record_set.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
+            if let (LookupResult::Found(record_set), Some(name)) = (records.find(target), absolute(target)) {
+                additionals.extend(addresses(record_set).map(|data| record(&name, data)));
             }
         }
     }
@@ -347,8 +352,8 @@ fn records_response(
     Response { authoritative: true, answers, additionals, ..Response::default() }
 }
 
-fn addresses(named: &RecordSet) -> impl Iterator<Item = RData> {
-    named.addresses.iter().map(|address| RData::A(A(*address)))
+fn addresses(record_set: &RecordSet) -> impl Iterator<Item = RData> {
+    record_set.addresses.iter().map(|address| RData::A(A(*address)))
 }
 
 /// A response without records. Its authority section sets the negative caching time.
@@ -374,6 +379,7 @@ fn absolute(name: &str) -> Option<Name> {
 fn start_of_authority() -> Option<RData> {
     static DATA: LazyLock<Option<RData>> = LazyLock::new(|| {
         let mailbox = absolute(&format!("hostmaster.{DOMAIN}"))?;
+        // The numbers are the serial, then the refresh, retry and expiry times in seconds.
         Some(RData::SOA(SOA::new(absolute(SERVER)?, mailbox, 1, 7200, 1800, 86400, TTL_SECONDS)))
     });
 
@@ -394,6 +400,7 @@ fn to_lookup_key(name: &Name) -> String {
     }
 
     text.make_ascii_lowercase();
+    // Remove the trailing dot.
     text.pop();
     text
 }
@@ -416,6 +423,7 @@ fn encode(request: &Request, answer: &Response) -> Option<Vec<u8>> {
     metadata.authoritative = answer.authoritative;
     metadata.recursion_available = true;
 
+    // Without EDNS, a UDP message has at most 512 bytes (RFC 1035).
     let mut edns = Edns::new();
     edns.set_rcode_high(answer.code.high());
     edns.set_max_payload(

@@ -33,9 +33,12 @@ static EMPTY: RecordSet = RecordSet::EMPTY;
 impl Table {
     pub fn get(&self, name: &str) -> Option<&RecordSet> {
         let entry = self.0.get(name)?;
-        let named =
-            entry.merged.as_deref().or(entry.claims.first().map(|(_, named)| named)).unwrap_or(&EMPTY);
-        (entry.descendants > 0 || *named != EMPTY).then_some(named)
+        let record_set = entry
+            .merged
+            .as_deref()
+            .or(entry.claims.first().map(|(_, record_set)| record_set))
+            .unwrap_or(&EMPTY);
+        (entry.descendants > 0 || *record_set != EMPTY).then_some(record_set)
     }
 
     /// Adds a claim, or removes an equal one.
@@ -44,12 +47,13 @@ impl Table {
         let mut is_changed = true;
         self.change(name, |entry| {
             match (entry.claims.binary_search(&claim), is_present) {
-                (Ok(at) | Err(at), true) => {
+                (Ok(index) | Err(index), true) => {
+                    // Most names have one claim, so the first allocation holds only one.
                     entry.claims.reserve_exact(usize::from(entry.claims.is_empty()));
-                    entry.claims.insert(at, claim);
+                    entry.claims.insert(index, claim);
                 }
-                (Ok(at), false) => {
-                    entry.claims.remove(at);
+                (Ok(index), false) => {
+                    entry.claims.remove(index);
                 }
                 (Err(_), false) => is_changed = false,
             }
@@ -57,8 +61,8 @@ impl Table {
             entry.merged = merge(&entry.claims);
         });
 
-        let is_inside = name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.'));
-        if !(is_changed && has_records && is_inside) {
+        let is_in_cluster_domain = name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.'));
+        if !(is_changed && has_records && is_in_cluster_domain) {
             return;
         }
 
@@ -84,24 +88,24 @@ impl Table {
 }
 
 fn merge(claims: &[(Rank, RecordSet)]) -> Option<Box<RecordSet>> {
-    let [(best, first), (second, _), ..] = claims else { return None };
-    if best != second {
+    let [(best_rank, first), (second_rank, _), ..] = claims else { return None };
+    if best_rank != second_rank {
         return None;
     }
 
-    let mut all = Box::new(first.clone());
-    for (_, named) in claims[1..].iter().take_while(|(rank, _)| rank == best) {
-        all.addresses.extend(&named.addresses);
-        all.services.extend_from_slice(&named.services);
+    let mut union = Box::new(first.clone());
+    for (_, record_set) in claims[1..].iter().take_while(|(rank, _)| rank == best_rank) {
+        union.addresses.extend(&record_set.addresses);
+        union.services.extend_from_slice(&record_set.services);
 
         // Pods on the host network share the node's address, whose PTR record names only one of them.
-        if *best < Rank::ReadyPod {
-            all.pointers.extend_from_slice(&named.pointers);
+        if *best_rank < Rank::ReadyPod {
+            union.pointers.extend_from_slice(&record_set.pointers);
         }
 
-        all.alias = all.alias.take().or_else(|| named.alias.clone());
+        union.alias = union.alias.take().or_else(|| record_set.alias.clone());
     }
 
-    all.remove_duplicates();
-    Some(all)
+    union.remove_duplicates();
+    Some(union)
 }

@@ -173,7 +173,7 @@ fn output(isolation: &Isolation) -> Vec<String> {
 fn sockets(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
     let mesh = (Protocol::Udp, SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), isolation.mesh_port));
     let rules = isolation.listeners.iter().chain([&mesh]).map(|(protocol, socket)| {
-        let bound = match socket.ip().to_canonical() {
+        let address_match = match socket.ip().to_canonical() {
             IpAddr::V4(ip) if ip.is_unspecified() => "meta nfproto ipv4 ".into(),
             IpAddr::V4(ip) => format!("ip {address} {ip} "),
             // Such a socket usually accepts IPv4 too.
@@ -181,7 +181,7 @@ fn sockets(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
             IpAddr::V6(ip) => format!("ip6 {address} {ip} "),
         };
 
-        format!("{bound}{} {port} {} drop", protocol.name(), socket.port())
+        format!("{address_match}{} {port} {} drop", protocol.name(), socket.port())
     });
 
     rules.collect::<BTreeSet<_>>().into_iter().collect()

@@ -23,7 +23,7 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
         })
         .collect();
 
-    let mut found = BTreeSet::new();
+    let mut listening_sockets = BTreeSet::new();
     for (protocol, state) in [(Protocol::Tcp, LISTEN), (Protocol::Udp, UNCONNECTED)] {
         for suffix in ["", "6"] {
             let table = fs::read_to_string(format!("/proc/thread-self/net/{}{suffix}", protocol.name()));
@@ -40,11 +40,11 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
 
             let servers =
                 sockets.filter(|socket| protocol == Protocol::Tcp || socket.port() < FIRST_EPHEMERAL_PORT);
-            found.extend(servers.map(|socket| (protocol, socket)));
+            listening_sockets.extend(servers.map(|socket| (protocol, socket)));
         }
     }
 
-    found
+    listening_sockets
 }
 
 /// The kernel prints an address as 32-bit words in the host's byte order.

@@ -61,12 +61,14 @@ impl Prober {
         let socket = UdpSocket::bind((origin.underlay, 0))?;
         socket.set_nonblocking(true)?;
 
-        let vxlan = [[8, 0, 0, 0], (origin.vni << 8).to_be_bytes()].concat();
+        // The flag 8 marks the VNI as valid.
+        let vxlan_header = [[8, 0, 0, 0], (origin.vni << 8).to_be_bytes()].concat();
         for target in targets {
             let source_mac = Mac::of_overlay(&origin.name.0, origin.network.0);
             let target_mac = Mac::of_overlay(&target.name.0, origin.network.0);
             let packet = echo_request(origin.overlay, target.overlay, self.tag, size);
-            let frame = [&vxlan[..], &target_mac.0, &source_mac.0, &[8, 0], &packet].concat();
+            // 0x0800 is the EtherType of IPv4.
+            let frame = [&vxlan_header[..], &target_mac.0, &source_mac.0, &[8, 0], &packet].concat();
 
             // The target reports a probe that could not be sent as missing.
             let _ = socket.send_to(&frame, (target.through, origin.vxlan_port));
@@ -97,11 +99,11 @@ impl Prober {
 fn echo_request(from: Ipv4Addr, to: Ipv4Addr, tag: u64, size: u16) -> Vec<u8> {
     let mut icmp = [&[ECHO_REQUEST, 0, 0, 0][..], &MAGIC, &tag.to_be_bytes()].concat();
     icmp.resize(usize::from(size).saturating_sub(IP_HEADER).max(icmp.len()), 0);
-
     let sum = checksum(&icmp);
     icmp[2..4].copy_from_slice(&sum);
 
     let [high, low] = size.to_be_bytes();
+    // Version and header length, total length, "don't fragment", a TTL of 64, ICMP, and space for the checksum.
     let mut header =
         [&[0x45, 0, high, low, 0, 0, 0x40, 0, 64, 1, 0, 0][..], &from.octets(), &to.octets()].concat();
     let sum = checksum(&header);
@@ -120,7 +122,7 @@ fn checksum(bytes: &[u8]) -> [u8; 2] {
 }
 
 fn overlay_mtu(link: &LinkName) -> io::Result<u16> {
-    let found = links::link_by_name(&Routing::open()?, link.as_str())?;
-    let found = found.ok_or_else(|| io::Error::other(format!("interface {link} is missing")))?;
-    Ok(u16::try_from(found.mtu).unwrap_or(u16::MAX))
+    let info = links::link_by_name(&Routing::open()?, link.as_str())?;
+    let info = info.ok_or_else(|| io::Error::other(format!("interface {link} is missing")))?;
+    Ok(u16::try_from(info.mtu).unwrap_or(u16::MAX))
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The initial back-off.
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
-/// Repeated passes take at most `1 / SHARE` of the time, however long each one is.
+/// The pause between repeated passes is at least this many times as long as the last pass.
 const SHARE: u32 = 10;
 
 /// The back-off for one trigger of passes.
@@ -36,7 +36,7 @@ impl Backoff {
     }
 
     /// Records a full pass and its duration.
-    pub fn record_pass(&mut self, now: Instant, took: Duration) {
+    pub fn record_pass(&mut self, now: Instant, duration: Duration) {
         if !std::mem::take(&mut self.is_triggered) {
             return;
         }
@@ -44,8 +44,8 @@ impl Backoff {
         let is_recurring = self.until.is_some_and(|until| now < until + self.delay);
         self.delay = if is_recurring { (self.delay * 2).min(self.max_delay) } else { INITIAL_DELAY };
 
-        let share = if is_recurring { took * SHARE } else { INITIAL_DELAY };
-        self.until = Some(now + self.delay.max(share));
+        let min_delay = if is_recurring { duration * SHARE } else { INITIAL_DELAY };
+        self.until = Some(now + self.delay.max(min_delay));
     }
 }
 
@@ -56,17 +56,17 @@ mod tests {
     const MAX_DELAY: Duration = Duration::from_secs(1);
 
     /// The times of the passes, in seconds, when the trigger fires every `every_ms` for ten seconds.
-    fn passes(backoff: &mut Backoff, start: Instant, every_ms: u64, took: Duration) -> Vec<f32> {
+    fn passes(backoff: &mut Backoff, start: Instant, every_ms: u64, duration: Duration) -> Vec<f32> {
         let mut passes = Vec::new();
-        for passed in (0..10_000).step_by(10).map(Duration::from_millis) {
-            let now = start + passed;
-            if (passed.as_millis() as u64).is_multiple_of(every_ms) {
+        for elapsed in (0..10_000).step_by(10).map(Duration::from_millis) {
+            let now = start + elapsed;
+            if (elapsed.as_millis() as u64).is_multiple_of(every_ms) {
                 backoff.trigger();
             }
 
             if backoff.due(now).is_some_and(|due| due <= now) {
-                passes.push(passed.as_secs_f32());
-                backoff.record_pass(now, took);
+                passes.push(elapsed.as_secs_f32());
+                backoff.record_pass(now, duration);
             }
         }
 

@@ -21,14 +21,14 @@ impl Worker {
     /// Reconciles the kernel with `desired` and reports the result.
     pub(super) fn reconcile(&mut self, desired: &Desired, full: bool) -> Report {
         self.process_notifications();
-        let began = now();
-        self.stale |= full || self.retry_backoff.due(began).is_some_and(|due| due <= began);
+        let start = now();
+        self.stale |= full || self.retry_backoff.due(start).is_some_and(|due| due <= start);
 
-        let known = self.current_state(desired);
-        let took = now() - began;
-        self.drift_backoff.record_pass(began, took);
+        let state = self.current_state(desired);
+        let duration = now() - start;
+        self.drift_backoff.record_pass(start, duration);
 
-        let mut observed = match known {
+        let mut observed = match state {
             Ok(observed) => observed,
             Err(error) => {
                 self.retry_backoff.trigger();
@@ -39,17 +39,18 @@ impl Worker {
         observed.cut_blocks.retain(|block| desired.dead_blocks.contains(block));
         let plan = self.planner.plan(desired, &observed);
         let mut report = Report { conditions: self.conditions.clone(), ..Report::default() };
-        let refused = plan.refused.len();
+        let refused_count = plan.refused.len();
         self.stale = !self.apply_plan(plan, desired, &mut observed, &mut report);
         self.observed = Some(observed);
 
-        if report.failures.len() > refused {
+        // Retrying helps only with actions that failed, not with what the planner refused.
+        if report.failures.len() > refused_count {
             self.retry_backoff.trigger();
         }
 
-        let drifted = std::mem::take(&mut self.drifted);
-        if report.changes > 0 && !drifted.is_empty() {
-            let changed = drifted.join(", ");
+        let external_changes = std::mem::take(&mut self.drifted);
+        if report.changes > 0 && !external_changes.is_empty() {
+            let changed = external_changes.join(", ");
             tracing::warn!(
                 changed,
                 "another program changed this node's network configuration; it has been restored"
@@ -85,9 +86,9 @@ impl Worker {
         }
 
         self.planner = Planner::default();
-        let began = now();
+        let start = now();
         let observation = observe(&self.route, &self.netfilter, desired);
-        self.retry_backoff.record_pass(began, now() - began);
+        self.retry_backoff.record_pass(start, now() - start);
 
         let observation = observation?;
         keep_half_closed_connections();
@@ -112,16 +113,17 @@ impl Worker {
         };
         let plan =
             plan(desired, &Observed { has_socket_match: self.has_socket_match, ..observation.observed });
+
         let steps = plan.steps.iter().flat_map(|step| {
             step.action.differences().into_iter().map(|difference| (&step.subject, difference))
         });
-        let refused = plan.refused.iter().map(|failure| (&failure.subject, failure.reason.to_string()));
-        let blocked = observation.conditions.iter().map(Condition::message).map(String::from);
+        let refusals = plan.refused.iter().map(|failure| (&failure.subject, failure.reason.to_string()));
+        let blockages = observation.conditions.iter().map(Condition::message).map(String::from);
 
-        refused
+        refusals
             .chain(steps)
             .map(|(subject, difference)| format!("{subject}: {difference}"))
-            .chain(blocked)
+            .chain(blockages)
             .collect()
     }
 
@@ -136,10 +138,10 @@ impl Worker {
         report.failures = plan.refused;
         report.node_port_addresses = observed.node_port_addresses(desired);
 
-        let mut failed: BTreeSet<Subject> = BTreeSet::new();
+        let mut failed_subjects: BTreeSet<Subject> = BTreeSet::new();
         let mut is_cache_valid = true;
         for step in plan.steps {
-            if failed.contains(&step.subject) {
+            if failed_subjects.contains(&step.subject) {
                 continue;
             }
 
@@ -157,7 +159,7 @@ impl Worker {
                         .push(Failure { subject: step.subject.clone(), reason: error.to_string().into() });
 
                     if step.subject != Subject::Node {
-                        failed.insert(step.subject);
+                        failed_subjects.insert(step.subject);
                     }
                 }
             }
@@ -196,7 +198,7 @@ pub(super) fn thread_ended() -> Report {
 
 /// A script that uses every nftables feature that our rules need.
 pub(super) fn probe_script(has_socket_match: bool) -> String {
-    let nowhere = Ipv4Net::host(Ipv4Addr::LOCALHOST);
+    let dummy_range = Ipv4Net::host(Ipv4Addr::LOCALHOST);
     let dns = crate::desired::DnsAddresses { local: Ipv4Addr::LOCALHOST, fallback: Ipv4Addr::LOCALHOST };
 
     let network = |id, cidr| crate::desired::Network {
@@ -211,11 +213,11 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
 
     let desired = Desired {
         node: LocalNode { name: NodeName::from("probe"), underlay: IpAddr::V4(Ipv4Addr::LOCALHOST) },
-        networks: vec![network(0, nowhere), network(1, Ipv4Net::host(Ipv4Addr::BROADCAST))],
+        networks: vec![network(0, dummy_range), network(1, Ipv4Net::host(Ipv4Addr::BROADCAST))],
         peers: Vec::new(),
         pods: Vec::new(),
         services: Default::default(),
-        service_cidr: nowhere,
+        service_cidr: dummy_range,
         node_port_addresses: BTreeSet::new(),
         node_port_ranges: Vec::new(),
         vxlan_port: 4789,
@@ -227,8 +229,8 @@ pub(super) fn probe_script(has_socket_match: bool) -> String {
         dns: Some(dns),
     };
 
-    let balancing =
+    let balancing_chains =
         vec![layout::slot(0), layout::slot(1), layout::random_slot_chain(1), layout::random_slot_chain(2)];
-    let put_chains = [balancing, rules::common_chains(&desired, has_socket_match)].concat();
+    let put_chains = [balancing_chains, rules::common_chains(&desired, has_socket_match)].concat();
     script::render(&Transaction { recreate: true, put_chains, ..Transaction::default() })
 }

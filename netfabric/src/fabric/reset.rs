@@ -14,10 +14,10 @@ use crate::table::NAME;
 impl Worker {
     /// Removes everything, and returns what could not be removed.
     pub(super) fn reset(&mut self) -> Vec<String> {
-        let removed = self.nft.run(&format!("add table inet {NAME}; delete table inet {NAME}"));
+        let table_removal = self.nft.run(&format!("add table inet {NAME}; delete table inet {NAME}"));
         // Fails only on a kernel without ARP tables, which has none to remove.
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
-        let drill = crate::drill::remove().err().map(|error| error.to_string());
+        let drill_error = crate::drill::remove().err().map(|error| error.to_string());
 
         let empty = empty_desired();
         let observed = observe(&self.route, &self.netfilter, &empty);
@@ -34,7 +34,7 @@ impl Worker {
         }
 
         let failures = report.failures.into_iter().map(|failure| failure.reason.to_string());
-        failures.chain(removed.err().map(|error| error.to_string())).chain(drill).collect()
+        failures.chain(table_removal.err().map(|error| error.to_string())).chain(drill_error).collect()
     }
 }
 

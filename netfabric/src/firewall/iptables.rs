@@ -17,6 +17,7 @@ pub fn items(saved: &str) -> Vec<Value> {
 
         match words(line).as_slice() {
             [":INPUT" | ":FORWARD", policy, ..] => {
+                // The chain's name follows the colon.
                 let name = line[1..].split(' ').next().unwrap_or_default();
                 let hook = name.to_lowercase();
                 let policy = policy.to_lowercase();
@@ -37,12 +38,12 @@ pub fn items(saved: &str) -> Vec<Value> {
 
 /// Splits at spaces outside double quotes.
 pub fn words(line: &str) -> Vec<&str> {
-    let mut quoted = false;
-    let mut escaped = false;
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = |c: char| {
-        quoted ^= c == '"' && !escaped;
-        escaped = c == '\\' && !escaped;
-        c == ' ' && !quoted
+        is_quoted ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        c == ' ' && !is_quoted
     };
 
     line.split(is_separator).collect()
@@ -51,7 +52,7 @@ pub fn words(line: &str) -> Vec<&str> {
 fn parts(mut words: &[&str]) -> Vec<Value> {
     let mut parts = Vec::new();
     loop {
-        let used = match words {
+        let word_count = match words {
             [] => return parts,
             ["-m", "comment", "--comment", _, ..] => 4,
             ["-i" | "-o", link, ..] => {
@@ -71,7 +72,6 @@ fn parts(mut words: &[&str]) -> Vec<Value> {
                 if *first == "!" { words.len().min(2) } else { 1 }
             }
         };
-
-        words = &words[used..];
+        words = &words[word_count..];
     }
 }

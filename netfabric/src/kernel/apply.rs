@@ -89,8 +89,8 @@ impl Applier<'_> {
         match action {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
-                let created = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
-                self.with_context(format!("create {link} (VXLAN {vni})"), created)?;
+                let result = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
+                self.with_context(format!("create {link} (VXLAN {vni})"), result)?;
                 configure_sysctls(link);
                 Ok(())
             }
@@ -248,20 +248,20 @@ impl Applier<'_> {
         }
     }
 
-    fn delete_connections(&self, flows: &[Flow], dead: &[Ipv4Net]) -> io::Result<()> {
+    fn delete_connections(&self, flows: &[Flow], dead_blocks: &[Ipv4Net]) -> io::Result<()> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
 
         let is_stale = |connection: &Translated| {
             // The desired state no longer knows the address of a removed load balancer or host port.
-            let direct = Frontend::Vip {
+            let vip_frontend = Frontend::Vip {
                 address: connection.address,
                 protocol: connection.protocol,
                 port: connection.port,
             };
             let mut frontends = observe::frontend_of(connection, self.desired, self.node_port_addresses)
                 .into_iter()
-                .chain([direct]);
+                .chain([vip_frontend]);
             frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: connection.endpoint }))
         };
 
@@ -271,12 +271,13 @@ impl Applier<'_> {
             conntrack::delete(self.netfilter, &connection.key)?;
         }
 
-        if dead.is_empty() {
+        if dead_blocks.is_empty() {
             return Ok(());
         }
 
-        let is_to_dead_node =
-            |connection: &&Translated| dead.iter().any(|block| block.contains(connection.endpoint.address));
+        let is_to_dead_node = |connection: &&Translated| {
+            dead_blocks.iter().any(|block| block.contains(connection.endpoint.address))
+        };
         for connection in
             conntrack::translated(self.netfilter, FlowFilter::All)?.iter().filter(is_to_dead_node)
         {
@@ -303,12 +304,12 @@ impl Applier<'_> {
             return Ok(Some(*index));
         }
 
-        let found = links::link_by_name(self.route, link.as_str())?.map(|found| found.index);
-        if let Some(index) = found {
+        let link_index = links::link_by_name(self.route, link.as_str())?.map(|link_index| link_index.index);
+        if let Some(index) = link_index {
             self.indexes.insert(link.clone(), index);
         }
 
-        Ok(found)
+        Ok(link_index)
     }
 
     fn on_link(
@@ -356,8 +357,8 @@ fn label(link: &LinkName) -> Option<String> {
 }
 
 fn set_sysctl(path: &str, value: &str) -> Result<(), ApplyError> {
-    let failed = |source| ApplyError::Sysctl { path: path.to_owned(), value: value.to_owned(), source };
-    std::fs::write(Path::new("/proc/sys").join(path), value).map_err(failed)
+    let sysctl_error = |source| ApplyError::Sysctl { path: path.to_owned(), value: value.to_owned(), source };
+    std::fs::write(Path::new("/proc/sys").join(path), value).map_err(sysctl_error)
 }
 
 /// Keeps half-closed connections translated for an hour, as kube-proxy does; the kernel's default is a minute. The

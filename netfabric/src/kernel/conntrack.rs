@@ -86,8 +86,8 @@ pub enum FlowFilter {
 
 /// Translated TCP and UDP connections over IPv4. (A kernel before 5.18 ignores the status and lists more.)
 pub fn translated(netfilter: &Requester, filter: FlowFilter) -> io::Result<Vec<Translated>> {
-    let unanswered = matches!(filter, FlowFilter::Unanswered);
-    let mask = if unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
+    let only_unanswered = matches!(filter, FlowFilter::Unanswered);
+    let mask = if only_unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
     dump(netfilter, (Status::DstNat, mask), matches!(filter, FlowFilter::Udp), Entry::translated)
 }
 
@@ -116,12 +116,13 @@ fn dump<T>(
         attributes.push(DefaultNla::new(FILTER | NESTED, filter));
     }
 
-    let get = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
-    let mut found = Vec::new();
-    netfilter
-        .exchange(request(get), NLM_F_DUMP, |response| found.extend(read(response).and_then(convert)))?;
+    let message = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
+    let mut entries = Vec::new();
+    netfilter.exchange(request(message), NLM_F_DUMP, |response| {
+        entries.extend(read(response).and_then(convert))
+    })?;
 
-    Ok(found)
+    Ok(entries)
 }
 
 /// Converts to a raw attribute. The crate's own types drop the nested flag of an attribute that they do not
@@ -141,20 +142,20 @@ fn request(message: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
 /// The connections that a later endpoint could take over: UDP, and unanswered TCP. Each omitted protocol
 /// saves a walk over the kernel's whole table (9 ms with 262,144 buckets, however few are in use).
 pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<Translated>> {
-    let mut found = Vec::new();
+    let mut connections = Vec::new();
     if protocols.contains(&Protocol::Tcp) {
         let unanswered = translated(netfilter, FlowFilter::Unanswered)?.into_iter();
-        found.extend(
+        connections.extend(
             unanswered.filter(|connection| connection.protocol == Protocol::Tcp && !connection.answered),
         );
     }
 
     if protocols.contains(&Protocol::Udp) {
-        let all = translated(netfilter, FlowFilter::Udp)?.into_iter();
-        found.extend(all.filter(|connection| connection.protocol == Protocol::Udp));
+        let udp_flows = translated(netfilter, FlowFilter::Udp)?.into_iter();
+        connections.extend(udp_flows.filter(|connection| connection.protocol == Protocol::Udp));
     }
 
-    Ok(found)
+    Ok(connections)
 }
 
 /// Deletes a connection. It is not an error if it has already ended.

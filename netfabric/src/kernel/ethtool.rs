@@ -7,6 +7,7 @@ use super::rtnl::links::LinkInfo;
 use crate::sys::{Ethtool, ethtool};
 
 pub fn tx_checksum(link: &str) -> io::Result<bool> {
+    // Word 0 repeats the command, and word 1 is the value.
     Ok(ethtool(link, Ethtool::GetTxChecksum, 0)?[1] != 0)
 }
 
@@ -17,25 +18,26 @@ pub fn set_tx_checksum(link: &str, on: bool) -> io::Result<()> {
 /// The drivers of an interface and of those that it sends through: a VLAN's parent, and the ports of a bond
 /// or bridge.
 pub fn drivers(links: &[LinkInfo], name: &str) -> BTreeSet<String> {
-    let mut found: Vec<&LinkInfo> = links.iter().filter(|link| link.name == name).collect();
-    let mut next = 0;
-    while let Some(upper) = found.get(next).copied() {
+    let mut stack: Vec<&LinkInfo> = links.iter().filter(|link| link.name == name).collect();
+    let mut cursor = 0;
+    while let Some(upper) = stack.get(cursor).copied() {
         for link in links {
             let is_below =
                 link.controller == Some(upper.index) || !upper.veth && upper.peer == Some(link.index);
-            if is_below && found.iter().all(|known| known.index != link.index) {
-                found.push(link);
+            if is_below && stack.iter().all(|member| member.index != link.index) {
+                stack.push(link);
             }
         }
 
-        next += 1;
+        cursor += 1;
     }
 
-    found.into_iter().filter_map(|link| driver(&link.name).ok()).collect()
+    stack.into_iter().filter_map(|link| driver(&link.name).ok()).collect()
 }
 
 fn driver(link: &str) -> io::Result<String> {
     let words = ethtool(link, Ethtool::GetDriverInfo, 0)?;
+    // The driver's name fills the 32 bytes after the command.
     let name = words[1..9].iter().flat_map(|word| word.to_ne_bytes());
     Ok(name.take_while(|byte| *byte != 0).map(char::from).collect())
 }
@@ -50,7 +52,7 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the namespace ends with this thread")]
     fn the_driver_below_a_bridge_is_found() {
-        let found = std::thread::spawn(|| {
+        let result = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).ok()?;
             let script = "ip link add br0 type bridge; ip link add port master br0 type veth peer name far; \
                           ip link add other type vxlan id 1 dstport 4789";
@@ -59,8 +61,8 @@ mod tests {
         });
 
         // Unit tests also run without root, and then cannot create a namespace.
-        if let Some(found) = found.join().unwrap() {
-            assert_eq!(Vec::from_iter(found), ["bridge", "veth"]);
+        if let Some(result) = result.join().unwrap() {
+            assert_eq!(Vec::from_iter(result), ["bridge", "veth"]);
         }
     }
 }

@@ -34,8 +34,8 @@ pub fn unreadable_tables() -> Vec<String> {
 }
 
 fn nft_rules() -> Vec<Value> {
-    let listed = nft::list(&["ruleset"]).ok().flatten();
-    listed.and_then(|text| read::items(&text)).unwrap_or_default()
+    let listing = nft::list(&["ruleset"]).ok().flatten();
+    listing.and_then(|text| read::items(&text)).unwrap_or_default()
 }
 
 fn legacy_rules() -> Vec<Value> {
@@ -45,6 +45,6 @@ fn legacy_rules() -> Vec<Value> {
         return Vec::new();
     }
 
-    let saved = Command::new("iptables-legacy-save").stdin(Stdio::null()).output();
-    saved.map(|saved| iptables::items(&String::from_utf8_lossy(&saved.stdout))).unwrap_or_default()
+    let output = Command::new("iptables-legacy-save").stdin(Stdio::null()).output();
+    output.map(|output| iptables::items(&String::from_utf8_lossy(&output.stdout))).unwrap_or_default()
 }

@@ -12,16 +12,17 @@ impl HostNetwork {
     pub fn read() -> io::Result<HostNetwork> {
         let routing = Routing::open()?;
         let links = links::list(&routing)?;
-        let name = |index| links.iter().find(|link| link.index == index).map(|link| link.name.clone());
-        let addresses = addresses::list(&routing)?.into_iter().filter_map(|found| {
-            let IpAddr::V4(address) = found.address else { return None };
-            let link = name(found.index).filter(|link| !is_our_link(link) && !is_our_link(&found.label))?;
-            Some(HostAddress { link, address, length: found.length })
+        let link_name = |index| links.iter().find(|link| link.index == index).map(|link| link.name.clone());
+        let addresses = addresses::list(&routing)?.into_iter().filter_map(|entry| {
+            let IpAddr::V4(address) = entry.address else { return None };
+            let link =
+                link_name(entry.index).filter(|link| !is_our_link(link) && !is_our_link(&entry.label))?;
+            Some(HostAddress { link, address, length: entry.length })
         });
 
         let routes = routes::list_foreign(&routing)?
             .into_iter()
-            .map(|(to, link)| HostRoute { to, link: link.and_then(name) })
+            .map(|(to, link)| HostRoute { to, link: link.and_then(link_name) })
             .filter(|route| !route.link.as_deref().is_some_and(is_our_link));
 
         Ok(HostNetwork { addresses: addresses.collect(), routes: routes.collect() })
@@ -32,11 +33,12 @@ impl HostNetwork {
 /// Blocks, and must not be called from an async task.
 pub fn is_vxlan_port_taken(port: u16) -> io::Result<bool> {
     let links = links::list(&Routing::open()?)?;
-    let on_port = links.iter().filter(|link| link.vxlan.as_ref().is_some_and(|vxlan| vxlan.port == port));
+    let links_on_port =
+        links.iter().filter(|link| link.vxlan.as_ref().is_some_and(|vxlan| vxlan.port == port));
 
     // VXLAN devices share one socket, so if ours is up, a failed bind does not indicate another user of the port.
     let (ours, foreign): (Vec<_>, Vec<_>) =
-        on_port.filter(|link| link.up).partition(|link| is_our_link(&link.name));
+        links_on_port.filter(|link| link.up).partition(|link| is_our_link(&link.name));
     let is_bound = || {
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))
             .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)

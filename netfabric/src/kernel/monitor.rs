@@ -48,7 +48,7 @@ pub struct Drift {
     pub foreign_rules_changed: bool,
 }
 
-/// The latest notification for each object.
+/// The latest notification for each object. `false` or `None` means that it was deleted.
 #[derive(Default)]
 struct Notifications {
     links: BTreeMap<LinkName, Option<LinkInfo>>,
@@ -87,9 +87,9 @@ impl Monitor {
         let mut notifications = Notifications::default();
         let is_complete = self.route.drain(|message| notifications.record(message)).is_ok();
 
-        let foreign = |message: &Raw<'_>| !own_ports.contains(&message.port_number());
-        let rules = self.netfilter.drain(|message| {
-            if foreign(&message) {
+        let is_foreign = |message: &Raw<'_>| !own_ports.contains(&message.port_number());
+        let netfilter_result = self.netfilter.drain(|message| {
+            if is_foreign(&message) {
                 notifications.rules = true;
                 notifications.table |= is_about_table(message.payload(), libc::NFPROTO_INET, NAME);
                 notifications.iptables_filter |=
@@ -97,15 +97,17 @@ impl Monitor {
             }
         });
 
-        notifications.lost = !is_complete || rules.is_err();
+        notifications.lost = !is_complete || netfilter_result.is_err();
         notifications.compare_with(indexes, observed)
     }
 }
 
 /// The first attribute (always type 1) of every message about a table or its contents is the table's name.
 fn is_about_table(payload: &[u8], family: i32, name: &str) -> bool {
+    // An attribute has a header of four bytes, and the name ends with a NUL.
     let length = 4 + name.len() as u16 + 1;
     let attribute = [&length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]].concat();
+    // The attributes follow a header of four bytes, which begins with the family.
     payload.first() == Some(&(family as u8))
         && payload.get(4..).is_some_and(|rest| rest.starts_with(&attribute))
 }
@@ -133,11 +135,11 @@ impl Notifications {
             RouteNetlinkMessage::DelRule(rule) => self.record_rule(&rule, false),
             RouteNetlinkMessage::NewAddress(address) => {
                 self.addresses
-                    .extend(read_address(address).map(|found| ((found.index, found.address), true)));
+                    .extend(read_address(address).map(|entry| ((entry.index, entry.address), true)));
             }
             RouteNetlinkMessage::DelAddress(address) => {
                 self.addresses
-                    .extend(read_address(address).map(|found| ((found.index, found.address), false)));
+                    .extend(read_address(address).map(|entry| ((entry.index, entry.address), false)));
             }
             _ => {}
         }
@@ -156,11 +158,11 @@ impl Notifications {
 
     /// Another program's route to the same destination may have replaced ours.
     fn record_route(&mut self, message: &RouteMessage, exists: bool) {
-        let ours = read_route(message).is_some();
-        if (ours || exists)
+        let is_ours = read_route(message).is_some();
+        if (is_ours || exists)
             && let Some(to) = read_target(message)
         {
-            self.routes.insert(to, ours && exists);
+            self.routes.insert(to, is_ours && exists);
         }
     }
 
@@ -180,7 +182,6 @@ impl Notifications {
             .attributes
             .iter()
             .any(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
-
         if exists && !has_destination {
             return;
         }
@@ -210,9 +211,9 @@ impl Notifications {
                     indexes.remove(&name);
                     observed.absorb(&Action::DeleteLink { link: name });
                 }
-                (Some(link), Some(known))
+                (Some(link), Some(cached))
                     if (link.up, link.mtu, link.mac.unwrap_or(Mac::NONE))
-                        == (known.up, known.mtu, known.mac) => {}
+                        == (cached.up, cached.mtu, cached.mac) => {}
                 (None, None) => {}
                 (Some(_), _) => drift.add(format!("interface {name}")),
             }
@@ -274,8 +275,8 @@ impl Drift {
         self.needs_reread = true;
     }
 
-    fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, known: T) {
-        if notified != known {
+    fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, cached: T) {
+        if notified != cached {
             self.add(format!("{what} {id}"));
         }
     }
@@ -330,8 +331,8 @@ mod tests {
     fn duplicate_forwarding_notification_is_ignored() {
         use RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
 
-        let own = [NewNeighbour(entry(Some(PEER))), NewNeighbour(entry(None))];
-        assert_eq!(changes(own), [""; 0]);
+        let own_change = [NewNeighbour(entry(Some(PEER))), NewNeighbour(entry(None))];
+        assert_eq!(changes(own_change), [""; 0]);
 
         let redirected = [NewNeighbour(entry(Some(Ipv4Addr::new(192, 0, 2, 9)))), NewNeighbour(entry(None))];
         assert_eq!(changes(redirected), [format!("forwarding entry {MAC}")]);

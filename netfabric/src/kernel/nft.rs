@@ -115,19 +115,19 @@ impl Session {
     }
 
     fn run_interactively(&mut self, script: &str) -> Result<(), NftError> {
-        if self.running.as_ref().is_some_and(|running| running.sent > HISTORY_LIMIT) {
+        if self.running.as_ref().is_some_and(|process| process.sent > HISTORY_LIMIT) {
             self.running = None;
         }
 
-        let mut running = match self.running.take() {
-            Some(running) => running,
+        let mut process = match self.running.take() {
+            Some(process) => process,
             None => Process::start().map_err(NftError::Start)?,
         };
         self.scripts += 1;
-        self.ports.insert(running.child.id());
+        self.ports.insert(process.child.id());
 
-        let output = running.execute(script, &format!("@done{}", self.scripts))?;
-        self.running = Some(running);
+        let output = process.execute(script, &format!("@done{}", self.scripts))?;
+        self.running = Some(process);
 
         match script_error(&output) {
             None => Ok(()),
@@ -208,15 +208,16 @@ impl Process {
 fn script_error(output: &str) -> Option<String> {
     let mut errors = output.lines().filter(|line| line.contains("Error:"));
     let first = errors.next()?;
+    // A single error is the marker's.
     errors.next().map(|_| first.trim().to_owned())
 }
 
-/// Runs nft once on a script with any number of lines. `started` receives the process ID.
-pub fn run_once(script: &str, mut started: impl FnMut(u32)) -> Result<(), NftError> {
-    Session::default().isolating(script, |_, script| run_file(script, &mut started))
+/// Runs nft once on a script with any number of lines. `on_start` receives the process ID.
+pub fn run_once(script: &str, mut on_start: impl FnMut(u32)) -> Result<(), NftError> {
+    Session::default().isolating(script, |_, script| run_file(script, &mut on_start))
 }
 
-fn run_file(script: &str, started: impl FnOnce(u32)) -> Result<(), NftError> {
+fn run_file(script: &str, on_start: impl FnOnce(u32)) -> Result<(), NftError> {
     let mut child = nft()
         .args(["-f", "-"])
         .stdin(Stdio::piped())
@@ -225,7 +226,8 @@ fn run_file(script: &str, started: impl FnOnce(u32)) -> Result<(), NftError> {
         .spawn()
         .map_err(NftError::Start)?;
 
-    started(child.id());
+    on_start(child.id());
+
     if let Some(mut input) = child.stdin.take() {
         // A child that exits early reports why on its standard error.
         let _ = input.write_all(script.as_bytes());
@@ -253,12 +255,12 @@ fn list_foreign(what: &[&str]) -> Result<Option<String>, NftError> {
         return Err(NftError::Crashed(libc::SIGSEGV));
     }
 
-    let listed = list_once(what);
-    if let Err(NftError::Crashed(_)) = listed {
+    let listing = list_once(what);
+    if let Err(NftError::Crashed(_)) = listing {
         CRASHED.with_borrow_mut(|crashed| crashed.insert(what.join(" ")));
     }
 
-    listed
+    listing
 }
 
 fn list_by_table() -> Result<String, NftError> {
@@ -286,13 +288,13 @@ pub fn filtering_tables() -> Result<BTreeSet<(String, String)>, NftError> {
 /// The program's version, such as `1.0.6`.
 pub fn version() -> Option<String> {
     let output = nft().arg("--version").stdin(Stdio::null()).output().ok()?;
+    // The output is like `nftables v1.0.6 (Lester Gooch #5)`.
     Some(String::from_utf8_lossy(&output.stdout).split_whitespace().nth(1)?.strip_prefix('v')?.into())
 }
 
 fn list_once(what: &[&str]) -> Result<Option<String>, NftError> {
     let mut command = nft();
     command.args(["-j", "list"]).args(what).stdin(Stdio::null());
-
     let output = command.output().map_err(NftError::Start)?;
     check_for_crash(output.status)?;
 

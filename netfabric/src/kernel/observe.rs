@@ -56,12 +56,12 @@ pub struct Observation {
 
 /// Reads the kernel's complete network state.
 pub fn observe(
-    route: &Routing,
+    routing: &Routing,
     netfilter: &Requester,
     desired: &Desired,
 ) -> Result<Observation, ObserveError> {
     let mut observed = Observed::default();
-    let links = links::list(route).map_err(|error| ObserveError::Netlink("interfaces", error))?;
+    let links = links::list(routing).map_err(|error| ObserveError::Netlink("interfaces", error))?;
     let names: BTreeMap<u32, LinkName> =
         links.iter().map(|link| (link.index, LinkName::foreign(link.name.clone()))).collect();
 
@@ -69,11 +69,11 @@ pub fn observe(
         observe_link(&mut observed, link);
     }
 
-    observe_addresses(&mut observed, route, &links)?;
+    observe_addresses(&mut observed, routing, &links)?;
     observe_offload(&mut observed, &links, desired);
-    observe_routes(&mut observed, route, &names)?;
-    observe_routing_rules(&mut observed, route)?;
-    observe_entries(&mut observed, route, &names)?;
+    observe_routes(&mut observed, routing, &names)?;
+    observe_routing_rules(&mut observed, routing)?;
+    observe_entries(&mut observed, routing, &names)?;
     observe_pods(&mut observed, &links, desired);
 
     for (name, _) in observed.links.iter().filter(|(_, link)| link.kind == LinkKind::Wireguard) {
@@ -121,8 +121,8 @@ fn rules() -> Result<Vec<Value>, ObserveError> {
         return Ok(rules);
     }
 
-    let own = nft::list(&["table", "inet", NAME]).map_err(ObserveError::Table)?;
-    Ok(own.and_then(|text| read::items(&text)).unwrap_or_default())
+    let own_table = nft::list(&["table", "inet", NAME]).map_err(ObserveError::Table)?;
+    Ok(own_table.and_then(|text| read::items(&text)).unwrap_or_default())
 }
 
 fn observe_link(observed: &mut Observed, link: &LinkInfo) {
@@ -151,23 +151,23 @@ fn observe_link(observed: &mut Observed, link: &LinkInfo) {
 
 fn observe_addresses(
     observed: &mut Observed,
-    route: &Routing,
+    routing: &Routing,
     links: &[LinkInfo],
 ) -> Result<(), ObserveError> {
-    let addresses = addresses::list(route).map_err(|error| ObserveError::Netlink("addresses", error))?;
-    for found in addresses {
-        let Some(link) = links.iter().find(|link| link.index == found.index) else { continue };
+    let addresses = addresses::list(routing).map_err(|error| ObserveError::Netlink("addresses", error))?;
+    for entry in addresses {
+        let Some(link) = links.iter().find(|link| link.index == entry.index) else { continue };
         let name = LinkName::foreign(link.name.clone());
-        let ours = observed.links.contains_key(&name)
-            || found.label == LOOPBACK_LABEL
-            || found.label.ends_with(HELD_LABEL);
-        match found.address {
-            IpAddr::V4(address) if ours => {
+        let is_ours = observed.links.contains_key(&name)
+            || entry.label == LOOPBACK_LABEL
+            || entry.label.ends_with(HELD_LABEL);
+        match entry.address {
+            IpAddr::V4(address) if is_ours => {
                 observed.addresses.insert((name, address));
             }
-            _ if ours => {}
+            _ if is_ours => {}
             address => {
-                let underlay = Underlay { link: name, mtu: link.mtu, length: found.length };
+                let underlay = Underlay { link: name, mtu: link.mtu, length: entry.length };
                 observed.underlays.insert(address, underlay);
             }
         }
@@ -188,17 +188,17 @@ fn observe_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desire
 
 fn observe_routes(
     observed: &mut Observed,
-    route: &Routing,
+    routing: &Routing,
     names: &BTreeMap<u32, LinkName>,
 ) -> Result<(), ObserveError> {
-    let routes = routes::list(route).map_err(|error| ObserveError::Netlink("routes", error))?;
-    observed.routes.extend(routes.iter().map(|found| (found.to, read_route(found, names))));
+    let routes = routes::list(routing).map_err(|error| ObserveError::Netlink("routes", error))?;
+    observed.routes.extend(routes.iter().map(|info| (info.to, read_route(info, names))));
     Ok(())
 }
 
-fn observe_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), ObserveError> {
+fn observe_routing_rules(observed: &mut Observed, routing: &Routing) -> Result<(), ObserveError> {
     let rules =
-        super::rtnl::rules::list(route).map_err(|error| ObserveError::Netlink("routing rules", error))?;
+        super::rtnl::rules::list(routing).map_err(|error| ObserveError::Netlink("routing rules", error))?;
     for rule in rules {
         match rule {
             RuleInfo::Ours(rule) => {
@@ -213,15 +213,15 @@ fn observe_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(),
 
 /// Converts any route with skein's protocol number. An unexpected form never equals a desired route, so it
 /// gets replaced.
-fn read_route(found: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
-    if found.kind == RouteType::Unreachable {
+fn read_route(info: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
+    if info.kind == RouteType::Unreachable {
         return Route::Unreachable;
     }
 
-    let link = found.link.and_then(|index| names.get(&index)).cloned();
+    let link = info.link.and_then(|index| names.get(&index)).cloned();
     let link = link.unwrap_or_else(|| LinkName::foreign(""));
-    let source = found.source.unwrap_or(Ipv4Addr::UNSPECIFIED);
-    match found.via {
+    let source = info.source.unwrap_or(Ipv4Addr::UNSPECIFIED);
+    match info.via {
         Some(via) => Route::Overlay { link, via, source },
         None if link.is_pod() => Route::Pod { link, source },
         None => Route::Source { link, source },
@@ -230,24 +230,24 @@ fn read_route(found: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
 
 fn observe_entries(
     observed: &mut Observed,
-    route: &Routing,
+    routing: &Routing,
     names: &BTreeMap<u32, LinkName>,
 ) -> Result<(), ObserveError> {
-    let ours = |index: u32, observed: &Observed| {
+    let our_link = |index: u32, observed: &Observed| {
         names.get(&index).filter(|name| observed.links.contains_key(*name)).cloned()
     };
 
-    let neighbours = neighbours::list(route).map_err(|error| ObserveError::Netlink("neighbours", error))?;
+    let neighbours = neighbours::list(routing).map_err(|error| ObserveError::Netlink("neighbours", error))?;
     for entry in neighbours {
-        if let Some(link) = ours(entry.link, observed) {
+        if let Some(link) = our_link(entry.link, observed) {
             observed.neighbours.insert((link, entry.address), entry.mac);
         }
     }
 
-    let forwardings =
-        neighbours::forwardings(route).map_err(|error| ObserveError::Netlink("forwarding entries", error))?;
+    let forwardings = neighbours::forwardings(routing)
+        .map_err(|error| ObserveError::Netlink("forwarding entries", error))?;
     for entry in forwardings {
-        if let Some(link) = ours(entry.link, observed) {
+        if let Some(link) = our_link(entry.link, observed) {
             observed.forwarding.insert((link, entry.mac), entry.address);
         }
     }
@@ -258,19 +258,19 @@ fn observe_entries(
 /// Omits pods whose interface is missing, misconfigured or unreachable, so that the planner attaches them
 /// again.
 fn observe_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
-    for wanted in &desired.pods {
-        let name = wanted.link();
+    for local_pod in &desired.pods {
+        let name = local_pod.link();
         let Some(link) = links.iter().find(|link| link.name == name.as_str()) else { continue };
         let Some(index) = link.peer else { continue };
         if !observed.links.contains_key(&name) {
             continue;
         }
-        let Some(network) = desired.networks.iter().find(|network| network.cidr.contains(wanted.address))
+        let Some(network) = desired.networks.iter().find(|network| network.cidr.contains(local_pod.address))
         else {
             continue;
         };
 
-        let end = PodEnd::of(wanted, network, 0);
+        let end = PodEnd::of(local_pod, network, 0);
         if let Ok(Some(mtu)) = pod::check(end.clone(), index) {
             observed.pods.insert(name, PodEnd { mtu, ..end });
         }
@@ -287,24 +287,24 @@ fn observe_flows(
         .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
     let addresses = observed.node_port_addresses(desired);
 
-    for found in connections {
-        if let Some(frontend) = frontend_of(&found, desired, &addresses) {
-            observed.flows.insert(Flow { frontend, endpoint: found.endpoint });
+    for connection in connections {
+        if let Some(frontend) = frontend_of(&connection, desired, &addresses) {
+            observed.flows.insert(Flow { frontend, endpoint: connection.endpoint });
         }
     }
 
     let elements = observed.table.iter().flat_map(|table| &table.elements);
-    let served = elements.filter_map(|element| match element {
+    let served_frontends = elements.filter_map(|element| match element {
         Element::EndpointCount(frontend, _) if frontend.protocol() == Protocol::Udp => Some(*frontend),
         _ => None,
     });
-    let served: BTreeSet<Frontend> = served.collect();
+    let served_frontends: BTreeSet<Frontend> = served_frontends.collect();
 
-    if !served.is_empty() {
+    if !served_frontends.is_empty() {
         let flows = conntrack::untranslated(netfilter)
             .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
         let bypassed = flows.iter().flat_map(|flow| bypassed_by(flow, desired, &addresses));
-        observed.bypassed = bypassed.filter(|frontend| served.contains(frontend)).collect();
+        observed.bypassed = bypassed.filter(|frontend| served_frontends.contains(frontend)).collect();
     }
 
     Ok(())
@@ -335,13 +335,13 @@ pub fn bypassed_by(
 
 /// The Service frontend that a connection was addressed to, or `None` if another program did the NAT.
 pub fn frontend_of(
-    found: &conntrack::Translated,
+    host_port: &conntrack::Translated,
     desired: &Desired,
     node_port_addresses: &BTreeSet<Ipv4Addr>,
 ) -> Option<Frontend> {
-    let address = found.address;
-    let protocol = found.protocol;
-    let port = found.port;
+    let address = host_port.address;
+    let protocol = host_port.protocol;
+    let port = host_port.port;
     let at_address = Frontend::Vip { address, protocol, port };
 
     // DNS fallback is NATed without load-balancing slots.
@@ -350,11 +350,13 @@ pub fn frontend_of(
     }
 
     let mut host_ports = desired.pods.iter().flat_map(|pod| &pod.host_ports);
-    if desired.service_cidr.contains(address) || host_ports.any(|found| found.frontend() == at_address) {
+    if desired.service_cidr.contains(address)
+        || host_ports.any(|host_port| host_port.frontend() == at_address)
+    {
         return Some(at_address);
     }
 
-    let to_pod = desired.networks.iter().any(|network| network.cidr.contains(found.endpoint.address));
+    let to_pod = desired.networks.iter().any(|network| network.cidr.contains(host_port.endpoint.address));
     if node_port_addresses.contains(&address) {
         return to_pod.then_some(Frontend::NodePort { protocol, port });
     }

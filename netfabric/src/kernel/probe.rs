@@ -101,12 +101,12 @@ mod tests {
             blame(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
 
-        let syntax = "Error: syntax error";
-        let kernel = "Error: Could not process rule: No such file";
-        assert!(text(syntax, "0.9.8").starts_with("nft 0.9.8 does not support"));
-        assert!(text(kernel, "0.9.8").starts_with("nft 0.9.8 does not support"));
-        assert!(text(syntax, "1.0.2").starts_with("nft 1.0.2 does not support"));
-        assert!(text(kernel, "1.0.10").starts_with("this kernel does not support"));
+        let syntax_error = "Error: syntax error";
+        let kernel_error = "Error: Could not process rule: No such file";
+        assert!(text(syntax_error, "0.9.8").starts_with("nft 0.9.8 does not support"));
+        assert!(text(kernel_error, "0.9.8").starts_with("nft 0.9.8 does not support"));
+        assert!(text(syntax_error, "1.0.2").starts_with("nft 1.0.2 does not support"));
+        assert!(text(kernel_error, "1.0.10").starts_with("this kernel does not support"));
     }
 
     #[test]

@@ -43,8 +43,8 @@ impl Routing {
     }
 
     /// Runs any other future on this connection's runtime.
-    pub fn wait<T>(&self, other: impl Future<Output = T>) -> T {
-        self.runtime.block_on(other)
+    pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     /// Sends a request and waits for its acknowledgement.

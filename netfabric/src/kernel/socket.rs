@@ -152,20 +152,20 @@ mod tests {
 
     #[test]
     fn datagram_is_split_into_messages() {
-        let both = [empty(3), empty(16)].concat();
-        let kinds: Vec<u16> = messages(&both).map(|message| message.message_type()).collect();
+        let datagram = [empty(3), empty(16)].concat();
+        let kinds: Vec<u16> = messages(&datagram).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [3, 16]);
     }
 
     #[test]
     fn truncated_message_ends_the_datagram() {
-        let both = [empty(16), empty(16)].concat();
+        let datagram = [empty(16), empty(16)].concat();
         for length in 17..32 {
-            assert_eq!(messages(&both[..length]).count(), 1, "{length} bytes");
+            assert_eq!(messages(&datagram[..length]).count(), 1, "{length} bytes");
         }
 
-        let mut endless = empty(16);
-        endless[0] = 0;
-        assert_eq!(messages(&endless).count(), 0, "a length of zero");
+        let mut zero_length_message = empty(16);
+        zero_length_message[0] = 0;
+        assert_eq!(messages(&zero_length_message).count(), 0, "a length of zero");
     }
 }

@@ -37,8 +37,8 @@ pub fn check_wireguard() -> Result<(), String> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         links::create_wireguard(&Routing::open()?, &Slot::First.link(), 1440)
     });
-    let created = thread.join().unwrap_or_else(|_| Err(io::Error::other("the probing thread panicked")));
-    created.map_err(|error| creation_error(&error))
+    let result = thread.join().unwrap_or_else(|_| Err(io::Error::other("the probing thread panicked")));
+    result.map_err(|error| creation_error(&error))
 }
 
 pub fn read(link: &LinkName) -> io::Result<Device> {
@@ -79,8 +79,8 @@ fn read_range(range: &WireguardAllowedIp) -> Option<(std::net::IpAddr, u8)> {
     let mut length = None;
     for attribute in &range.0 {
         match attribute {
-            WireguardAllowedIpAttr::IpAddr(found) => address = Some(*found),
-            WireguardAllowedIpAttr::Cidr(found) => length = Some(*found),
+            WireguardAllowedIpAttr::IpAddr(value) => address = Some(*value),
+            WireguardAllowedIpAttr::Cidr(value) => length = Some(*value),
             _ => {}
         }
     }
@@ -139,18 +139,24 @@ fn request(
     message.set_resolved_family_id(family(&socket)?);
 
     let flags = if cmd == WireguardCmd::GetDevice { NLM_F_DUMP } else { NLM_F_ACK };
-    let mut found = Vec::new();
+    let mut response_attributes = Vec::new();
     let mut is_complete = true;
     socket.exchange(NetlinkMessage::from(message), flags, |response| {
         let response = NetlinkMessage::<GenlMessage<WireguardMessage>>::deserialize(response.into_inner());
         match response.map(|response| response.payload) {
-            Ok(NetlinkPayload::InnerMessage(response)) => found.extend(response.payload.attributes),
+            Ok(NetlinkPayload::InnerMessage(response)) => {
+                response_attributes.extend(response.payload.attributes)
+            }
             _ => is_complete = false,
         }
     })?;
 
     // The decoder's error may quote the message, which holds the private key.
-    if is_complete { Ok(found) } else { Err(io::Error::other("the kernel's response cannot be decoded")) }
+    if is_complete {
+        Ok(response_attributes)
+    } else {
+        Err(io::Error::other("the kernel's response cannot be decoded"))
+    }
 }
 
 /// Looks up WireGuard's generic netlink family ID.

@@ -27,16 +27,16 @@ enum Change {
 /// Few addresses and ports, so that Services and pods compete for them.
 fn any_service() -> impl Strategy<Value = Service> {
     let traffic = (option::of(0..2u32), any::<[bool; 6]>(), option::of(100..102u8));
-    (0..6u8, 1..6u8, btree_set(1..6u8, 0..5), traffic).prop_map(|(name, last, endpoints, traffic)| {
+    (0..6u8, 1..6u8, btree_set(1..6u8, 0..5), traffic).prop_map(|(name, last_octet, endpoints, traffic)| {
         let (network, [is_sticky, internal_local, external_local, held, is_udp, is_closed], address) =
             traffic;
-        let mut service = service(&format!("s{}", name * 40), last, &Vec::from_iter(endpoints));
+        let mut service = service(&format!("s{}", name * 40), last_octet, &Vec::from_iter(endpoints));
         let port = &mut service.ports[0];
         port.protocol = if is_udp { Protocol::Udp } else { Protocol::Tcp };
         port.local = port.endpoints.iter().step_by(2).copied().collect();
 
-        let balancer = address.map(|last| Balancer {
-            address: Ipv4Addr::new(192, 168, 0, last),
+        let balancer = address.map(|last_octet| Balancer {
+            address: Ipv4Addr::new(192, 168, 0, last_octet),
             held,
             by_agent: false,
             sources: is_closed.then(Vec::new),
@@ -62,17 +62,17 @@ fn any_change() -> impl Strategy<Value = Change> {
     prop_oneof![
         6 => any_service().prop_map(Change::Put),
         2 => (0..6u8).prop_map(Change::Remove),
-        3 => (10..14u8, option::of(host_port)).prop_map(|(last, port)| Change::Pod(last, port)),
+        3 => (10..14u8, option::of(host_port)).prop_map(|(last_octet, port)| Change::Pod(last_octet, port)),
         2 => (0..7u8).prop_map(Change::Toggle),
     ]
 }
 
-fn toggle<T: PartialEq>(all: &mut Vec<T>, item: T) {
-    match all.iter().position(|other| *other == item) {
+fn toggle<T: PartialEq>(items: &mut Vec<T>, item: T) {
+    match items.iter().position(|other| *other == item) {
         Some(index) => {
-            all.remove(index);
+            items.remove(index);
         }
-        None => all.push(item),
+        None => items.push(item),
     }
 }
 
@@ -80,11 +80,11 @@ fn apply(state: &mut Desired, change: Change) {
     match change {
         Change::Put(service) => state.services.insert(service),
         Change::Remove(name) => state.services.remove(&format!("s{}", name * 40).as_str().into()),
-        Change::Pod(last, port) => {
+        Change::Pod(last_octet, port) => {
             let count = state.pods.len();
-            state.pods.retain(|other| other.uid != pod(last).uid);
+            state.pods.retain(|other| other.uid != pod(last_octet).uid);
             if state.pods.len() == count {
-                state.pods.push(crate::LocalPod { host_ports: Vec::from_iter(port), ..pod(last) });
+                state.pods.push(crate::LocalPod { host_ports: Vec::from_iter(port), ..pod(last_octet) });
             }
         }
         Change::Toggle(0) => {
@@ -128,7 +128,7 @@ proptest! {
         let mut observed = empty_host();
         let mut planner = Planner::default();
         let frontend = Frontend::NodePort { protocol: Protocol::Tcp, port: 30_040 };
-        observed.flows.extend([10, 11].map(|last| Flow { frontend, endpoint: Endpoint { address: pod(last).address, port: 8080 } }));
+        observed.flows.extend([10, 11].map(|last_octet| Flow { frontend, endpoint: Endpoint { address: pod(last_octet).address, port: 8080 } }));
         for changes in rounds {
             for change in changes {
                 apply(&mut state, change);

@@ -56,7 +56,8 @@ fn subnets(observed: &Observed) -> impl Iterator<Item = (Ipv4Net, &LinkName)> {
 
 /// Omits new networks that would make one of the host's own subnets unreachable.
 pub fn without_overlapping_networks<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, Desired> {
-    let mut kept = Cow::Borrowed(desired);
+    let mut accepted = Cow::Borrowed(desired);
+    // The first network is the default one, which is never omitted.
     for network in desired.networks.iter().skip(1) {
         let is_new = !draft.after.links.contains_key(&LinkName::of_overlay(network.id.0));
         let Some((subnet, link)) =
@@ -71,24 +72,24 @@ pub fn without_overlapping_networks<'a>(desired: &'a Desired, draft: &mut Draft)
             "network {name} ({cidr}) overlaps {subnet} on {link}: remove it, and create it with another --subnet"
         );
         draft.refuse(Subject::Network(network.id), reason);
-        kept.to_mut().networks.retain(|other| other.id != network.id);
+        accepted.to_mut().networks.retain(|other| other.id != network.id);
     }
 
-    kept
+    accepted
 }
 
 /// The peers sorted by name, without those that conflict with another.
 pub fn accepted_peers<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<AcceptedPeer<'a>> {
-    let mut sorted: Vec<&Peer> = desired.peers.iter().collect();
-    sorted.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut sorted_peers: Vec<&Peer> = desired.peers.iter().collect();
+    sorted_peers.sort_by(|a, b| a.name.cmp(&b.name));
 
     let mut accepted: Vec<AcceptedPeer<'a>> = Vec::new();
     let mut blocks: Blocks<'a> =
         desired.networks.iter().map(|network| (network.block, &desired.node.name)).collect();
-    for peer in sorted {
+    for peer in sorted_peers {
         match check_peer(desired, peer, &blocks) {
             Ok(underlay) => {
-                blocks.extend(peer.networks.iter().map(|part| (part.block, &peer.name)));
+                blocks.extend(peer.networks.iter().map(|peer_network| (peer_network.block, &peer.name)));
                 accepted.push(AcceptedPeer { peer, underlay });
             }
             Err(reason) => draft.refuse(Subject::Peer(peer.name.clone()), reason),
@@ -109,10 +110,10 @@ fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv
         return Err("has the same name as this node".to_owned());
     }
 
-    for part in &peer.networks {
-        let nearest = blocks.range(..=Ipv4Net::host(part.block.last())).next_back();
-        if let Some((block, node)) = nearest.filter(|(block, _)| block.overlaps(&part.block)) {
-            return Err(format!("block {} overlaps {block} of {node}", part.block));
+    for peer_network in &peer.networks {
+        let nearest = blocks.range(..=Ipv4Net::host(peer_network.block.last())).next_back();
+        if let Some((block, node)) = nearest.filter(|(block, _)| block.overlaps(&peer_network.block)) {
+            return Err(format!("block {} overlaps {block} of {node}", peer_network.block));
         }
     }
 
@@ -135,24 +136,24 @@ impl DesiredLinks {
             ChecksumOffload::Off => Some(false),
         };
 
-        let mut wanted = Self { mtu: overlay_mtu(desired, observed, draft), offload, ..Self::default() };
-        wanted.add_networks(desired, draft);
-        wanted.add_tunnels(desired, peers, draft);
+        let mut links = Self { mtu: overlay_mtu(desired, observed, draft), offload, ..Self::default() };
+        links.add_networks(desired, draft);
+        links.add_tunnels(desired, peers, draft);
 
         for peer in peers {
-            wanted.add_peer(desired, peer);
+            links.add_peer(desired, peer);
         }
 
         for pod in pods {
-            wanted.add_pod(pod);
+            links.add_pod(pod);
         }
 
         if let Some(dns) = desired.dns {
-            wanted.addresses.insert((LinkName::loopback(), dns.local), Subject::Node);
+            links.addresses.insert((LinkName::loopback(), dns.local), Subject::Node);
         }
 
-        wanted.add_held(desired, observed, draft);
-        wanted
+        links.add_held(desired, observed, draft);
+        links
     }
 
     /// Adds each held load balancer address to the interface of its subnet, or else to the underlay
@@ -163,7 +164,7 @@ impl DesiredLinks {
         {
             let subject = Subject::Service(service.id.clone());
             let address = balancer.address;
-            let nearest = subnets(observed)
+            let narrowest_subnet = subnets(observed)
                 .filter(|(subnet, _)| subnet.contains(address))
                 .max_by_key(|(subnet, _)| subnet.length());
             let underlay_link = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
@@ -173,7 +174,7 @@ impl DesiredLinks {
                     subject,
                     format!("{address} is this node's own address: remove it from its address pool"),
                 );
-            } else if let Some(link) = nearest.map(|(_, link)| link).or(underlay_link) {
+            } else if let Some(link) = narrowest_subnet.map(|(_, link)| link).or(underlay_link) {
                 self.addresses.insert((link.clone(), address), subject);
             }
         }
@@ -201,6 +202,7 @@ impl DesiredLinks {
             }
 
             self.routes.insert(network.cidr, (subject.clone(), Route::Unreachable));
+            // The node reaches Services from its address in the default network.
             if index == 0 {
                 let route = Route::Source { link, source: network.overlay };
                 self.routes.insert(desired.service_cidr, (subject, route));
@@ -223,8 +225,8 @@ impl DesiredLinks {
 
     fn add_peer(&mut self, desired: &Desired, peer: &AcceptedPeer<'_>) {
         let subject = Subject::Peer(peer.peer.name.clone());
-        for part in &peer.peer.networks {
-            let Some(network) = desired.networks.iter().find(|network| network.id == part.id) else {
+        for peer_network in &peer.peer.networks {
+            let Some(network) = desired.networks.iter().find(|network| network.id == peer_network.id) else {
                 continue;
             };
 
@@ -234,13 +236,15 @@ impl DesiredLinks {
             }
 
             let mac = Mac::of_overlay(&peer.peer.name.0, network.id.0);
-            let route = Route::Overlay { link: link.clone(), via: part.overlay, source: network.overlay };
-            let fixed = network.options.fixed.iter().filter(|(_, node)| **node == peer.peer.name);
-            for to in fixed.map(|(address, _)| Ipv4Net::host(*address)).chain([part.block]) {
+            let route =
+                Route::Overlay { link: link.clone(), via: peer_network.overlay, source: network.overlay };
+            let fixed_addresses = network.options.fixed.iter().filter(|(_, node)| **node == peer.peer.name);
+            for to in fixed_addresses.map(|(address, _)| Ipv4Net::host(*address)).chain([peer_network.block])
+            {
                 self.routes.insert(to, (subject.clone(), route.clone()));
             }
 
-            self.neighbours.insert((link.clone(), part.overlay), (subject.clone(), mac));
+            self.neighbours.insert((link.clone(), peer_network.overlay), (subject.clone(), mac));
             if let Some(to) = desired.encryption.destination(&peer.peer.name, peer.underlay) {
                 self.forwarding.insert((link, mac), (subject.clone(), to));
             }
@@ -283,7 +287,6 @@ impl DesiredLinks {
                 port: overlay.port,
                 learning: false,
             };
-
             return link.kind == kind;
         }
 
@@ -292,7 +295,7 @@ impl DesiredLinks {
         }
 
         let Some((_, end)) = self.pods.get(name) else { return false };
-        let matches = |known: &PodEnd| PodEnd { mtu: end.mtu, ..known.clone() } == *end;
+        let matches = |current: &PodEnd| PodEnd { mtu: end.mtu, ..current.clone() } == *end;
         link.kind == LinkKind::Veth && draft.after.pods.get(name).is_some_and(matches)
     }
 
@@ -327,7 +330,7 @@ impl DesiredLinks {
                     mac,
                     mtu,
                 },
-                Some(known) => match repair(link, known, mac, mtu) {
+                Some(current) => match repair(link, current, mac, mtu) {
                     Some(action) => action,
                     None => continue,
                 },
@@ -340,6 +343,7 @@ impl DesiredLinks {
     fn reconcile_offload(&self, draft: &mut Draft) {
         let Some(on) = self.offload else { return };
         for (link, (subject, _)) in &self.overlays {
+            // Act if offload is off and should be on, or the reverse.
             if draft.after.without_offload.contains(link) == on {
                 draft.push(subject.clone(), Action::SetChecksumOffload { link: link.clone(), on });
             }
@@ -362,13 +366,13 @@ impl DesiredLinks {
 
     fn attach_pods(&self, draft: &mut Draft) {
         for (link, (subject, end)) in &self.pods {
-            if draft.after.pods.get(link).is_some_and(|known| known.mtu != end.mtu) {
+            if draft.after.pods.get(link).is_some_and(|current| current.mtu != end.mtu) {
                 draft.push(subject.clone(), Action::ResizePod { link: link.clone(), end: end.clone() });
             }
 
             let action = match draft.after.links.get(link) {
                 None => Some(Action::AttachPod { link: link.clone(), end: end.clone() }),
-                Some(known) => repair(link, known, Mac::GATEWAY, self.mtu),
+                Some(current) => repair(link, current, Mac::GATEWAY, self.mtu),
             };
             if let Some(action) = action {
                 draft.push(subject.clone(), action);
@@ -399,7 +403,6 @@ impl DesiredLinks {
             .filter(|(key, _)| !self.forwarding.contains_key(key))
             .map(|((link, mac), to)| Action::DeleteForwarding { link: link.clone(), mac: *mac, to: *to })
             .collect();
-
         for action in surplus {
             draft.push(Subject::Node, action);
         }
@@ -420,7 +423,6 @@ impl DesiredLinks {
             .filter(|(to, _)| !self.routes.contains_key(to))
             .map(|(to, route)| Action::DeleteRoute { to: *to, route: route.clone() })
             .collect();
-
         for action in surplus {
             draft.push(Subject::Node, action);
         }
@@ -434,19 +436,19 @@ impl DesiredLinks {
         draft: &mut Draft,
     ) {
         for (to, (subject, route)) in routes {
-            let present = draft.after.routes.get(to);
-            if present != Some(route) {
-                let replace = present.is_some();
+            let current_route = draft.after.routes.get(to);
+            if current_route != Some(route) {
+                let replace = current_route.is_some();
                 draft.push(subject.clone(), Action::PutRoute { to: *to, route: route.clone(), replace });
             }
         }
     }
 }
 
-fn repair(link: &LinkName, known: &Link, mac: Mac, mtu: u32) -> Option<Action> {
-    let new_mac = (known.mac != mac).then_some(mac);
-    let new_mtu = (known.mtu != mtu).then_some(mtu);
-    let needs_repair = new_mac.is_some() || new_mtu.is_some() || !known.up;
+fn repair(link: &LinkName, current: &Link, mac: Mac, mtu: u32) -> Option<Action> {
+    let new_mac = (current.mac != mac).then_some(mac);
+    let new_mtu = (current.mtu != mtu).then_some(mtu);
+    let needs_repair = new_mac.is_some() || new_mtu.is_some() || !current.up;
     needs_repair.then(|| Action::RepairLink { link: link.clone(), mac: new_mac, mtu: new_mtu })
 }
 

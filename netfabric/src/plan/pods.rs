@@ -18,18 +18,18 @@ pub struct Pod<'a> {
 
 /// The pods sorted by UID, without those that conflict with another pod or with the networks.
 pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
-    let mut sorted: Vec<&LocalPod> = desired.pods.iter().collect();
-    sorted.sort_by(|a, b| a.uid.cmp(&b.uid));
+    let mut sorted_pods: Vec<&LocalPod> = desired.pods.iter().collect();
+    sorted_pods.sort_by(|a, b| a.uid.cmp(&b.uid));
 
     let mut addresses: BTreeMap<Ipv4Addr, &LocalPod> = BTreeMap::new();
     let mut links = BTreeSet::new();
     let mut accepted = Vec::new();
-    for pod in sorted {
+    for pod in sorted_pods {
         match check(desired, pod, &addresses, &links, draft) {
-            Ok(found) => {
+            Ok(accepted_pod) => {
                 addresses.insert(pod.address, pod);
-                links.insert(found.link.clone());
-                accepted.push(found);
+                links.insert(accepted_pod.link.clone());
+                accepted.push(accepted_pod);
             }
             Err(reason) => draft.refuse(Subject::Pod(pod.uid.clone()), reason),
         }
@@ -53,16 +53,16 @@ fn check<'a>(
         )
     })?;
 
-    if let Some(other) = addresses.get(&pod.address) {
-        return Err(format!("address {} is already in use by pod {}", pod.address, other.uid));
+    if let Some(owner) = addresses.get(&pod.address) {
+        return Err(format!("address {} is already in use by pod {}", pod.address, owner.uid));
     }
 
-    let fixed_on = network.options.fixed.get(&pod.address);
-    if let Some(node) = fixed_on.filter(|node| **node != desired.node.name) {
+    let fixed_node = network.options.fixed.get(&pod.address);
+    if let Some(node) = fixed_node.filter(|node| **node != desired.node.name) {
         return Err(format!("address {} is the fixed address of a container on {node}", pod.address));
     }
 
-    if !(network.block.contains(pod.address) || fixed_on.is_some()) || pod.address == network.overlay {
+    if !(network.block.contains(pod.address) || fixed_node.is_some()) || pod.address == network.overlay {
         return Err(format!(
             "address {} is not a valid pod address: this node allocates from {}, except {}",
             pod.address, network.block, network.overlay

@@ -11,16 +11,16 @@ use crate::net::Ipv4Net;
 use crate::observed::{ForeignRule, Observed, RoutingRule, RuleRole};
 
 pub fn reconcile(desired: &Desired, observed: &Observed, draft: &mut Draft) {
-    let wanted: BTreeSet<RoutingRule> = match priority(&observed.foreign_rules) {
+    let desired_rules: BTreeSet<RoutingRule> = match priority(&observed.foreign_rules) {
         Some(priority) => ranges(desired).into_iter().map(|to| RoutingRule { to, priority }).collect(),
         None => BTreeSet::new(),
     };
 
     // Additions come first, so that a range is never without a rule while its priority changes.
-    for rule in wanted.difference(&observed.routing_rules) {
+    for rule in desired_rules.difference(&observed.routing_rules) {
         draft.push(Subject::Node, Action::AddRoutingRule(*rule));
     }
-    for rule in observed.routing_rules.difference(&wanted) {
+    for rule in observed.routing_rules.difference(&desired_rules) {
         draft.push(Subject::Node, Action::DeleteRoutingRule(*rule));
     }
 }
@@ -40,13 +40,13 @@ fn ranges(desired: &Desired) -> Vec<Ipv4Net> {
 /// The priority just before the first rule that can divert packets from the main table, or `None` if there is none.
 fn priority(rules: &[ForeignRule]) -> Option<u32> {
     // The ranges contain addresses of this node, so the local table must stay ahead of our rules.
-    let local = rules.iter().find(|rule| rule.role == RuleRole::LocalTable)?;
+    let local_rule = rules.iter().find(|rule| rule.role == RuleRole::LocalTable)?;
 
-    let first = rules
+    let first_policy_rule = rules
         .iter()
         .take_while(|rule| rule.role != RuleRole::MainTable)
-        .find(|rule| rule.role == RuleRole::Policy && rule.priority > local.priority)?;
-    Some(first.priority - 1)
+        .find(|rule| rule.role == RuleRole::Policy && rule.priority > local_rule.priority)?;
+    Some(first_policy_rule.priority - 1)
 }
 
 #[cfg(test)]

@@ -75,22 +75,22 @@ impl<'a> DesiredTable<'a> {
         frontends: &Frontends<'_>,
         counts: &mut BTreeMap<u16, usize>,
     ) {
-        let mut current: BTreeMap<Frontend, BTreeMap<u16, Endpoint>> = BTreeMap::new();
+        let mut current_slots: BTreeMap<Frontend, BTreeMap<u16, Endpoint>> = BTreeMap::new();
         for element in &self.present {
             match element {
                 Element::Slot(frontend, slot, endpoint) => {
-                    current.entry(*frontend).or_default().insert(*slot, *endpoint);
+                    current_slots.entry(*frontend).or_default().insert(*slot, *endpoint);
                 }
                 // In a full pass `counts` starts empty, so there is nothing to decrement.
                 Element::EndpointCount(_, count) => {
-                    counts.entry(*count).and_modify(|users| *users -= 1);
+                    counts.entry(*count).and_modify(|frontend_count| *frontend_count -= 1);
                 }
                 _ => {}
             }
         }
 
         for (frontend, Target { endpoints, service }) in frontends {
-            let slots = assign(current.get(frontend), endpoints);
+            let slots = assign(current_slots.get(frontend), endpoints);
             *counts.entry(slots.len() as u16).or_default() += 1;
             self.elements.extend(frontend_elements(*frontend, &slots));
 
@@ -102,7 +102,7 @@ impl<'a> DesiredTable<'a> {
             }
         }
 
-        counts.retain(|count, users| *count > 0 && *users > 0);
+        counts.retain(|count, frontend_count| *count > 0 && *frontend_count > 0);
         self.elements.extend(service_networks(desired, &self.scope.vip_owners));
     }
 
@@ -187,11 +187,12 @@ impl<'a> DesiredTable<'a> {
 
 /// Maps Service addresses to their networks. Most belong to the first network and need no entry.
 fn service_networks(desired: &Desired, services: &[&Service]) -> Vec<Element> {
-    let [first, _, ..] = desired.networks.as_slice() else { return Vec::new() };
+    let [default_network, _, ..] = desired.networks.as_slice() else { return Vec::new() };
     let dns = desired.dns.into_iter().flat_map(|dns| [(dns.local, None), (dns.fallback, None)]);
-    let all = services.iter().map(|service| (service.vip, service.traffic.network)).chain(dns);
-    all.filter(|(_, home)| *home != Some(first.id))
-        .map(|(vip, home)| Element::ServiceNetwork(vip, home))
+    let vip_networks = services.iter().map(|service| (service.vip, service.traffic.network)).chain(dns);
+    vip_networks
+        .filter(|(_, network_id)| *network_id != Some(default_network.id))
+        .map(|(vip, network_id)| Element::ServiceNetwork(vip, network_id))
         .collect()
 }
 

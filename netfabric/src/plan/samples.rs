@@ -10,11 +10,11 @@ use crate::desired::{
 };
 use crate::observed::{Observed, Underlay};
 
-pub fn pod(last: u8) -> LocalPod {
+pub fn pod(last_octet: u8) -> LocalPod {
     LocalPod {
-        uid: PodUid(format!("pod-{last}")),
-        address: Ipv4Addr::new(10, 42, 1, last),
-        netns: PathBuf::from(format!("/proc/{last}/ns/net")),
+        uid: PodUid(format!("pod-{last_octet}")),
+        address: Ipv4Addr::new(10, 42, 1, last_octet),
+        netns: PathBuf::from(format!("/proc/{last_octet}/ns/net")),
         host_ports: Vec::new(),
         interface: Default::default(),
     }
@@ -22,16 +22,16 @@ pub fn pod(last: u8) -> LocalPod {
 
 pub fn peer(name: &str, number: u8) -> Peer {
     let block = format!("10.42.{number}.0/24").parse().unwrap();
-    let part = PeerNetwork { id: NetworkId(0), block, overlay: Ipv4Addr::new(10, 42, number, 0) };
+    let peer_network = PeerNetwork { id: NetworkId(0), block, overlay: Ipv4Addr::new(10, 42, number, 0) };
     Peer {
         name: NodeName::from(name),
         underlay: IpAddr::from([192, 168, 0, number]),
-        networks: vec![part],
+        networks: vec![peer_network],
         serves_dns: true,
     }
 }
 
-pub fn service(name: &str, last: u8, endpoints: &[u8]) -> Service {
+pub fn service(name: &str, last_octet: u8, endpoints: &[u8]) -> Service {
     let endpoints = endpoints
         .iter()
         .map(|end| Endpoint { address: Ipv4Addr::new(10, 42, 1, *end), port: 8080 })
@@ -39,14 +39,14 @@ pub fn service(name: &str, last: u8, endpoints: &[u8]) -> Service {
     let port = ServicePort {
         protocol: Protocol::Tcp,
         port: 80,
-        node_port: Some(30000 + u16::from(last)),
+        node_port: Some(30000 + u16::from(last_octet)),
         local: Vec::new(),
         endpoints,
     };
 
     Service {
         id: ServiceId::from(name),
-        vip: Ipv4Addr::new(10, 43, 1, last),
+        vip: Ipv4Addr::new(10, 43, 1, last_octet),
         ports: vec![port],
         traffic: Default::default(),
     }

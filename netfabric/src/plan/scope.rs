@@ -42,6 +42,7 @@ impl<K> Default for Index<K> {
 }
 
 impl<K: Ord + Copy> Index<K> {
+    /// Adds or removes the Service under `key`, and returns the key.
     fn set(&mut self, key: K, service: &Service, is_present: bool) -> K {
         let entry = (key, service.id.clone());
         if is_present {
@@ -54,9 +55,10 @@ impl<K: Ord + Copy> Index<K> {
 
     /// The Services under any of these keys, in the order of their IDs.
     fn services<'a>(&self, keys: &BTreeSet<K>, desired: &'a Desired) -> Vec<&'a Service> {
-        let under =
-            |key: K| self.0.range((key, ServiceId::from(""))..).take_while(move |found| found.0 == key);
-        let ids: BTreeSet<&ServiceId> = keys.iter().copied().flat_map(under).map(|(_, id)| id).collect();
+        let entries_under =
+            |key: K| self.0.range((key, ServiceId::from(""))..).take_while(move |entry| entry.0 == key);
+        let ids: BTreeSet<&ServiceId> =
+            keys.iter().copied().flat_map(entries_under).map(|(_, id)| id).collect();
         ids.into_iter().filter_map(|id| desired.services.get(id)).collect()
     }
 }
@@ -78,22 +80,28 @@ impl History {
     /// Advances to `desired`, and returns what that affects.
     pub fn advance<'a>(&mut self, desired: &'a Desired, pods: &[Pod<'_>], observed: &Observed) -> Scope<'a> {
         let addresses = observed.node_port_addresses(desired);
-        let networks = |desired: &Desired| Vec::from_iter(desired.networks.iter().map(|network| network.id));
+        let network_ids =
+            |desired: &Desired| Vec::from_iter(desired.networks.iter().map(|network| network.id));
 
         // These affect all Services, and rarely change.
-        let last = self.last.take().filter(|(last, last_addresses)| {
-            networks(last) == networks(desired) && last.dns == desired.dns && *last_addresses == addresses
+        let previous = self.last.take().filter(|(previous, previous_addresses)| {
+            network_ids(previous) == network_ids(desired)
+                && previous.dns == desired.dns
+                && *previous_addresses == addresses
         });
-        let last = last.map(|(last, _)| last);
-        let none = Services::default();
+        let previous = previous.map(|(previous, _)| previous);
 
-        if last.is_none() {
+        let no_services = Services::default();
+        if previous.is_none() {
             *self = Self::default();
         }
 
         let mut frontends = BTreeSet::new();
         let mut vips = BTreeSet::new();
-        for (old, new) in desired.services.changes_since(last.as_ref().map_or(&none, |last| &last.services)) {
+        for (old, new) in desired
+            .services
+            .changes_since(previous.as_ref().map_or(&no_services, |previous| &previous.services))
+        {
             for (service, is_present) in [(old, false), (new, true)] {
                 let Some(service) = service.filter(|service| desired.serves(service)) else { continue };
                 for (frontend, _) in service_frontends(service) {
@@ -115,9 +123,9 @@ impl History {
         self.last = Some((desired.clone(), addresses));
 
         Scope {
-            is_full: last.is_none(),
-            has_same_policies: last
-                .is_some_and(|last| last.filters == desired.filters && last.node == desired.node),
+            is_full: previous.is_none(),
+            has_same_policies: previous
+                .is_some_and(|previous| previous.filters == desired.filters && previous.node == desired.node),
             claimants: self.claims.services(&frontends, desired),
             vip_owners: self.vips.services(&vips, desired),
             frontends,
@@ -129,32 +137,34 @@ impl History {
 impl Scope<'_> {
     /// The table's elements in this scope.
     pub fn elements(&self, table: &Table) -> BTreeSet<Element> {
-        let all = &table.elements;
+        let elements = &table.elements;
         if self.is_full {
-            return all.clone();
+            return elements.clone();
         }
 
         // Node-wide elements sort before and after the elements of Services.
-        let is_of_node = |element: &&Element| !element.belongs_to_a_service();
-        let of_node = all.iter().take_while(is_of_node).chain(all.iter().rev().take_while(is_of_node));
-        let of_frontends = self.frontends.iter().flat_map(|&frontend| {
-            let draw =
-                all.range(Element::EndpointCount(frontend, 0)..=Element::EndpointCount(frontend, u16::MAX));
-            let slots =
-                all.range(Element::Slot(frontend, 0, LOWEST)..=Element::Slot(frontend, u16::MAX, HIGHEST));
-            draw.chain(slots)
-                .chain(all.get(&Element::Empty(frontend)))
-                .chain(all.get(&Element::Sticky(frontend)))
+        let is_node_wide = |element: &&Element| !element.belongs_to_a_service();
+        let node_elements =
+            elements.iter().take_while(is_node_wide).chain(elements.iter().rev().take_while(is_node_wide));
+        let frontend_elements = self.frontends.iter().flat_map(|&frontend| {
+            let counts = elements
+                .range(Element::EndpointCount(frontend, 0)..=Element::EndpointCount(frontend, u16::MAX));
+            let slots = elements
+                .range(Element::Slot(frontend, 0, LOWEST)..=Element::Slot(frontend, u16::MAX, HIGHEST));
+            counts
+                .chain(slots)
+                .chain(elements.get(&Element::Empty(frontend)))
+                .chain(elements.get(&Element::Sticky(frontend)))
         });
 
-        let homes = self.vips.iter().flat_map(|&vip| {
-            let from = all.range(Element::ServiceNetwork(vip, None)..);
-            from.take_while(
-                move |found| matches!(found, Element::ServiceNetwork(address, _) if *address == vip),
+        let network_elements = self.vips.iter().flat_map(|&vip| {
+            let tail = elements.range(Element::ServiceNetwork(vip, None)..);
+            tail.take_while(
+                move |element| matches!(element, Element::ServiceNetwork(address, _) if *address == vip),
             )
         });
 
-        of_node.chain(of_frontends).chain(homes).cloned().collect()
+        node_elements.chain(frontend_elements).chain(network_elements).cloned().collect()
     }
 
     /// The names of the table's chains in this scope.
@@ -163,6 +173,7 @@ impl Scope<'_> {
             return table.chains.keys().cloned().collect();
         }
 
+        // Every chain that is not for session affinity is in scope.
         let before = table.chains.range(..STICKY_PREFIX.to_owned());
         let after = table.chains.range(format!("{STICKY_PREFIX}{}", char::MAX)..);
         let sticky = self.frontends.iter().map(|frontend| sticky_chain(*frontend));
@@ -172,13 +183,14 @@ impl Scope<'_> {
     }
 
     /// The tracked flows in this scope.
-    pub fn flows(&self, all: &BTreeSet<Flow>) -> Vec<Flow> {
+    pub fn flows(&self, flows: &BTreeSet<Flow>) -> Vec<Flow> {
         if self.is_full {
-            return all.iter().copied().collect();
+            return flows.iter().copied().collect();
         }
 
-        let to =
-            |&frontend| all.range(Flow { frontend, endpoint: LOWEST }..=Flow { frontend, endpoint: HIGHEST });
-        self.frontends.iter().flat_map(to).copied().collect()
+        let flows_to = |&frontend| {
+            flows.range(Flow { frontend, endpoint: LOWEST }..=Flow { frontend, endpoint: HIGHEST })
+        };
+        self.frontends.iter().flat_map(flows_to).copied().collect()
     }
 }

@@ -45,24 +45,27 @@ pub fn frontends<'a>(
         frontends.insert(frontend, Target { endpoints, service: None });
     }
 
-    let of_services = scope.claimants.iter().flat_map(|service| {
+    // A claim is a subject, its name in messages, a frontend, its endpoints, and the Service if there is one.
+    let service_claims = scope.claimants.iter().flat_map(|service| {
         let subject = Subject::Service(service.id.clone());
         let owner = service.id.0.as_str();
-        let wanted = service_frontends(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
-        wanted.map(move |(frontend, ends)| (subject.clone(), owner, frontend, ends, Some(*service)))
+        let in_scope = service_frontends(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
+        in_scope.map(move |(frontend, backends)| (subject.clone(), owner, frontend, backends, Some(*service)))
     });
 
-    let of_pods = pods.iter().flat_map(|pod| {
+    let pod_claims = pods.iter().flat_map(|pod| {
         let uid = &pod.pod.uid;
-        pod_frontends(pod)
-            .map(move |(frontend, ends)| (Subject::Pod(uid.clone()), uid.0.as_str(), frontend, ends, None))
+        pod_frontends(pod).map(move |(frontend, backends)| {
+            (Subject::Pod(uid.clone()), uid.0.as_str(), frontend, backends, None)
+        })
     });
 
-    let mut of_pods: Vec<_> = of_pods.collect();
-    of_pods.sort_by_key(|(_, _, frontend, ends, _)| !is_installed(observed, *frontend, ends));
+    let mut pod_claims: Vec<_> = pod_claims.collect();
+    // Claims that are installed already come first.
+    pod_claims.sort_by_key(|(_, _, frontend, backends, _)| !is_installed(observed, *frontend, backends));
 
     let addresses = observed.node_port_addresses(desired);
-    for (subject, owner, frontend, endpoints, service) in of_services.chain(of_pods) {
+    for (subject, owner, frontend, endpoints, service) in service_claims.chain(pod_claims) {
         let mut refuse =
             |subject, reason| refused.entry(frontend).or_default().push(Failure { subject, reason });
 
@@ -128,22 +131,31 @@ fn is_installed(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<En
 
 pub fn service_frontends(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let traffic = &service.traffic;
-    service.ports.iter().flat_map(move |entry| {
-        let protocol = entry.protocol;
-        let at = |address| Frontend::Vip { address, protocol, port: entry.port };
-        let node_port =
-            entry.node_port.map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
+    service.ports.iter().flat_map(move |service_port| {
+        let protocol = service_port.protocol;
+        let frontend_at = |address| Frontend::Vip { address, protocol, port: service_port.port };
+        let node_port = service_port
+            .node_port
+            .map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
 
         // If this node does not hold the address, all of its clients are local.
         let balancer = traffic
             .balancer
             .as_ref()
-            .map(|balancer| (at(balancer.address), traffic.external_local && balancer.held));
-        let all =
-            [Some((at(service.vip), traffic.internal_local)), node_port, balancer].into_iter().flatten();
+            .map(|balancer| (frontend_at(balancer.address), traffic.external_local && balancer.held));
+        // Each frontend, and whether it routes only to this node's endpoints.
+        let frontends = [Some((frontend_at(service.vip), traffic.internal_local)), node_port, balancer]
+            .into_iter()
+            .flatten();
 
-        all.map(|(frontend, local)| {
-            (frontend, if local { &entry.local } else { &entry.endpoints }.iter().copied().collect())
+        frontends.map(|(frontend, is_local)| {
+            (
+                frontend,
+                if is_local { &service_port.local } else { &service_port.endpoints }
+                    .iter()
+                    .copied()
+                    .collect(),
+            )
         })
     })
 }
@@ -158,8 +170,8 @@ pub fn fallback_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoi
 
 /// Assigns slots: endpoints below the new count keep theirs, and the others fill the gaps.
 pub fn assign(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpoint>) -> Vec<Endpoint> {
-    let none = BTreeMap::new();
-    let current = current.unwrap_or(&none);
+    let no_slots = BTreeMap::new();
+    let current = current.unwrap_or(&no_slots);
     let mut unassigned = wanted.clone();
     let mut slots: Vec<Option<Endpoint>> = vec![None; wanted.len()];
     for (slot, endpoint) in current {
@@ -205,17 +217,17 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
     };
 
     // A frontend in both sets only changes its number of endpoints.
-    let opened = &served_frontends(&change.add) - &served_frontends(&change.remove);
-    let served = frontends
+    let new_frontends = &served_frontends(&change.add) - &served_frontends(&change.remove);
+    let udp_frontends = frontends
         .iter()
         .filter(|(frontend, target)| frontend.protocol() == Protocol::Udp && !target.endpoints.is_empty());
     let is_affected = |frontend: &Frontend| {
-        opened.contains(frontend)
+        new_frontends.contains(frontend)
             || observed.bypassed.contains(frontend)
             || has_new_address && matches!(frontend, Frontend::NodePort { .. })
     };
 
-    served.map(|(frontend, _)| *frontend).filter(is_affected).collect()
+    udp_frontends.map(|(frontend, _)| *frontend).filter(is_affected).collect()
 }
 
 #[cfg(test)]
@@ -226,12 +238,12 @@ mod tests {
         Endpoint { address: [10, 42, 0, last].into(), port: 80 }
     }
 
-    fn slots(of: &[u8]) -> BTreeMap<u16, Endpoint> {
-        (0..).zip(of.iter().map(|last| endpoint(*last))).collect()
+    fn slots(last_octets: &[u8]) -> BTreeMap<u16, Endpoint> {
+        (0..).zip(last_octets.iter().map(|last| endpoint(*last))).collect()
     }
 
-    fn set(of: &[u8]) -> BTreeSet<Endpoint> {
-        of.iter().map(|last| endpoint(*last)).collect()
+    fn set(last_octets: &[u8]) -> BTreeSet<Endpoint> {
+        last_octets.iter().map(|last| endpoint(*last)).collect()
     }
 
     #[test]

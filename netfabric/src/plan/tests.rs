@@ -26,8 +26,8 @@ fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
 }
 
 fn assert_settled(desired: &Desired, observed: &Observed) {
-    let again = plan(desired, observed);
-    assert_eq!(again.steps, [], "the second pass");
+    let second_plan = plan(desired, observed);
+    assert_eq!(second_plan.steps, [], "the second pass");
 }
 
 #[test]
@@ -60,23 +60,23 @@ fn node_port_wins_over_a_host_port() {
     assert_settled(&state, &observed);
 
     let elements = observed.table.unwrap().elements;
-    let behind = |port| -> Vec<Endpoint> {
-        let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port };
+    let endpoints_of = |port| -> Vec<Endpoint> {
+        let node_port = Frontend::NodePort { protocol: Protocol::Tcp, port };
         let slots = elements.iter().filter_map(|element| match element {
-            Element::Slot(frontend, _, endpoint) if *frontend == wanted => Some(*endpoint),
+            Element::Slot(frontend, _, endpoint) if *frontend == node_port => Some(*endpoint),
             _ => None,
         });
         slots.collect()
     };
 
-    assert_eq!(behind(8080), [Endpoint { address: [10, 42, 1, 11].into(), port: 80 }]);
-    assert_eq!(behind(30001).len(), 2, "both of the service's");
+    assert_eq!(endpoints_of(8080), [Endpoint { address: [10, 42, 1, 11].into(), port: 80 }]);
+    assert_eq!(endpoints_of(30001).len(), 2, "both of the service's");
 }
 
 #[test]
 fn pod_keeps_its_host_port_against_a_later_pod() {
     let mut state = desired();
-    let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port: 8080 };
+    let node_port = Frontend::NodePort { protocol: Protocol::Tcp, port: 8080 };
     for holder in [0, 1] {
         for pod in &mut state.pods {
             pod.host_ports.clear();
@@ -97,18 +97,19 @@ fn pod_keeps_its_host_port_against_a_later_pod() {
         settle(&state, &mut observed);
         let endpoint = Endpoint { address: state.pods[holder].address, port: 80 };
         let elements = observed.table.unwrap().elements;
-        assert!(elements.contains(&Element::Slot(wanted, 0, endpoint)), "{elements:?}");
+        assert!(elements.contains(&Element::Slot(node_port, 0, endpoint)), "{elements:?}");
     }
 }
 
 #[test]
 fn rules_are_installed_before_the_first_pod_is_attached() {
     let steps = plan(&desired(), &empty_host()).steps;
-    let first = |wanted: fn(&Action) -> bool| steps.iter().position(|step| wanted(&step.action)).unwrap();
-    let rules = first(|action| matches!(action, Action::Table(_)));
-    assert!(rules < first(|action| matches!(action, Action::AttachPod { .. })));
+    let position_of =
+        |matches: fn(&Action) -> bool| steps.iter().position(|step| matches(&step.action)).unwrap();
+    let rules_position = position_of(|action| matches!(action, Action::Table(_)));
+    assert!(rules_position < position_of(|action| matches!(action, Action::AttachPod { .. })));
     assert!(
-        rules < first(|action| matches!(action, Action::SetSysctl { .. })),
+        rules_position < position_of(|action| matches!(action, Action::SetSysctl { .. })),
         "nothing is forwarded unguarded"
     );
 }
@@ -141,12 +142,12 @@ fn connections_to_removed_endpoints_are_deleted() {
     let mut state = desired();
     state.services.insert(service("web", 1, &[11]));
 
-    let forgotten = settle(&state, &mut observed).into_iter().find_map(|action| match action {
+    let deleted_flows = settle(&state, &mut observed).into_iter().find_map(|action| match action {
         Action::DeleteConnections { flows, .. } => Some(flows),
         _ => None,
     });
     let endpoint = Endpoint { address: Ipv4Addr::new(10, 42, 1, 10), port: 8080 };
-    let flows = forgotten.unwrap();
+    let flows = deleted_flows.unwrap();
     assert_eq!(flows.len(), 2, "address and node port");
     assert!(flows.iter().all(|flow| flow.endpoint == endpoint));
 }
@@ -231,8 +232,8 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
     let mut state = desired();
     state.peers.push(peer("d", 4));
     state.peers[0].serves_dns = false;
-    let behind = crate::table::layout::services::fallback_servers(&state, &state.networks[0]);
-    assert_eq!(behind, [Ipv4Addr::new(10, 42, 3, 0), Ipv4Addr::new(10, 42, 4, 0)]);
+    let servers = crate::table::layout::services::fallback_servers(&state, &state.networks[0]);
+    assert_eq!(servers, [Ipv4Addr::new(10, 42, 3, 0), Ipv4Addr::new(10, 42, 4, 0)]);
 }
 
 #[test]
@@ -252,12 +253,14 @@ fn network_overlapping_a_host_subnet_is_skipped() {
 
 #[test]
 fn wildcard_host_port_conflicts_with_a_bound_one() {
-    let on = |address: [u8; 4]| HostPort { address: Some(address.into()), ..host_port(8095) };
-    let own = on([192, 168, 0, 1]);
-    let other = on([192, 168, 0, 2]);
-    for (first, second, conflicts) in
-        [(host_port(8095), own, 1), (own, host_port(8095), 1), (host_port(8095), other, 0)]
-    {
+    let bound_to = |address: [u8; 4]| HostPort { address: Some(address.into()), ..host_port(8095) };
+    let on_own_address = bound_to([192, 168, 0, 1]);
+    let on_other_address = bound_to([192, 168, 0, 2]);
+    for (first, second, conflicts) in [
+        (host_port(8095), on_own_address, 1),
+        (on_own_address, host_port(8095), 1),
+        (host_port(8095), on_other_address, 0),
+    ] {
         let mut state = desired();
         let mut observed = empty_host();
         state.pods[1].host_ports = vec![first];

@@ -26,8 +26,8 @@ pub fn desired_tunnels(
 ) -> Vec<DesiredTunnel> {
     let encryption = &desired.encryption;
     let plan_tunnel = |tunnel: &Tunnel| {
-        let sends = encryption.sends_through == Some(tunnel.slot);
-        let subject = if sends { Subject::Tunnel } else { Subject::SpareTunnel };
+        let is_sender = encryption.sends_through == Some(tunnel.slot);
+        let subject = if is_sender { Subject::Tunnel } else { Subject::SpareTunnel };
 
         let link = tunnel.slot.link();
         if draft.after.taken_names.contains(&link) {
@@ -64,9 +64,9 @@ impl DesiredTunnel {
 
         match draft.after.links.get(link) {
             None => draft.push(subject.clone(), Action::CreateTunnel { link: link.clone(), mtu }),
-            Some(known) if known.up && known.mtu == mtu => {}
-            Some(known) => {
-                let mtu = (known.mtu != mtu).then_some(mtu);
+            Some(current) if current.up && current.mtu == mtu => {}
+            Some(current) => {
+                let mtu = (current.mtu != mtu).then_some(mtu);
                 draft.push(subject.clone(), Action::RepairLink { link: link.clone(), mac: None, mtu });
             }
         }

@@ -56,21 +56,21 @@ const DNS_ALIVE_MS: u128 = 3 * crate::dns::HEARTBEAT.as_millis();
 pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
     // Matches where a socket listens.
-    let listening = if has_socket_match { "socket transparent 0 " } else { "" };
+    let socket_match = if has_socket_match { "socket transparent 0 " } else { "" };
 
     // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
     let has_fallback = desired.peers.iter().any(|peer| peer.serves_dns);
-    let alive = if has_fallback { "ip daddr @dns_alive " } else { "" };
-    let fixed = [
+    let heartbeat_match = if has_fallback { "ip daddr @dns_alive " } else { "" };
+    let fixed_chains = [
         regular_chain("outsider", outsider(&desired.allowed_sources)),
         regular_chain("refuse", refuse()),
         regular_chain("unserved", unserved()),
-        regular_chain("unheard", vec![format!("{listening}return"), "drop".into()]),
+        regular_chain("unheard", vec![format!("{socket_match}return"), "drop".into()]),
         regular_chain("services", services(desired)),
         base_chain(
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
-            [guard(desired), untracked(local_dns, &format!("{alive}{listening}"))].concat(),
+            [guard(desired), untracked(local_dns, &format!("{heartbeat_match}{socket_match}"))].concat(),
         ),
         base_chain(
             "enter",
@@ -80,7 +80,7 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain(
             "guard_out",
             "type filter hook output priority raw; policy accept;",
-            [heartbeat(local_dns), untracked(local_dns, alive)].concat(),
+            [heartbeat(local_dns), untracked(local_dns, heartbeat_match)].concat(),
         ),
         base_chain(
             "translate",
@@ -102,11 +102,12 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
         base_chain("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
     ];
 
-    let fixed = fixed.into_iter().chain(forgery::chains(desired)).chain(tunnels::chains(desired));
+    let fixed_chains =
+        fixed_chains.into_iter().chain(forgery::chains(desired)).chain(tunnels::chains(desired));
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
     let confined = internal_ranges(desired).next().map(|_| regular_chain("confined", confined()));
 
-    overlays.chain(isolation_chains(&desired.networks)).chain(confined).chain(fixed).collect()
+    overlays.chain(isolation_chains(&desired.networks)).chain(confined).chain(fixed_chains).collect()
 }
 
 /// An anonymous set or map.
@@ -129,19 +130,19 @@ fn cidrs(networks: &[Network]) -> String {
 /// Isolates the networks from each other. A packet traverses the same few rules regardless of the number of
 /// networks.
 fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
-    let [first, _, ..] = networks else { return Vec::new() };
-    let all = cidrs(networks);
+    let [default_network, _, ..] = networks else { return Vec::new() };
+    let all_ranges = cidrs(networks);
     let mut chains = vec![
         // Published ports are open to all networks, and a Service's address is translated only for its own.
         regular_chain(
             "crossing",
-            vec!["ct status dnat return".into(), format!("ip daddr {all} counter name crossed drop")],
+            vec!["ct status dnat return".into(), format!("ip daddr {all_ranges} counter name crossed drop")],
         ),
         // Accepting the packet skips translation, so it is later rejected like one to an unassigned address.
-        regular_chain("guest", vec![format!("ip saddr {all} counter name crossed accept")]),
+        regular_chain("guest", vec![format!("ip saddr {all_ranges} counter name crossed accept")]),
         regular_chain(
             "admit",
-            vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))],
+            vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(default_network.id)))],
         ),
         regular_chain(&home_chain(None), Vec::new()),
     ];
@@ -260,10 +261,14 @@ fn guard(desired: &Desired) -> Vec<String> {
 /// Closes pod, Service and loopback addresses to other machines. It runs before DNAT, where published ports still
 /// have a node's or load balancer's address. Other nodes arrive through the overlay.
 fn enter(desired: &Desired) -> Vec<String> {
-    let internal = ["skp*", "skx*", "lo"].map(|link| format!(r#"iifname "{link}" accept"#));
-    let pods = (!desired.networks.is_empty()).then(|| cidrs(&desired.networks));
-    let closed = pods.into_iter().chain([desired.service_cidr.to_string(), "127.0.0.0/8".into()]);
-    internal.into_iter().chain(closed.map(|range| format!("ip daddr {range} goto outsider"))).collect()
+    let internal_links = ["skp*", "skx*", "lo"].map(|link| format!(r#"iifname "{link}" accept"#));
+    let pod_ranges = (!desired.networks.is_empty()).then(|| cidrs(&desired.networks));
+    let closed_ranges =
+        pod_ranges.into_iter().chain([desired.service_cidr.to_string(), "127.0.0.0/8".into()]);
+    internal_links
+        .into_iter()
+        .chain(closed_ranges.map(|range| format!("ip daddr {range} goto outsider")))
+        .collect()
 }
 
 fn outsider(allowed: &[Ipv4Net]) -> Vec<String> {
@@ -293,24 +298,28 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
     let is_remote = |(address, node): &(&Ipv4Addr, &NodeName)| {
         network.block.contains(**address) && **node != desired.node.name
     };
-    let remote: Vec<_> = network.options.fixed.iter().filter(is_remote).map(|(address, _)| address).collect();
-    let except =
-        if remote.is_empty() { String::new() } else { format!(" ip saddr != {}", set_literal(remote)) };
-    let spoofed = [
+    let remote_addresses: Vec<_> =
+        network.options.fixed.iter().filter(is_remote).map(|(address, _)| address).collect();
+    let exception = if remote_addresses.is_empty() {
+        String::new()
+    } else {
+        format!(" ip saddr != {}", set_literal(remote_addresses))
+    };
+    let spoof_matches = [
         format!("saddr != {}", network.cidr),
-        format!("saddr {}{except}", network.block),
+        format!("saddr {}{exception}", network.block),
         "daddr 127.0.0.0/8".into(),
     ];
 
-    let rules = spoofed.map(|condition| format!("ip {condition} counter name spoofed drop"));
+    let rules = spoof_matches.map(|condition| format!("ip {condition} counter name spoofed drop"));
     regular_chain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
 }
 
 /// Queries to the local DNS address are not tracked. While the server is down they are, and so go to a fallback server.
-fn untracked(local_dns: Option<Ipv4Addr>, listening: &str) -> Vec<String> {
+fn untracked(local_dns: Option<Ipv4Addr>, condition: &str) -> Vec<String> {
     let Some(address) = local_dns else { return Vec::new() };
     vec![
-        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {listening}notrack"),
+        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {condition}notrack"),
         format!("ip saddr {address} meta l4proto {{ tcp, udp }} th sport 53 notrack"),
     ]
 }
@@ -353,8 +362,8 @@ fn pass(desired: &Desired) -> Vec<String> {
     // node's.
     let mut rules =
         vec![format!(r#"iifname "skp*" ip daddr @peers udp dport {port} counter name spoofed drop"#)];
-    rules.extend(between_networks(&desired.networks));
 
+    rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, None));
     rules.extend(
         internal_ranges(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")),
@@ -391,14 +400,14 @@ fn source(desired: &Desired) -> Vec<String> {
     }
 
     let cidrs = cidrs(&desired.networks);
-    let own =
+    let own_addresses =
         set_literal(own_address(desired).into_iter().chain([Ipv4Addr::LOCALHOST]).collect::<BTreeSet<_>>());
 
     // Replies return through the node that was addressed, even if another node serves. (A match on the ports
     // of all protocols cannot be read back.)
     for protocol in ["tcp", "udp"] {
         rules.push(format!(
-            "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != {own} ip daddr != {cidrs} masquerade"
+            "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != {own_addresses} ip daddr != {cidrs} masquerade"
         ));
     }
 

@@ -26,15 +26,15 @@ pub fn items(json: &str) -> Option<Vec<Value>> {
 /// Extracts skein's table from the items of a listing.
 pub fn parse(items: &[Value]) -> Option<Table> {
     let mut table = Table::default();
-    let mut present = false;
+    let mut is_present = false;
     for item in items {
         let Some((kind, body)) = item.as_object().and_then(|object| object.iter().next()) else { continue };
-        let owner = if kind == "table" { "name" } else { "table" };
-        if text(body, "family") != Some("inet") || text(body, owner) != Some(NAME) {
+        let table_field = if kind == "table" { "name" } else { "table" };
+        if text(body, "family") != Some("inet") || text(body, table_field) != Some(NAME) {
             continue;
         }
 
-        present = true;
+        is_present = true;
         match kind.as_str() {
             "chain" => read_chain(&mut table, text(body, "name").unwrap_or_default()),
             "rule" => read_rule(&mut table, body),
@@ -43,7 +43,7 @@ pub fn parse(items: &[Value]) -> Option<Table> {
         }
     }
 
-    present.then_some(table)
+    is_present.then_some(table)
 }
 
 fn text<'a>(body: &'a Value, field: &str) -> Option<&'a str> {
@@ -106,8 +106,8 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
             Element::ServiceNetwork(address(parts.first()?)?, home.parse().ok().map(NetworkId))
         }
         "vip_slots" | "port_slots" => {
-            let (mark, front) = parts.split_last()?;
-            Element::Slot(frontend(front)?, slot(mark)?, endpoint(value?)?)
+            let (mark, frontend_parts) = parts.split_last()?;
+            Element::Slot(frontend(frontend_parts)?, slot(mark)?, endpoint(value?)?)
         }
         _ => return None,
     })

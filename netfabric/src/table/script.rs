@@ -12,15 +12,15 @@ pub fn render(transaction: &Transaction) -> String {
         commands.extend(recreate());
     }
 
-    let (plain, base): (Vec<_>, Vec<_>) =
+    let (regular_chains, base_chains): (Vec<_>, Vec<_>) =
         transaction.put_chains.iter().partition(|chain| chain.hook.is_none());
-    if !base.is_empty() {
+    if !base_chains.is_empty() {
         commands.extend(layout::ADDED_SETS.iter().copied().map(declare_set));
     }
 
     // All chains exist before any rule is written, so that rules may jump to any of them.
-    commands.extend(plain.iter().chain(&base).map(|chain| declare(chain)));
-    commands.extend(plain.iter().chain(&base).flat_map(|chain| fill(chain)));
+    commands.extend(regular_chains.iter().chain(&base_chains).map(|chain| declare(chain)));
+    commands.extend(regular_chains.iter().chain(&base_chains).flat_map(|chain| fill(chain)));
     commands.extend(elements("delete", &transaction.remove, false));
     commands.extend(elements("add", &transaction.add, true));
 
@@ -37,14 +37,14 @@ pub fn render(transaction: &Transaction) -> String {
 
 /// `add` before `delete` makes the deletion succeed even if the table does not exist.
 fn recreate() -> impl Iterator<Item = String> {
-    let begin = [
+    let table_commands = [
         format!("add table inet {NAME}"),
         format!("delete table inet {NAME}"),
         format!("add table inet {NAME}"),
         format!("add chain inet {NAME} {VERSION}"),
     ];
 
-    begin.into_iter().chain(layout::SETS.iter().copied().map(declare_set))
+    table_commands.into_iter().chain(layout::SETS.iter().copied().map(declare_set))
 }
 
 fn declare_set(declaration: &str) -> String {

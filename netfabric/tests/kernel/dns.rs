@@ -71,21 +71,21 @@ async fn pods_find_services_and_pods_by_name() {
     let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
 
     let pod = &world.nodes[0].pods[0].netns;
-    let short =
+    let dig_short =
         async |arguments: &str| dig(pod, &format!("@{LOCAL} +short {arguments}")).await.trim().to_owned();
-    assert_eq!(short("web.default.svc.cluster.local").await, "10.43.1.1");
-    assert_eq!(short("+tcp WEB.default.SVC.cluster.local").await, "10.43.1.1");
+    assert_eq!(dig_short("web.default.svc.cluster.local").await, "10.43.1.1");
+    assert_eq!(dig_short("+tcp WEB.default.SVC.cluster.local").await, "10.43.1.1");
     assert_eq!(
-        short("other.default.svc.cluster.local").await,
+        dig_short("other.default.svc.cluster.local").await,
         "web.default.svc.cluster.local.\n10.43.1.1",
         "an alias"
     );
 
-    assert_eq!(short("TXT dns-version.cluster.local").await, "\"1.1.0\"");
-    assert_eq!(short("10-42-1-10.default.pod.cluster.local").await, "10.42.1.10");
-    assert_eq!(short("-x 10.43.1.1").await, "web.default.svc.cluster.local.");
+    assert_eq!(dig_short("TXT dns-version.cluster.local").await, "\"1.1.0\"");
+    assert_eq!(dig_short("10-42-1-10.default.pod.cluster.local").await, "10.42.1.10");
+    assert_eq!(dig_short("-x 10.43.1.1").await, "web.default.svc.cluster.local.");
     assert_eq!(
-        short("SRV _http._tcp.web.default.svc.cluster.local").await,
+        dig_short("SRV _http._tcp.web.default.svc.cluster.local").await,
         "0 100 80 web.default.svc.cluster.local."
     );
 }
@@ -95,20 +95,20 @@ async fn missing_names_and_missing_types_are_distinguished() {
     let world = World::running(1, 1).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
-    let nothing = dig(pod, &format!("@{LOCAL} nope.default.svc.cluster.local")).await;
-    assert!(nothing.contains("status: NXDOMAIN") && nothing.contains("SOA"), "{nothing}");
+    let missing_name = dig(pod, &format!("@{LOCAL} nope.default.svc.cluster.local")).await;
+    assert!(missing_name.contains("status: NXDOMAIN") && missing_name.contains("SOA"), "{missing_name}");
 
     let no_v6 = dig(pod, &format!("@{LOCAL} AAAA web.default.svc.cluster.local")).await;
     assert!(no_v6.contains("status: NOERROR") && no_v6.contains("ANSWER: 0"), "{no_v6}");
     assert!(no_v6.contains("SOA"), "clients may remember it: {no_v6}");
 
-    let above = dig(pod, &format!("@{LOCAL} default.svc.cluster.local")).await;
-    assert!(above.contains("status: NOERROR") && above.contains("ANSWER: 0"), "{above}");
+    let ancestor = dig(pod, &format!("@{LOCAL} default.svc.cluster.local")).await;
+    assert!(ancestor.contains("status: NOERROR") && ancestor.contains("ANSWER: 0"), "{ancestor}");
 
-    let started = Instant::now();
-    let outside = dig(pod, &format!("@{LOCAL} example.com")).await;
-    assert!(outside.contains("status: SERVFAIL"), "{outside}");
-    assert!(started.elapsed() < stretch(Duration::from_secs(1)));
+    let start = Instant::now();
+    let external = dig(pod, &format!("@{LOCAL} example.com")).await;
+    assert!(external.contains("status: SERVFAIL"), "{external}");
+    assert!(start.elapsed() < stretch(Duration::from_secs(1)));
 }
 
 #[tokio::test]
@@ -130,27 +130,26 @@ async fn other_names_are_forwarded_and_cached() {
     // outside the cluster domain.
     let outside: SocketAddr = format!("{OUTSIDE}:53").parse().unwrap();
     let (server, _outside_sender) = serve(&world.outside, vec![outside], Vec::new());
-    let dead: SocketAddr = "192.168.77.254:5353".parse().unwrap();
+    let dead_upstream: SocketAddr = "192.168.77.254:5353".parse().unwrap();
     let sockets = world.nodes[0].netns.run(|| Sockets::bind(&["10.42.1.0:53".parse().unwrap()]).unwrap());
     let (_sender, receiver) = watch::channel(Records::default());
 
     // The forwarder creates its sockets in the runtime's namespace, so query from there.
     let node = world.nodes[0].netns.clone();
-    let (stop, stopped) = std::sync::mpsc::channel::<()>();
-
-    let (ready, is_ready) = std::sync::mpsc::channel::<()>();
+    let (stop_sender, stop_receiver) = std::sync::mpsc::channel::<()>();
+    let (ready_sender, ready_receiver) = std::sync::mpsc::channel::<()>();
     let thread = node.spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let _inside = runtime.enter();
-        let mut server = DnsServer::new(receiver, vec![dead, outside], [10, 43, 0, 10].into());
+        let mut server = DnsServer::new(receiver, vec![dead_upstream, outside], [10, 43, 0, 10].into());
         server.listen_on(sockets).unwrap();
-        ready.send(()).unwrap();
+        ready_sender.send(()).unwrap();
 
-        let _ = stopped.recv();
+        let _ = stop_receiver.recv();
     });
 
-    is_ready.recv().unwrap();
+    ready_receiver.recv().unwrap();
     let pod = &world.nodes[0].pods[0].netns;
     let query = "@10.42.1.0 +short -x 10.43.1.1";
     assert_eq!(dig(pod, query).await.trim(), "web.default.svc.cluster.local.");
@@ -158,7 +157,7 @@ async fn other_names_are_forwarded_and_cached() {
     drop(server);
     assert_eq!(dig(pod, query).await.trim(), "web.default.svc.cluster.local.", "from the cache");
 
-    drop(stop);
+    drop(stop_sender);
     thread.join().unwrap();
 }
 
@@ -175,8 +174,11 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
         assert_eq!(dig(pod, &query_to(FALLBACK)).await.trim(), "10.43.1.1");
     }
 
-    let tracked = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
-    assert!(!tracked.contains("dst=10.43.0.10"), "the local address costs no tracked connection: {tracked}");
+    let connections = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
+    assert!(
+        !connections.contains("dst=10.43.0.10"),
+        "the local address costs no tracked connection: {connections}"
+    );
 
     drop(servers.remove(0));
     tokio::task::yield_now().await;
@@ -256,9 +258,10 @@ async fn one_pod_cannot_take_all_tcp_connections() {
 
     let world = World::running(1, 2).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
-    let [greedy, other] = [0, 1].map(|index| &world.nodes[0].pods[index].netns);
+    let [greedy_pod, other_pod] = [0, 1].map(|index| &world.nodes[0].pods[index].netns);
+    // One more than the limit for a client.
     let mut streams: Vec<_> =
-        greedy.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL, 53)).unwrap()).collect());
+        greedy_pod.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL, 53)).unwrap()).collect());
     let surplus = streams.pop().unwrap();
     surplus.set_nonblocking(true).unwrap();
 
@@ -266,6 +269,6 @@ async fn one_pod_cannot_take_all_tcp_connections() {
     assert!(tokio::time::timeout(Duration::from_secs(5), surplus.read_u8()).await.unwrap().is_err());
 
     let query = format!("@{LOCAL} +short web.default.svc.cluster.local");
-    assert_eq!(dig(other, &format!("+tcp {query}")).await.trim(), "10.43.1.1");
-    assert_eq!(dig(greedy, &query).await.trim(), "10.43.1.1");
+    assert_eq!(dig(other_pod, &format!("+tcp {query}")).await.trim(), "10.43.1.1");
+    assert_eq!(dig(greedy_pod, &query).await.trim(), "10.43.1.1");
 }

@@ -102,7 +102,7 @@ async fn docker_starts_first(iptables: &str) {
     let mut world = bare_nodes();
     let netns = world.nodes[0].netns.clone();
     let container = start_docker(&netns, iptables);
-    let before = netns.sh(&format!("{iptables} -S"));
+    let rules_before = netns.sh(&format!("{iptables} -S"));
 
     start_skein(&mut world).await;
     assert_both_work(&world, &container);
@@ -116,11 +116,10 @@ async fn docker_starts_first(iptables: &str) {
 
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(netns.path()) }).await.unwrap();
-    assert_eq!(netns.sh(&format!("{iptables} -S")), before);
+    assert_eq!(netns.sh(&format!("{iptables} -S")), rules_before);
 
-    let blocked =
-        netns.run(|| netfabric::blocking_firewall(&[]).or(netfabric::blocking_legacy_firewall(&[])));
-    assert_eq!(blocked, None, "Docker's policy is no obstacle to joining");
+    let advice = netns.run(|| netfabric::blocking_firewall(&[]).or(netfabric::blocking_legacy_firewall(&[])));
+    assert_eq!(advice, None, "Docker's policy is no obstacle to joining");
 }
 
 #[tokio::test]

@@ -95,8 +95,9 @@ async fn connection_survives_every_encryption_phase() {
     let server = world.nodes[1].pods[0].address;
     let mut stream = client.netns.run(move || TcpStream::connect((server, 8080)).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-
+    // Skip the server's greeting.
     stream.read_exact(&mut [0; "n2-10 10.42.1.10\n".len()]).unwrap();
+
     world.nodes[1].netns.sh("nft 'add table netdev wire; add counter netdev wire clear
         add chain netdev wire in { type filter hook ingress device u0 priority 0; }
         add rule netdev wire in udp dport 4789 counter name clear'");
@@ -104,6 +105,7 @@ async fn connection_survives_every_encryption_phase() {
     // A VPN must not divert the tunnel addresses either.
     world.nodes[0].netns.sh(crate::vpn::EXIT_NODE);
 
+    // Each entry has the devices, the sender and whether clear text is refused; then the path to probe, if any.
     let phases: [((&[Slot], _, _), _); 9] = [
         ((&[First], None, false), Some(Some(First))),
         ((&[First], Some(First), false), None),
@@ -116,7 +118,7 @@ async fn connection_survives_every_encryption_phase() {
         ((&[], None, false), None),
     ];
 
-    for (phase, probed) in phases {
+    for (phase, probe_path) in phases {
         world.nodes[1].netns.sh("nft reset counter netdev wire clear");
         for index in 0..2 {
             apply(&mut world, index, phase).await;
@@ -126,18 +128,21 @@ async fn connection_survives_every_encryption_phase() {
                 .unwrap_or_else(|error| panic!("{phase:?} on {index}: {error}"));
         }
 
-        let clear = world.nodes[1].netns.sh("nft list counter netdev wire clear");
-        assert!(!phase.2 || clear.contains("packets 0"), "{phase:?}: {clear}");
-        assert!(phase.1.is_some() || !clear.contains("packets 0"), "{phase:?}: {clear}");
+        let clear_text_counter = world.nodes[1].netns.sh("nft list counter netdev wire clear");
+        assert!(!phase.2 || clear_text_counter.contains("packets 0"), "{phase:?}: {clear_text_counter}");
+        assert!(
+            phase.1.is_some() || !clear_text_counter.contains("packets 0"),
+            "{phase:?}: {clear_text_counter}"
+        );
 
         if let Some(slot) = phase.1 {
-            let spoofed = || world.nodes[0].netns.sh("nft list counter inet skein spoofed");
-            let before = spoofed();
+            let spoofed_counter = || world.nodes[0].netns.sh("nft list counter inet skein spoofed");
+            let count_before = spoofed_counter();
             assert!(client.netns.udp(&format!("{}:4789", slot.address(2))).is_err());
-            assert_ne!(spoofed(), before);
+            assert_ne!(spoofed_counter(), count_before);
         }
 
-        if let Some(through) = probed {
+        if let Some(through) = probe_path {
             probe(&world, through);
         }
     }

@@ -48,13 +48,13 @@ async fn iptables_nft_rejects_are_reported_with_a_fix() {
 async fn iptables_legacy_rejects_are_reported_with_a_fix() {
     let world = World::running(2, 1).await;
     let netns = &world.nodes[0].netns;
-    let find = || netns.run(|| netfabric::blocking_legacy_firewall(&[(4789, "udp")]));
-    assert_eq!(find(), None);
+    let find_advice = || netns.run(|| netfabric::blocking_legacy_firewall(&[(4789, "udp")]));
+    assert_eq!(find_advice(), None);
 
     reject_all_but_ssh(netns, "iptables-legacy");
-    netns.sh(command(&find().unwrap()));
+    netns.sh(command(&find_advice().unwrap()));
     assert!(pods_connect(&world));
-    assert_eq!(find(), None);
+    assert_eq!(find_advice(), None);
 }
 
 #[tokio::test]
@@ -86,6 +86,7 @@ fn add_set_of_newer_nft(netns: &Netns) {
     let user_data = [&[0, 4][..], &2u32.to_ne_bytes(), &[3, 8, 0, 4], &4u32.to_ne_bytes(), &[1, 0]].concat();
     let set = [
         vec![libc::NFPROTO_IPV4 as u8, 0, 0, 0],
+        // The table, the name, the key's type and length, the set's ID, and the user data.
         attribute(1, b"other\0"),
         attribute(2, b"s\0"),
         attribute(4, &7u32.to_be_bytes()),
@@ -107,6 +108,7 @@ fn add_set_of_newer_nft(netns: &Netns) {
     netns.run(move || {
         let socket = Socket::new(NETLINK_NETFILTER).unwrap();
         socket.send(&batch.concat(), 0).unwrap();
+        // The error code follows the netlink header.
         assert_eq!(socket.recv_from_full().unwrap().0[16..20], [0; 4], "the kernel accepts the set");
     });
 }
@@ -117,17 +119,20 @@ async fn set_of_a_newer_nft_does_not_stop_rule_changes() {
     let netns = world.nodes[0].netns.clone();
     add_set_of_newer_nft(&netns);
     let is_served = |world: &World| world.nodes[0].pods[0].netns.tcp(&format!("{VIP}:80")).is_ok();
+
     let pod = world.nodes[0].serving_pod();
     world.web(&[pod.address]);
     world.settle().await;
     assert!(is_served(&world));
     assert!(world.full_pass(0).await.is_quiet());
-    let crashes = !netns.try_sh("nft list ruleset").status.success();
-    assert_eq!(netns.run(netfabric::unreadable_tables), Vec::from_iter(crashes.then_some("ip other")));
 
-    let held = [[192, 168, 77, 200].into()].into();
-    netns.run(move || netfabric::arp::yield_when_announced(&held)).unwrap();
+    let nft_crashes = !netns.try_sh("nft list ruleset").status.success();
+    assert_eq!(netns.run(netfabric::unreadable_tables), Vec::from_iter(nft_crashes.then_some("ip other")));
+
+    let held_addresses = [[192, 168, 77, 200].into()].into();
+    netns.run(move || netfabric::arp::yield_when_announced(&held_addresses)).unwrap();
     assert!(netns.sh("nft list chains").contains("chain announced"));
+
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(netns.path()) }).await.unwrap();
     assert!(!netns.sh("nft list chains").contains("skein"));
@@ -135,6 +140,7 @@ async fn set_of_a_newer_nft_does_not_stop_rule_changes() {
     world.nodes[0].open().await;
     world.settle().await;
     assert!(is_served(&world), "the table is created next to the set");
+
     netns.sh("nft 'add table inet filter; add chain inet filter forward { type filter hook forward priority 0; policy drop; }'");
     assert_eq!(world.full_pass(0).await.conditions.len(), 1, "readable tables are still checked");
 }

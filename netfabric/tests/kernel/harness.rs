@@ -88,8 +88,8 @@ impl Netns {
     /// Serves TCP and UDP, responding with `name` and the client's address.
     pub fn serve(&self, name: &str, port: u16) {
         let (tcp, udp) = self.run(move || {
-            let all = (Ipv4Addr::UNSPECIFIED, port);
-            (TcpListener::bind(all).unwrap(), UdpSocket::bind(all).unwrap())
+            let wildcard_address = (Ipv4Addr::UNSPECIFIED, port);
+            (TcpListener::bind(wildcard_address).unwrap(), UdpSocket::bind(wildcard_address).unwrap())
         });
 
         let server_name = name.to_owned();
@@ -172,11 +172,11 @@ impl Node {
 
     /// A new pod; it is attached at the next pass.
     pub fn pod(&mut self) -> Pod {
-        let last = self.pods.len() as u8 + 10;
+        let last_octet = self.pods.len() as u8 + 10;
         let pod = Pod {
-            uid: format!("{}-{last}", self.name),
+            uid: format!("{}-{last_octet}", self.name),
             netns: Netns::new(),
-            address: Ipv4Addr::new(10, 42, self.number, last),
+            address: Ipv4Addr::new(10, 42, self.number, last_octet),
             host_ports: Vec::new(),
         };
 
@@ -268,7 +268,7 @@ impl World {
 
     pub fn desired(&self, index: usize) -> Desired {
         let node = &self.nodes[index];
-        let alive = |other: &&Node| other.number != node.number && !self.dead.contains(&other.number);
+        let is_live_peer = |other: &&Node| other.number != node.number && !self.dead.contains(&other.number);
         Desired {
             node: LocalNode { name: node.name.as_str().into(), underlay: node.underlay().into() },
             networks: vec![Network {
@@ -280,7 +280,7 @@ impl World {
                 overlay: node.overlay(),
                 options: Default::default(),
             }],
-            peers: self.nodes.iter().filter(alive).map(peer).collect(),
+            peers: self.nodes.iter().filter(is_live_peer).map(peer).collect(),
             pods: node.pods.iter().map(local_pod).collect(),
             services: self.services.iter().cloned().collect(),
             service_cidr: "10.43.0.0/16".parse().unwrap(),
@@ -324,11 +324,11 @@ impl World {
 }
 
 fn peer(node: &Node) -> Peer {
-    let part = PeerNetwork { id: NetworkId(0), block: node.block(), overlay: node.overlay() };
+    let peer_network = PeerNetwork { id: NetworkId(0), block: node.block(), overlay: node.overlay() };
     Peer {
         name: node.name.as_str().into(),
         underlay: node.underlay().into(),
-        networks: vec![part],
+        networks: vec![peer_network],
         serves_dns: true,
     }
 }

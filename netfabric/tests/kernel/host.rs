@@ -49,10 +49,11 @@ async fn foreign_packet_marks_survive() {
     for (client, to) in
         [(&node.netns, &*vip), (&node.pods[0].netns, &vip), (&world.outside, "192.168.77.1:30080")]
     {
-        let mut served: Vec<String> = (0..60).map(|_| client.tcp(to).unwrap()[..5].to_owned()).collect();
-        served.sort();
-        served.dedup();
-        assert_eq!(served, ["n1-10", "n1-11", "n1-12"], "{to}");
+        // A greeting begins with the pod's UID, which has five characters.
+        let mut backends: Vec<String> = (0..60).map(|_| client.tcp(to).unwrap()[..5].to_owned()).collect();
+        backends.sort();
+        backends.dedup();
+        assert_eq!(backends, ["n1-10", "n1-11", "n1-12"], "{to}");
     }
 }
 
@@ -62,27 +63,28 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
     let port = HostPort { protocol: Protocol::Tcp, port: 8081, target: 8080, address: None };
     world.nodes[0].pods[0].host_ports = vec![port];
 
-    let ranges = |desired: &mut Desired| desired.node_port_ranges = vec!["192.168.77.64/26".parse().unwrap()];
-    pass(&mut world, 0, ranges).await;
+    let set_ranges =
+        |desired: &mut Desired| desired.node_port_ranges = vec!["192.168.77.64/26".parse().unwrap()];
+    pass(&mut world, 0, set_ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
 
     let drift = world.nodes[0].fabric.as_ref().unwrap().wait_for_drift();
     tokio::time::timeout(stretch(Duration::from_secs(10)), drift).await.unwrap();
 
-    let report = pass(&mut world, 0, ranges).await;
+    let report = pass(&mut world, 0, set_ranges).await;
     assert_eq!(
         Vec::from_iter(report.node_port_addresses),
         [1, 70].map(|last| Ipv4Addr::new(192, 168, 77, last))
     );
     assert_eq!(world.outside.tcp("192.168.77.70:8081").unwrap(), "n1-10 192.168.77.254");
     assert_eq!(world.outside.tcp("192.168.77.200:8081").unwrap_err().kind(), ErrorKind::ConnectionRefused);
-    assert!(pass(&mut world, 0, ranges).await.is_quiet());
+    assert!(pass(&mut world, 0, set_ranges).await.is_quiet());
 }
 
 #[tokio::test]
 async fn overlay_works_without_offload_on_another_port() {
     let mut world = World::running(2, 1).await;
-    let set = |offload| {
+    let with_offload = |offload| {
         move |desired: &mut Desired| {
             desired.vxlan_port = 8472;
             desired.checksum_offload = offload;
@@ -90,7 +92,7 @@ async fn overlay_works_without_offload_on_another_port() {
     };
 
     for index in 0..2 {
-        pass(&mut world, index, set(ChecksumOffload::Off)).await;
+        pass(&mut world, index, with_offload(ChecksumOffload::Off)).await;
     }
 
     assert!(world.nodes[0].netns.sh("ip -d link show skx0").contains("dstport 8472"));
@@ -101,7 +103,7 @@ async fn overlay_works_without_offload_on_another_port() {
     use ChecksumOffload::{Auto, Off, On};
 
     for (offload, changes) in [(Off, 0), (Auto, 0), (On, 1), (On, 0), (Auto, 0), (Off, 1)] {
-        assert_eq!(pass(&mut world, 0, set(offload)).await.changes, changes, "{offload:?}");
+        assert_eq!(pass(&mut world, 0, with_offload(offload)).await.changes, changes, "{offload:?}");
     }
 }
 
@@ -109,17 +111,17 @@ async fn overlay_works_without_offload_on_another_port() {
 async fn only_foreign_configuration_counts_as_an_overlap() {
     let world = World::running(2, 1).await;
     let netns = &world.nodes[0].netns;
-    let found = || {
+    let overlaps = || {
         let host = netns.run(|| HostNetwork::read().unwrap());
         Vec::from_iter(host.overlaps("10.42.0.0/15".parse().unwrap()).iter().map(ToString::to_string))
     };
     let is_taken = |port| netns.run(move || is_vxlan_port_taken(port).unwrap());
-    assert_eq!((found(), is_taken(4789), is_taken(7000)), (vec![], false, false));
+    assert_eq!((overlaps(), is_taken(4789), is_taken(7000)), (vec![], false, false));
 
     netns.sh("ip addr add 10.42.200.5/24 dev u0; ip route add 10.0.0.0/8 via 192.168.77.254 table 52
         ip link add flannel.1 up type vxlan id 1 dstport 4789");
     netns.serve("other", 7000);
-    assert_eq!(found(), ["10.42.200.5/24 on u0", "the route to 10.0.0.0/8 through u0"]);
+    assert_eq!(overlaps(), ["10.42.200.5/24 on u0", "the route to 10.0.0.0/8 through u0"]);
     assert!(is_taken(4789) && is_taken(7000));
 }
 
@@ -129,8 +131,8 @@ fn restricted_listener_accepts_only_its_ranges() {
         let listener = TcpListener::bind("0.0.0.0:80").unwrap();
         let ranges = ["127.0.0.1/32", "127.2.0.0/16"].map(|range| range.parse().unwrap());
         netfabric::listener::restrict(&listener, &ranges).unwrap();
-        let answers =
+        let accepts =
             |to: &str| TcpStream::connect_timeout(&to.parse().unwrap(), Duration::from_millis(300)).is_ok();
-        assert_eq!(["127.0.0.1:80", "127.2.3.4:80", "127.0.0.2:80"].map(answers), [true, true, false]);
+        assert_eq!(["127.0.0.1:80", "127.2.3.4:80", "127.0.0.2:80"].map(accepts), [true, true, false]);
     });
 }

@@ -12,7 +12,7 @@ async fn vxlan_from_an_unknown_host_is_dropped() {
 
     let victim = &world.nodes[0];
     let mac = victim.netns.sh("cat /sys/class/net/skx0/address 2>/dev/null || ip -o link show skx0 | grep -o 'ether [^ ]*' | cut -c7-");
-    let join = |vni: u32| {
+    let join_script = |vni: u32| {
         format!(
             "ip link del x 2>/dev/null || true; ip link add x type vxlan id {vni} local 192.168.77.66 dstport 4789 nolearning; \
              ip addr add 10.42.2.77/32 dev x; ip link set x up; \
@@ -23,13 +23,13 @@ async fn vxlan_from_an_unknown_host_is_dropped() {
         )
     };
 
-    outsider.sh(&join(4200));
+    outsider.sh(&join_script(4200));
     outsider.try_sh(&format!("ping -c2 -i0.2 -W1 {}", victim.pods[0].address));
     let counter = victim.netns.sh("nft list counter inet skein strangers");
     assert!(counter.contains("packets 2"), "{counter}");
 
-    let received = victim.netns.sh("ip -s -o link show skx0 | grep -o 'RX:[^T]*'");
-    assert!(received.split_whitespace().any(|word| word == "0"), "{received}");
+    let rx_counters = victim.netns.sh("ip -s -o link show skx0 | grep -o 'RX:[^T]*'");
+    assert!(rx_counters.split_whitespace().any(|word| word == "0"), "{rx_counters}");
 }
 
 #[tokio::test]
@@ -37,12 +37,12 @@ async fn pod_cannot_spoof_its_source() {
     let mut world = World::running(2, 2).await;
     world.outside.serve("outside", 9000);
 
-    let [spoofer, other] = [world.nodes[0].pods[0].clone(), world.nodes[0].pods[1].clone()];
-    let far = world.nodes[1].pods[0].address;
+    let [spoofer, neighbour] = [world.nodes[0].pods[0].clone(), world.nodes[0].pods[1].clone()];
+    let remote_address = world.nodes[1].pods[0].address;
 
-    for source in [other.address.to_string(), "10.42.2.99".to_owned()] {
+    for source in [neighbour.address.to_string(), "10.42.2.99".to_owned()] {
         spoofer.netns.sh(&format!("ip addr add {source}/32 dev eth0"));
-        for to in [far, other.address, world.nodes[0].underlay()] {
+        for to in [remote_address, neighbour.address, world.nodes[0].underlay()] {
             if source == to.to_string() {
                 continue;
             }
@@ -54,17 +54,17 @@ async fn pod_cannot_spoof_its_source() {
         spoofer.netns.sh(&format!("ip addr del {source}/32 dev eth0"));
     }
 
-    let spoofed = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
-    assert!(!spoofed.contains("packets 0"), "{spoofed}");
-    assert!(spoofer.netns.pings(far, 56), "its own address works");
+    let count_before = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
+    assert!(!count_before.contains("packets 0"), "{count_before}");
+    assert!(spoofer.netns.pings(remote_address, 56), "its own address works");
 
     // After masquerading, the pod's VXLAN packets would appear to come from a node.
     let peer = world.nodes[1].underlay();
     spoofer
         .netns
         .sh(&format!("echo x > /dev/udp/{peer}/4789 2>/dev/null || bash -c 'echo x > /dev/udp/{peer}/4789'"));
-    let after = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
-    assert_ne!(spoofed, after, "a pod's VXLAN to a peer is dropped");
+    let count_after = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
+    assert_ne!(count_before, count_after, "a pod's VXLAN to a peer is dropped");
     assert_eq!(world.pass(0).await.changes, 0);
 }
 
@@ -83,11 +83,11 @@ async fn networks_do_not_reach_each_other() {
         options: Default::default(),
     });
 
-    let others = [Netns::new(), Netns::new()];
-    for (netns, last) in others.iter().zip(10u8..) {
+    let other_pods = [Netns::new(), Netns::new()];
+    for (netns, last_octet) in other_pods.iter().zip(10u8..) {
         desired.pods.push(LocalPod {
-            uid: format!("other-{last}").as_str().into(),
-            address: [10, 50, 1, last].into(),
+            uid: format!("other-{last_octet}").as_str().into(),
+            address: [10, 50, 1, last_octet].into(),
             netns: netns.path(),
             host_ports: Vec::new(),
             interface: Default::default(),
@@ -96,15 +96,15 @@ async fn networks_do_not_reach_each_other() {
 
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.clone().into()).await.failures, []);
-    assert!(others[0].pings([10, 50, 1, 11].into(), 56), "inside of the network");
+    assert!(other_pods[0].pings([10, 50, 1, 11].into(), 56), "inside of the network");
 
     let pod = &world.nodes[0].pods[0];
-    assert!(!others[0].pings(pod.address, 56));
+    assert!(!other_pods[0].pings(pod.address, 56));
     assert!(!pod.netns.pings([10, 50, 1, 10].into(), 56));
     assert!(!pod.netns.pings(block.address(), 56), "nor the node's address in the other network");
 
-    let crossed = world.nodes[0].netns.sh("nft list counter inet skein crossed");
-    assert!(crossed.contains("packets 3"), "{crossed}");
+    let crossed_counter = world.nodes[0].netns.sh("nft list counter inet skein crossed");
+    assert!(crossed_counter.contains("packets 3"), "{crossed_counter}");
 
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile_full(desired.into()).await.changes, 0);

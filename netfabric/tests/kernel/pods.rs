@@ -8,6 +8,7 @@ async fn pods_reach_each_other_on_one_node_and_across() {
     let [a, b] = [&world.nodes[0], &world.nodes[1]];
     for (from, to) in [(&a.pods[0], &a.pods[1]), (&a.pods[0], &b.pods[0]), (&b.pods[1], &a.pods[1])] {
         assert!(from.netns.pings(to.address, 56), "{} to {}", from.uid, to.uid);
+        // The IP and ICMP headers take 28 bytes of the overlay's MTU.
         assert!(from.netns.pings(to.address, 1450 - 28), "{} to {} at the MTU", from.uid, to.uid);
         assert!(!from.netns.pings(to.address, 1450 - 27), "one byte more cannot be sent unfragmented");
         let greeting = from.netns.tcp(&format!("{}:8080", to.address)).unwrap();
@@ -18,8 +19,8 @@ async fn pods_reach_each_other_on_one_node_and_across() {
 #[tokio::test]
 async fn attach_cost_is_independent_of_the_pod_count() {
     let mut changes = Vec::new();
-    for present in [1, 30] {
-        let mut world = World::running(1, present).await;
+    for pod_count in [1, 30] {
+        let mut world = World::running(1, pod_count).await;
         world.nodes[0].pod();
         let report = world.pass(0).await;
         assert!(report.failures.is_empty());

@@ -26,6 +26,8 @@ fn udp(from: u16, to: u16, payload: &[u8]) -> Vec<u8> {
 /// A UDP packet with the highest TTL, as the Ingress proxy sends them.
 fn ip(from: Ipv4Addr, to: Ipv4Addr, fragment: u16, options: &[u8], payload: &[u8]) -> Vec<u8> {
     let length = 20 + options.len() as u16;
+    // Version and header length, total length, ID, fragment offset, TTL and protocol, and space for the
+    // checksum.
     let words = [0x4000 | (length / 4) << 8, length + payload.len() as u16, 7, fragment, 0xff11, 0];
     let mut header =
         [words.map(u16::to_be_bytes).as_flattened(), &from.octets(), &to.octets(), options].concat();
@@ -62,15 +64,15 @@ fn send_by_all_methods(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
         socket.send_to(&packet, &SocketAddr::from((to, 0)).into()).unwrap();
     });
 
-    let own = Mac::of_pod(pod.address);
+    let own_mac = Mac::of_pod(pod.address);
     for (method, to_mac, from_mac, kind) in [
-        ("frame", Mac::GATEWAY, own, IPV4),
+        ("frame", Mac::GATEWAY, own_mac, IPV4),
         ("forged MAC", Mac::GATEWAY, Mac::of_pod(to), IPV4),
-        ("direct MAC", Mac::of_pod(to), own, IPV4),
-        ("broadcast", BROADCAST, own, IPV4),
-        ("VLAN 0", Mac::GATEWAY, own, &[0x81, 0, 0, 0, 8, 0]),
-        ("VLAN 5", Mac::GATEWAY, own, &[0x81, 0, 0, 5, 8, 0]),
-        ("two tags", Mac::GATEWAY, own, &[0x88, 0xa8, 0, 0, 0x81, 0, 0, 0, 8, 0]),
+        ("direct MAC", Mac::of_pod(to), own_mac, IPV4),
+        ("broadcast", BROADCAST, own_mac, IPV4),
+        ("VLAN 0", Mac::GATEWAY, own_mac, &[0x81, 0, 0, 0, 8, 0]),
+        ("VLAN 5", Mac::GATEWAY, own_mac, &[0x81, 0, 0, 5, 8, 0]),
+        ("two tags", Mac::GATEWAY, own_mac, &[0x88, 0xa8, 0, 0, 0x81, 0, 0, 0, 8, 0]),
     ] {
         send_frame(pod, to_mac, from_mac, kind, &datagram(from, to, method));
     }
@@ -100,17 +102,19 @@ const NOTHING: [&str; 0] = [];
 async fn forged_source_is_dropped_however_it_is_sent() {
     let world = World::running(2, 3).await;
     let node = &world.nodes[0];
-    let far = &world.nodes[1].pods[0];
-    let [sender, neighbour, near] = [0, 1, 2].map(|index| &node.pods[index]);
-    for (netns, to) in
-        [(&near.netns, near.address), (&far.netns, far.address), (&node.netns, node.underlay())]
-    {
+    let remote_pod = &world.nodes[1].pods[0];
+    let [sender, neighbour, local_pod] = [0, 1, 2].map(|index| &node.pods[index]);
+    for (netns, to) in [
+        (&local_pod.netns, local_pod.address),
+        (&remote_pod.netns, remote_pod.address),
+        (&node.netns, node.underlay()),
+    ] {
         let socket = bind(netns, PORT);
         send_by_all_methods(sender, sender.address, to);
-        let honest = received(&socket, &sender.netns, to);
+        let honest_datagrams = received(&socket, &sender.netns, to);
         assert!(
-            ["raw IP", "frame", "VLAN 0"].iter().all(|method| honest.contains(&method.to_string())),
-            "{honest:?}"
+            ["raw IP", "frame", "VLAN 0"].iter().all(|method| honest_datagrams.contains(&method.to_string())),
+            "{honest_datagrams:?}"
         );
 
         for from in [neighbour.address, node.overlay(), world.nodes[1].underlay(), [10, 43, 0, 10].into()] {
@@ -136,7 +140,7 @@ async fn forged_fragment_is_not_reassembled() {
 async fn networks_and_policies_hold_for_crafted_packets() {
     let mut world = World::running(2, 3).await;
     let [sender, friend, protected] = [0, 1, 2].map(|index| world.nodes[0].pods[index].clone());
-    let far = world.nodes[1].pods[0].clone();
+    let remote_pod = world.nodes[1].pods[0].clone();
     let overlay = world.nodes[0].overlay();
     let isolated = Netns::new();
     let isolated_address = Ipv4Addr::new(10, 50, 1, 10);
@@ -168,7 +172,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     assert_eq!(fabric.reconcile(desired.into()).await.failures, []);
 
     let node = &world.nodes[0].netns;
-    assert!(far.netns.pings(friend.address, 56));
+    assert!(remote_pod.netns.pings(friend.address, 56));
 
     for (netns, to, witness) in
         [(&protected.netns, protected.address, &friend.netns), (&isolated, isolated_address, node)]
@@ -179,9 +183,10 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         }
 
         let socket = bind(netns, PORT);
-        for pod in [&sender, &far] {
+        for pod in [&sender, &remote_pod] {
             send_by_all_methods(pod, pod.address, to);
             send_by_all_methods(pod, friend.address, to);
+            // IP option 131 is a loose source route.
             let route = [&[131, 7, 4][..], &to.octets(), &[0]].concat();
             send(pod, &ip(pod.address, overlay, 0, &route, &udp(PORT, PORT, b"source route")));
         }
@@ -220,32 +225,35 @@ async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
 async fn forged_arp_changes_nothing_on_the_node() {
     let world = World::running(1, 2).await;
     let node = &world.nodes[0];
-    let held = Ipv4Addr::new(192, 168, 77, 200);
+    let held_address = Ipv4Addr::new(192, 168, 77, 200);
     let sender = &node.pods[0];
     let neighbour = &node.pods[1];
-    node.netns.run(move || arp::yield_when_announced(&[held].into())).unwrap();
+    node.netns.run(move || arp::yield_when_announced(&[held_address].into())).unwrap();
 
     let mac = Mac([2, 0, 0, 0, 0, 66]);
     let forge = |operation: u8, from: Ipv4Addr, to: Ipv4Addr| {
         let arp = [&[0, 1, 8, 0, 6, 4, 0, operation][..], &mac.0, &from.octets(), &[0; 6], &to.octets()];
         send_frame(sender, BROADCAST, mac, &[8, 6], &arp.concat());
     };
-    let before = node.netns.sh("ip -4 neighbour");
+    let neighbours_before = node.netns.sh("ip -4 neighbour");
 
-    for from in [sender.address, neighbour.address, [192, 168, 77, 254].into(), held] {
+    for from in [sender.address, neighbour.address, [192, 168, 77, 254].into(), held_address] {
         for operation in [1, 2] {
             forge(operation, from, from);
             forge(operation, from, node.underlay());
         }
     }
 
-    assert_eq!(node.netns.sh("ip -4 neighbour"), before);
-    let yielded = node.netns.sh("nft list set arp skein yielded");
-    assert!(!yielded.contains(&held.to_string()), "the node still answers for its address: {yielded}");
+    assert_eq!(node.netns.sh("ip -4 neighbour"), neighbours_before);
+    let yielded_set = node.netns.sh("nft list set arp skein yielded");
+    assert!(
+        !yielded_set.contains(&held_address.to_string()),
+        "the node still answers for its address: {yielded_set}"
+    );
 
-    let probe = node.netns.spawn(move || arp::claimed(&[held].into()).unwrap());
+    let probe = node.netns.spawn(move || arp::claimed(&[held_address].into()).unwrap());
     while !probe.is_finished() {
-        forge(2, held, held);
+        forge(2, held_address, held_address);
     }
 
     assert_eq!(probe.join().unwrap(), BTreeSet::new(), "no address conflict");
@@ -254,25 +262,27 @@ async fn forged_arp_changes_nothing_on_the_node() {
 #[tokio::test]
 async fn vxlan_from_a_pod_reaches_no_overlay() {
     let world = World::running(2, 2).await;
-    let own = &world.nodes[0];
+    let own_node = &world.nodes[0];
     let peer = &world.nodes[1];
     let sender = &world.nodes[0].pods[0];
-    let second = Ipv4Addr::new(192, 168, 77, 102);
-    peer.netns.sh(&format!("ip addr add {second}/24 dev u0"));
-    assert!(sender.netns.pings(second, 56) && sender.netns.pings(peer.underlay(), 56));
+    let second_address = Ipv4Addr::new(192, 168, 77, 102);
+    peer.netns.sh(&format!("ip addr add {second_address}/24 dev u0"));
+    assert!(sender.netns.pings(second_address, 56) && sender.netns.pings(peer.underlay(), 56));
 
-    for (node, other, more) in [(own, peer, Ipv4Addr::BROADCAST), (peer, own, second)] {
+    for (node, other_node, extra_address) in
+        [(own_node, peer, Ipv4Addr::BROADCAST), (peer, own_node, second_address)]
+    {
         let target = &node.pods[1];
         let mac = Mac::of_overlay(&node.name, 0);
         let socket = bind(&target.netns, PORT);
         let vxlan = |text: &str| {
-            let inner = datagram(other.pods[1].address, target.address, text);
+            let inner = datagram(other_node.pods[1].address, target.address, text);
             [&[8, 0, 0, 0][..], &(4200_u32 << 8).to_be_bytes(), &mac.0, &[2; 6], IPV4, &inner].concat()
         };
-        bind(&other.netns, 0).send_to(&vxlan("from a node"), (node.underlay(), VXLAN_PORT)).unwrap();
+        bind(&other_node.netns, 0).send_to(&vxlan("from a node"), (node.underlay(), VXLAN_PORT)).unwrap();
 
-        for to in [node.underlay(), node.overlay(), more] {
-            for from in [sender.address, other.underlay()] {
+        for to in [node.underlay(), node.overlay(), extra_address] {
+            for from in [sender.address, other_node.underlay()] {
                 let packet = udp(PORT, VXLAN_PORT, &vxlan(&format!("from {from} to {to}")));
                 send(sender, &ip(from, to, 0, &[], &packet));
             }
@@ -285,13 +295,13 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
 #[tokio::test]
 async fn pod_cannot_divert_a_peers_vxlan() {
     let world = World::running(2, 1).await;
-    let own = &world.nodes[0];
+    let own_node = &world.nodes[0];
     let peer = &world.nodes[1];
     let pod = &world.nodes[0].pods[0];
     assert!(pod.netns.pings(peer.underlay(), 56));
 
     let socket = bind(&pod.netns, VXLAN_PORT);
     socket.send_to(b"opens a flow", (peer.underlay(), PORT)).unwrap();
-    bind(&peer.netns, PORT).send_to(b"overlay traffic", (own.underlay(), VXLAN_PORT)).unwrap();
+    bind(&peer.netns, PORT).send_to(b"overlay traffic", (own_node.underlay(), VXLAN_PORT)).unwrap();
     assert_eq!(received(&socket, &pod.netns, pod.address), NOTHING);
 }

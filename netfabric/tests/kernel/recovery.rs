@@ -26,8 +26,8 @@ async fn second_pass_changes_nothing() {
 #[tokio::test]
 async fn restart_adopts_state_and_keeps_connections() {
     let mut world = World::running(2, 1).await;
-    let far = world.nodes[1].pods[0].address;
-    world.web(&[far]);
+    let remote_address = world.nodes[1].pods[0].address;
+    world.web(&[remote_address]);
     world.settle().await;
 
     let mut stream = world.nodes[0].pods[0].netns.run(|| TcpStream::connect((VIP, 80)).unwrap());
@@ -35,7 +35,7 @@ async fn restart_adopts_state_and_keeps_connections() {
     let mut greeting = [0; 64];
     assert!(stream.read(&mut greeting).unwrap() > 0);
 
-    let mut echoes = |stream: &mut TcpStream| {
+    let mut echo_length = |stream: &mut TcpStream| {
         stream.write_all(b"still there?").unwrap();
         stream.read(&mut greeting).unwrap()
     };
@@ -44,21 +44,22 @@ async fn restart_adopts_state_and_keeps_connections() {
         node.fabric = None;
     }
 
-    assert_eq!(echoes(&mut stream), 12, "with no fabric at all");
+    assert_eq!(echo_length(&mut stream), 12, "with no fabric at all");
     for index in 0..2 {
         world.nodes[index].open().await;
         let report = world.pass(index).await;
         assert_eq!((report.changes, report.failures), (0, vec![]), "everything is as it should be");
     }
 
-    assert_eq!(echoes(&mut stream), 12);
+    assert_eq!(echo_length(&mut stream), 12);
 }
 
 #[tokio::test]
 async fn external_damage_is_repaired() {
     let mut world = World::running(2, 2).await;
-    let all: Vec<_> = world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
-    world.web(&all);
+    let endpoints: Vec<_> =
+        world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
+    world.web(&endpoints);
     world.settle().await;
 
     let breakages = [
@@ -82,13 +83,13 @@ async fn external_damage_is_repaired() {
 
     for breakage in breakages {
         // Once while the fabric is running, and once while it is stopped.
-        for dropped in [false, true] {
-            if dropped {
+        for is_stopped in [false, true] {
+            if is_stopped {
                 world.nodes[0].fabric = None;
             }
 
             world.nodes[0].netns.sh(breakage);
-            if dropped {
+            if is_stopped {
                 world.nodes[0].open().await;
                 let report = world.pass(0).await;
                 assert!(report.changes > 0 && report.failures.is_empty(), "{breakage}: {report:?}");
@@ -97,9 +98,9 @@ async fn external_damage_is_repaired() {
             }
 
             let pod = &world.nodes[0].pods[0];
-            let far = world.nodes[1].pods[0].address;
+            let remote_address = world.nodes[1].pods[0].address;
             assert!(
-                pod.netns.tcp(&format!("{far}:8080")).is_ok(),
+                pod.netns.tcp(&format!("{remote_address}:8080")).is_ok(),
                 "{breakage}: the other node is unreachable"
             );
             assert!(pod.netns.tcp(&format!("{VIP}:80")).is_ok(), "{breakage}: the service does not answer");
@@ -132,18 +133,21 @@ pub async fn assert_no_drift(world: &World, what: &str) {
 #[tokio::test]
 async fn own_and_unrelated_changes_trigger_no_pass() {
     let mut world = World::running(2, 2).await;
-    let all: Vec<_> = world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
-    world.web(&all);
+    let endpoints: Vec<_> =
+        world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
+    world.web(&endpoints);
     world.settle().await;
     assert_no_drift(&world, "its start").await;
+
     world.nodes[0].netns.sh("ip link del skx0");
     assert_repaired(&mut world, "the overlay's device").await;
-
     assert_no_drift(&world, "its own repair").await;
-    world.web(&all[1..]);
+
+    world.web(&endpoints[1..]);
     world.nodes[0].serving_pod();
     world.settle().await;
     assert_no_drift(&world, "a requested change").await;
+
     world.nodes[0].netns.sh("ip link add theirs type bridge; ip link set theirs up; ip route add 10.98.0.0/16 dev theirs; ip link del theirs");
     assert_no_drift(&world, "a foreign object").await;
 }
@@ -176,7 +180,7 @@ async fn burst_of_changes_is_repaired_in_few_passes() {
 #[tokio::test]
 async fn foreign_objects_are_not_touched() {
     let mut world = World::bare(2);
-    let foreign = "ip link add skx7 type bridge; ip link add mine type veth peer name skpfeedbeef; \
+    let foreign_setup = "ip link add skx7 type bridge; ip link add mine type veth peer name skpfeedbeef; \
                    ip addr add 10.99.0.1/24 dev mine; ip link set mine up; ip route add 10.98.0.0/16 via 192.168.77.9; \
                    ip neigh add 192.168.77.9 lladdr 02:00:00:00:00:09 dev u0 nud permanent; \
                    nft add table ip theirs; nft add chain ip theirs c '{ type nat hook postrouting priority 100; }'; \
@@ -185,9 +189,10 @@ async fn foreign_objects_are_not_touched() {
     let list_state = "ip -o link | grep -v 'sk[px][0-9]' | sed 's/^[0-9]*: //; s/ link-netnsid.*//'; ip route | grep -v 'proto 83'; \
                 ip neigh show nud permanent | grep -v sk; nft list table ip theirs; ip -o addr show dev lo | grep -v skein | sed 's/^[0-9]*: //'; \
                 ip -o link show skx7 | sed 's/^[0-9]*: //'; ip -o link show skpfeedbeef | sed 's/^[0-9]*: //'";
-    world.nodes[0].netns.sh(foreign);
 
-    let before = world.nodes[0].netns.sh(list_state);
+    world.nodes[0].netns.sh(foreign_setup);
+    let state_before = world.nodes[0].netns.sh(list_state);
+
     for node in &mut world.nodes {
         node.serving_pod();
         node.open().await;
@@ -195,13 +200,13 @@ async fn foreign_objects_are_not_touched() {
 
     world.settle().await;
     assert!(world.nodes[0].pods[0].netns.pings(world.nodes[1].pods[0].address, 56));
-    assert_eq!(world.nodes[0].netns.sh(list_state), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), state_before);
 
     world.nodes[0].pods.clear();
     world.settle().await;
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
-    assert_eq!(world.nodes[0].netns.sh(list_state), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), state_before);
 }
 
 #[tokio::test]
@@ -209,7 +214,7 @@ async fn reset_leaves_nothing() {
     let mut world = World::bare(2);
     let list_state = "ip -o link | sed 's/^[0-9]*: //; s/@if[0-9]*//; s/ link-netnsid.*//' | sort; ip -4 -o addr | sed 's/^[0-9]*: //' | sort; \
                 ip route | sort; ip neigh show nud permanent; bridge fdb show | grep -v 33:33 | sort; nft list ruleset";
-    let before = world.nodes[0].netns.sh(list_state);
+    let state_before = world.nodes[0].netns.sh(list_state);
 
     for node in &mut world.nodes {
         node.serving_pod();
@@ -219,11 +224,11 @@ async fn reset_leaves_nothing() {
     let pod = world.nodes[0].pods[0].address;
     world.web(&[pod]);
     world.settle().await;
-    assert_ne!(world.nodes[0].netns.sh(list_state), before);
+    assert_ne!(world.nodes[0].netns.sh(list_state), state_before);
 
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
-    assert_eq!(world.nodes[0].netns.sh(list_state), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), state_before);
 }
 
 #[tokio::test]
@@ -246,9 +251,9 @@ async fn missing_namespace_fails_only_its_pod() {
 #[tokio::test]
 async fn pod_restart_under_the_same_name_is_detected() {
     let mut world = World::running(1, 1).await;
-    let fresh = Netns::new();
-    fresh.serve("again", 8080);
-    world.nodes[0].pods[0].netns = fresh;
+    let new_netns = Netns::new();
+    new_netns.serve("again", 8080);
+    world.nodes[0].pods[0].netns = new_netns;
     assert_eq!(world.pass(0).await.failures, []);
 
     let node = &world.nodes[0];
@@ -259,17 +264,17 @@ async fn pod_restart_under_the_same_name_is_detected() {
 async fn foreign_firewall_is_reported_with_a_fix() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
-    let far = world.nodes[1].pods[0].address;
+    let remote_address = world.nodes[1].pods[0].address;
     netns.sh("nft add table ip filter; nft add chain ip filter FORWARD '{ type filter hook forward priority 0; policy drop; }'");
     let report = pass_after_drift(&mut world, "a chain that drops").await;
-    assert!(!world.nodes[0].pods[0].netns.pings(far, 56), "the drop beats our accept");
+    assert!(!world.nodes[0].pods[0].netns.pings(remote_address, 56), "the drop beats our accept");
 
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
     assert!(text.contains("ip filter FORWARD"), "{text}");
 
-    let line = text.split_once("with: ").unwrap().1;
-    netns.sh(line);
-    assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{line}");
+    let fix_command = text.split_once("with: ").unwrap().1;
+    netns.sh(fix_command);
+    assert!(world.nodes[0].pods[0].netns.pings(remote_address, 56), "{fix_command}");
     assert_eq!(pass_after_drift(&mut world, "the suggested command").await.conditions, []);
 
     netns.sh("nft add chain ip filter INPUT '{ type filter hook input priority 0; policy drop; }'");
@@ -277,7 +282,7 @@ async fn foreign_firewall_is_reported_with_a_fix() {
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
 
     netns.sh(text.split_once("with: ").unwrap().1);
-    assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{text}");
+    assert!(world.nodes[0].pods[0].netns.pings(remote_address, 56), "{text}");
 }
 
 #[tokio::test]

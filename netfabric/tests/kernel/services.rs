@@ -20,8 +20,8 @@ fn vip() -> String {
 #[tokio::test]
 async fn service_is_reachable_from_pods_and_hosts() {
     let mut world = World::running(2, 1).await;
-    let far = world.nodes[1].pods[0].address;
-    world.web(&[far]);
+    let remote = world.nodes[1].pods[0].address;
+    world.web(&[remote]);
     world.settle().await;
 
     let [a, b] = [&world.nodes[0], &world.nodes[1]];
@@ -34,8 +34,8 @@ async fn service_is_reachable_from_pods_and_hosts() {
 #[tokio::test]
 async fn service_is_reachable_from_its_own_endpoint() {
     let mut world = World::running(1, 2).await;
-    let own = world.nodes[0].pods[0].clone();
-    world.web(&[own.address]);
+    let endpoint_pod = world.nodes[0].pods[0].clone();
+    world.web(&[endpoint_pod.address]);
     world.settle().await;
 
     let node = &world.nodes[0];
@@ -43,26 +43,26 @@ async fn service_is_reachable_from_its_own_endpoint() {
     assert_eq!(neighbour.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", neighbour.address));
 
     // A pod that reaches itself sees the node as the source. Otherwise its reply would never leave the pod.
-    assert_eq!(own.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
-    assert_eq!(own.netns.udp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
+    assert_eq!(endpoint_pod.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
+    assert_eq!(endpoint_pod.netns.udp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
 }
 
 #[tokio::test]
 async fn node_ports_are_reachable_on_every_node() {
     let mut world = World::running(3, 1).await;
-    let only = world.nodes[1].pods[0].address;
-    world.web(&[only]);
+    let endpoint = world.nodes[1].pods[0].address;
+    world.web(&[endpoint]);
     world.settle().await;
 
     for node in &world.nodes {
-        let at = format!("{}:30080", node.underlay());
-        let seen: Ipv4Addr = if node.number == 2 { [192, 168, 77, 254].into() } else { node.overlay() };
-        assert_eq!(world.outside.tcp(&at).unwrap(), format!("n2-10 {seen}"), "{at}");
-        assert_eq!(world.outside.udp(&at).unwrap(), format!("n2-10 {seen}"), "{at}");
+        let address = format!("{}:30080", node.underlay());
+        let source: Ipv4Addr = if node.number == 2 { [192, 168, 77, 254].into() } else { node.overlay() };
+        assert_eq!(world.outside.tcp(&address).unwrap(), format!("n2-10 {source}"), "{address}");
+        assert_eq!(world.outside.udp(&address).unwrap(), format!("n2-10 {source}"), "{address}");
 
         for client in &world.nodes {
-            assert!(client.netns.tcp(&at).is_ok(), "{} at {at}", client.name);
-            assert!(client.pods[0].netns.tcp(&at).is_ok(), "{} at {at}", client.pods[0].uid);
+            assert!(client.netns.tcp(&address).is_ok(), "{} at {address}", client.name);
+            assert!(client.pods[0].netns.tcp(&address).is_ok(), "{} at {address}", client.pods[0].uid);
         }
     }
 }
@@ -80,24 +80,34 @@ async fn host_port_forwards_until_its_pod_is_removed() {
     world.nodes[0].pods[1].host_ports = ports.to_vec();
     world.settle().await;
 
-    let [own, other] = [&world.nodes[0], &world.nodes[1]];
-    let at = format!("{}:8081", own.underlay());
-    assert_eq!(world.outside.tcp(&at).unwrap(), "n1-11 192.168.77.254", "the client's own address is seen");
-    assert_eq!(world.outside.udp(&at).unwrap(), "n1-11 192.168.77.254");
+    let [own_node, other_node] = [&world.nodes[0], &world.nodes[1]];
+    let address = format!("{}:8081", own_node.underlay());
+    assert_eq!(
+        world.outside.tcp(&address).unwrap(),
+        "n1-11 192.168.77.254",
+        "the client's own address is seen"
+    );
+    assert_eq!(world.outside.udp(&address).unwrap(), "n1-11 192.168.77.254");
 
-    for client in [&own.netns, &other.netns, &own.pods[0].netns, &own.pods[1].netns, &other.pods[0].netns] {
-        assert!(client.tcp(&at).unwrap().starts_with("n1-11 "));
-        assert!(client.udp(&at).unwrap().starts_with("n1-11 "));
+    for client in [
+        &own_node.netns,
+        &other_node.netns,
+        &own_node.pods[0].netns,
+        &own_node.pods[1].netns,
+        &other_node.pods[0].netns,
+    ] {
+        assert!(client.tcp(&address).unwrap().starts_with("n1-11 "));
+        assert!(client.udp(&address).unwrap().starts_with("n1-11 "));
     }
 
-    let elsewhere = world.outside.tcp(&format!("{}:8081", other.underlay())).unwrap_err();
-    assert_eq!(elsewhere.kind(), ErrorKind::ConnectionRefused, "no other node has it");
+    let other_node_error = world.outside.tcp(&format!("{}:8081", other_node.underlay())).unwrap_err();
+    assert_eq!(other_node_error.kind(), ErrorKind::ConnectionRefused, "no other node has it");
     assert_eq!(world.full_pass(0).await.changes, 0, "a second pass has nothing to do");
 
     world.nodes[0].pods.pop();
     world.settle().await;
-    let gone = world.outside.tcp(&at).unwrap_err();
-    assert_eq!(gone.kind(), ErrorKind::ConnectionRefused);
+    let removed_error = world.outside.tcp(&address).unwrap_err();
+    assert_eq!(removed_error.kind(), ErrorKind::ConnectionRefused);
 }
 
 #[tokio::test]
@@ -107,17 +117,17 @@ async fn without_endpoints_connections_are_refused_at_once() {
     world.settle().await;
 
     let node = &world.nodes[0];
-    let refused = |from: &Netns, to: String| {
+    let assert_refused = |from: &Netns, to: String| {
         let started = Instant::now();
         let error = from.tcp(&to).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
         assert!(started.elapsed() < stretch(Duration::from_millis(300)), "{to} took {:?}", started.elapsed());
     };
 
-    refused(&node.pods[0].netns, vip());
-    refused(&node.netns, vip());
-    refused(&world.outside, format!("{}:30080", node.underlay()));
-    refused(&node.pods[0].netns, "10.43.9.9:1234".to_owned());
+    assert_refused(&node.pods[0].netns, vip());
+    assert_refused(&node.netns, vip());
+    assert_refused(&world.outside, format!("{}:30080", node.underlay()));
+    assert_refused(&node.pods[0].netns, "10.43.9.9:1234".to_owned());
     assert_eq!(node.pods[0].netns.udp(&vip()).unwrap_err().kind(), ErrorKind::ConnectionRefused);
 
     let counters = node.netns.sh("nft list counters table inet skein");
@@ -160,9 +170,9 @@ impl Load {
 
     /// Waits until every client has reconnected.
     async fn wait_for_progress(&self) {
-        let enough = self.connections.load(Ordering::Relaxed) + 2 * self.threads.len();
+        let target_count = self.connections.load(Ordering::Relaxed) + 2 * self.threads.len();
         let progress = async {
-            while self.connections.load(Ordering::Relaxed) < enough {
+            while self.connections.load(Ordering::Relaxed) < target_count {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -183,10 +193,10 @@ impl Load {
 #[tokio::test]
 async fn scaling_up_and_down_loses_no_connection() {
     let mut world = World::running(2, 5).await;
-    let near: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    let far: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
-    let all = [far[0], near[0], far[1], near[1], far[2]];
-    world.web(&all[..1]);
+    let local: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
+    let remote: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
+    let endpoints = [remote[0], local[0], remote[1], local[1], remote[2]];
+    world.web(&endpoints[..1]);
     world.settle().await;
 
     let clients = [world.nodes[0].pods[4].netns.clone(), world.nodes[1].netns.clone()];
@@ -195,9 +205,9 @@ async fn scaling_up_and_down_loses_no_connection() {
     for _ in 0..8 {
         for count in [2, 3, 4, 5, 4, 3, 2, 1, 5, 1] {
             // From the front, so that slots in the middle have to move.
-            let chosen: Vec<_> =
-                if count % 2 == 0 { all[5 - count..].to_vec() } else { all[..count].to_vec() };
-            world.web(&chosen);
+            let subset: Vec<_> =
+                if count % 2 == 0 { endpoints[5 - count..].to_vec() } else { endpoints[..count].to_vec() };
+            world.web(&subset);
             world.settle().await;
             load.wait_for_progress().await;
         }
@@ -211,8 +221,8 @@ async fn scaling_up_and_down_loses_no_connection() {
 #[tokio::test]
 async fn deleted_slot_falls_back_to_the_first_endpoint() {
     let mut world = World::running(1, 2).await;
-    let all: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    world.web(&all);
+    let endpoints: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
+    world.web(&endpoints);
     world.settle().await;
     world.nodes[0].fabric = None;
 
@@ -227,8 +237,8 @@ async fn deleted_slot_falls_back_to_the_first_endpoint() {
 #[tokio::test]
 async fn every_endpoint_gets_its_share() {
     let mut world = World::running(1, 4).await;
-    let all: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
-    world.web(&all);
+    let endpoints: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
+    world.web(&endpoints);
     world.settle().await;
 
     let greetings: Vec<String> = world.nodes[0].netns.run(|| {
@@ -244,8 +254,8 @@ async fn every_endpoint_gets_its_share() {
 #[tokio::test]
 async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     let mut world = World::running(2, 1).await;
-    let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[far]);
+    let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
+    world.web(&[remote]);
     world.settle().await;
 
     // A single socket, so the kernel always sees the same flow.
@@ -257,7 +267,7 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     });
     assert!(udp(&socket).unwrap().starts_with("n2-10"));
 
-    world.web(&[near]);
+    world.web(&[local]);
     world.settle().await;
     assert!(udp(&socket).unwrap().starts_with("n1-10"));
 }
@@ -265,8 +275,8 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
 #[tokio::test]
 async fn unanswered_syn_is_retried_at_another_endpoint() {
     let mut world = World::running(2, 1).await;
-    let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[far]);
+    let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
+    world.web(&[remote]);
     world.settle().await;
 
     // Populate the ARP cache, as gossip between nodes would. Otherwise the SYN waits for ARP.
@@ -289,36 +299,36 @@ async fn unanswered_syn_is_retried_at_another_endpoint() {
     };
 
     tokio::time::timeout(stretch(Duration::from_secs(5)), in_flight).await.expect("the SYN is in flight");
-    world.web(&[near]);
+    world.web(&[local]);
     let report = world.pass(0).await;
     assert_eq!(report.failures, []);
 
-    let (greeting, took) = client.join().unwrap();
+    let (greeting, elapsed) = client.join().unwrap();
     assert!(greeting.unwrap().starts_with("n1-10"));
 
-    println!("a SYN that was in flight was answered elsewhere after {took:?}");
-    assert!(took < Duration::from_millis(2500), "{took:?}");
+    println!("a SYN that was in flight was answered elsewhere after {elapsed:?}");
+    assert!(elapsed < Duration::from_millis(2500), "{elapsed:?}");
 }
 
 #[tokio::test]
 async fn established_connections_persist_until_the_node_is_dead() {
     let mut world = World::running(2, 1).await;
-    let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
-    world.web(&[far]);
+    let [local, remote] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
+    world.web(&[remote]);
     world.settle().await;
 
     let stream = world.nodes[0].netns.run(|| std::net::TcpStream::connect((VIP, 80)).unwrap());
-    let tracked = |world: &World| {
+    let tracked_count = |world: &World| {
         let table = world.nodes[0].netns.sh("conntrack -L -p tcp 2>/dev/null");
         table.lines().filter(|line| line.contains("dst=10.43.1.1") && line.contains("ESTABLISHED")).count()
     };
-    world.web(&[near]);
+    world.web(&[local]);
     world.settle().await;
-    assert_eq!(tracked(&world), 1, "a graceful removal keeps the connection");
+    assert_eq!(tracked_count(&world), 1, "a graceful removal keeps the connection");
 
     world.dead = vec![2];
     assert_eq!(world.pass(0).await.failures, []);
-    assert_eq!(tracked(&world), 0);
+    assert_eq!(tracked_count(&world), 0);
     assert_eq!(world.pass(0).await.changes, 0, "cut once only");
 
     drop(stream);
@@ -330,14 +340,14 @@ async fn two_services_with_one_address_do_not_mix() {
     let [first, second] = [world.nodes[0].pods[0].address, world.nodes[0].pods[1].address];
     world.web(&[first]);
 
-    let mut other = world.services[0].clone();
-    other.id = "default/zz-other".into();
+    let mut duplicate = world.services[0].clone();
+    duplicate.id = "default/zz-other".into();
 
-    for port in &mut other.ports {
+    for port in &mut duplicate.ports {
         port.endpoints[0].address = second;
     }
 
-    world.services.push(other);
+    world.services.push(duplicate);
     let report = world.pass(0).await;
     assert_eq!(report.failures.len(), 4, "two protocols, address and node port each: {report:?}");
     assert!(report.failures[0].reason.to_string().contains("already belongs to default/web"), "{report:?}");

@@ -79,9 +79,10 @@ async fn our_routing_rules_stay_ahead_of_later_ones() {
 
     // The administrator's rule differs from ours only in its priority and protocol number.
     netns.sh(&format!("{EXIT_NODE}; ip rule add pref 6000 to 10.42.0.0/16 lookup main"));
-    let before = foreign_rules(&netns);
+    let foreign_before = foreign_rules(&netns);
     assert_eq!(world.full_pass(0).await.failures, []);
     assert_traffic_flows(&world);
+    // The pod and the Service range each have a rule just before the exit node's, which has priority 5270.
     assert_eq!(netns.sh("ip rule | grep 'proto 83' | cut -d: -f1"), "5269\n5269\n");
 
     world.nodes[0].open().await;
@@ -89,5 +90,5 @@ async fn our_routing_rules_stay_ahead_of_later_ones() {
 
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(netns.path()) }).await.unwrap();
-    assert_eq!(netns.sh("ip rule"), before);
+    assert_eq!(netns.sh("ip rule"), foreign_before);
 }

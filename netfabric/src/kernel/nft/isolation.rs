@@ -42,15 +42,15 @@ pub fn isolate(script: &str) -> Isolated {
 /// Deletes a table over netlink, if it exists.
 pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
     let subsystem = libc::NFNL_SUBSYS_NFTABLES as u16;
-    let batch = [[0, 0], subsystem.to_be_bytes()].concat();
+    let batch_header = [[0, 0], subsystem.to_be_bytes()].concat();
 
     // Attribute 1 is the table's name.
     let length = 4 + name.len() as u16 + 1;
     let table = [&[family, 0, 0, 0][..], &length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]];
     let request = [
-        message(libc::NFNL_MSG_BATCH_BEGIN as u16, 0, &batch),
+        message(libc::NFNL_MSG_BATCH_BEGIN as u16, 0, &batch_header),
         message(subsystem << 8 | libc::NFT_MSG_DELTABLE as u16, NLM_F_ACK, &table.concat()),
-        message(libc::NFNL_MSG_BATCH_END as u16, 0, &batch),
+        message(libc::NFNL_MSG_BATCH_END as u16, 0, &batch_header),
     ];
 
     let socket = Socket::new(NETLINK_NETFILTER)?;
@@ -65,6 +65,7 @@ pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
 }
 
 fn message(kind: u16, flags: u16, payload: &[u8]) -> Vec<u8> {
+    // The header has 16 bytes, and ends with a sequence number and a port ID of zero.
     let length = (16 + payload.len()).next_multiple_of(4);
     let flags = NLM_F_REQUEST | flags;
     let mut bytes =

@@ -40,12 +40,12 @@ pub fn list(routing: &Routing) -> io::Result<Vec<AddressInfo>> {
 /// Reads a message about an address.
 pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
     let mut local = None;
-    let mut other = None;
+    let mut fallback = None;
     let mut label = String::new();
     for attribute in message.attributes {
         match attribute {
             AddressAttribute::Local(address) => local = Some(address),
-            AddressAttribute::Address(address) => other = Some(address),
+            AddressAttribute::Address(address) => fallback = Some(address),
             AddressAttribute::Label(text) => label = text,
             _ => {}
         }
@@ -53,7 +53,7 @@ pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
 
     Some(AddressInfo {
         index: message.header.index,
-        address: local.or(other)?,
+        address: local.or(fallback)?,
         length: message.header.prefix_len,
         label,
     })

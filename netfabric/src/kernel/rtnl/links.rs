@@ -81,14 +81,14 @@ pub fn create(routing: &Routing, name: &str, kind: &str) -> io::Result<()> {
 pub fn create_veth(
     routing: &Routing,
     link: &LinkName,
-    inner: &PodEnd,
+    pod_end: &PodEnd,
     netns: BorrowedFd<'_>,
 ) -> io::Result<()> {
     // Left down for now: the kernel refuses to bring up a veth whose peer does not exist yet (ENOTCONN).
-    let mtu = inner.mtu;
-    let peer = LinkUnspec::new_with_name(&inner.name()).address(inner.mac.0.to_vec()).mtu(mtu);
+    let mtu = pod_end.mtu;
+    let peer = LinkUnspec::new_with_name(&pod_end.name()).address(pod_end.mac.0.to_vec()).mtu(mtu);
     let peer = InfoData::Veth(InfoVeth::Peer(peer.setns_by_fd(netns.as_raw_fd()).build()));
-    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), &inner.name()).set_info_data(peer);
+    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), &pod_end.name()).set_info_data(peer);
     let device = device.up().address(Mac::GATEWAY.0.to_vec()).mtu(mtu).link_group(LINK_GROUP);
 
     routing.execute(routing.handle.link().add(device.build()).execute())
@@ -135,18 +135,16 @@ async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
 
     let mut responses = routing.handle.clone().request(request)?;
-    let mut found = None;
+    let mut info = None;
     while let Some(response) = responses.next().await {
         match response.payload {
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => {
-                found = Some(read_link(&link))
-            }
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => info = Some(read_link(&link)),
             NetlinkPayload::Error(error) => return Err(Error::NetlinkError(error)),
             _ => {}
         }
     }
 
-    Ok(found)
+    Ok(info)
 }
 
 /// Reads a message about an interface.

@@ -90,29 +90,29 @@ pub fn delete_route(routing: &Routing, route: &RouteInfo) -> io::Result<()> {
 
 /// The routes of the main table that carry our protocol number.
 pub fn list(routing: &Routing) -> io::Result<Vec<RouteInfo>> {
-    let family = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let messages = routing.collect(routing.handle.route().get(family).execute())?;
+    let ipv4_selector = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let messages = routing.collect(routing.handle.route().get(ipv4_selector).execute())?;
     Ok(messages.iter().filter_map(read_route).collect())
 }
 
 /// The destinations and interfaces of other programs' routes, in all tables. Omits the entries that the
 /// kernel derives from local addresses.
 pub fn list_foreign(routing: &Routing) -> io::Result<Vec<(Ipv4Net, Option<u32>)>> {
-    let family = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let messages = routing.collect(routing.handle.route().get(family).execute())?;
-    let foreign = messages.iter().filter(|message| {
+    let ipv4_selector = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let messages = routing.collect(routing.handle.route().get(ipv4_selector).execute())?;
+    let foreign_routes = messages.iter().filter(|message| {
         u8::from(message.header.protocol) != ROUTE_PROTOCOL
             && !matches!(message.header.kind, RouteType::Local | RouteType::Broadcast | RouteType::Throw)
     });
 
-    let link = |message: &RouteMessage| {
+    let link_of = |message: &RouteMessage| {
         message.attributes.iter().find_map(|attribute| match attribute {
             RouteAttribute::Oif(index) => Some(*index),
             _ => None,
         })
     };
 
-    Ok(foreign.filter_map(|message| Some((destination(message)?, link(message)))).collect())
+    Ok(foreign_routes.filter_map(|message| Some((destination(message)?, link_of(message)))).collect())
 }
 
 /// The destination of any route in the main table.

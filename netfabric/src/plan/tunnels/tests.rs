@@ -11,7 +11,7 @@ use crate::observed::{Observed, Route};
 use crate::plan::plan;
 use crate::plan::samples::{desired, empty_host};
 
-/// The devices and the sender in each phase of turning on, rotating and turning off.
+/// The devices, the sender, and whether clear text is refused, in each phase of turning on, rotating and turning off.
 const PHASES: [(&[Slot], Option<Slot>, bool); 10] = [
     (&[], None, false),
     (&[First], None, false),
@@ -81,6 +81,7 @@ fn phase_changes_do_not_disrupt_the_overlay() {
             assert!(!disrupts, "phase {phase}: {action:?}");
         }
 
+        // 1500 bytes, less 50 for VXLAN and 60 for WireGuard.
         let mtu = if slots.is_empty() { 1450 } else { 1390 };
         assert!(observed.pods.values().all(|end| end.mtu == mtu), "phase {phase}");
         assert!(

@@ -16,18 +16,18 @@ use crate::table::Chain;
 /// Empty if there are no filters. Otherwise the last chain is `policies`.
 pub fn chains(desired: &Desired) -> Vec<Chain> {
     let mut chains = BTreeMap::new();
-    let mut entry = vec!["ct direction reply return".to_string(), "ct state related return".into()];
+    let mut entry_rules = vec!["ct direction reply return".to_string(), "ct state related return".into()];
     for (direction, side) in [(Direction::Egress, "saddr"), (Direction::Ingress, "daddr")] {
         let mut arms = BTreeMap::new();
-        let mut rendered = Vec::<(&[Allowed], String)>::new();
+        let mut chain_names = Vec::<(&[Allowed], String)>::new();
         for filter in desired.filters.iter().filter(|filter| filter.direction == direction) {
-            let name = match rendered.iter().find(|(allowed, _)| *allowed == filter.allowed) {
+            let name = match chain_names.iter().find(|(allowed, _)| *allowed == filter.allowed) {
                 Some((_, name)) => name.clone(),
                 None => {
                     let rules = rules(desired, filter);
                     let name = format!("allow_{:016x}", fnv64(&[rules.concat().as_bytes()]));
                     chains.insert(name.clone(), regular_chain(&name, rules));
-                    rendered.push((&filter.allowed, name.clone()));
+                    chain_names.push((&filter.allowed, name.clone()));
                     name
                 }
             };
@@ -36,12 +36,12 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
         }
 
         if !arms.is_empty() {
-            entry.push(format!("ip {side} vmap {}", set_literal(arms.values())));
+            entry_rules.push(format!("ip {side} vmap {}", set_literal(arms.values())));
         }
     }
 
-    let entry = (!chains.is_empty()).then(|| regular_chain("policies", entry));
-    chains.into_values().chain(entry).collect()
+    let entry_rules = (!chains.is_empty()).then(|| regular_chain("policies", entry_rules));
+    chains.into_values().chain(entry_rules).collect()
 }
 
 /// The rule that sends these packets through the policies.
@@ -67,14 +67,15 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
                 .push(format!("ct original ip daddr {} th dport 53", set_literal([dns.local, dns.fallback])));
         }
 
+        // A proxy's packets are recognized by their TTL, which is one less after the hop from another node.
         match (proxies, is_egress) {
             (true, false) => peer_matches.extend([
                 format!("ip ttl {PROXY_TTL}"),
                 format!(r#"iifname "skx*" ip ttl {}"#, PROXY_TTL - 1),
             ]),
             (true, true) => {
-                let own = own_address(desired).map(|address| address.to_string());
-                let nodes = ["@peers", "@node_addresses"].into_iter().chain(own.as_deref());
+                let own_ip = own_address(desired).map(|address| address.to_string());
+                let nodes = ["@peers", "@node_addresses"].into_iter().chain(own_ip.as_deref());
                 peer_matches.extend(nodes.map(|nodes| format!("ip daddr {nodes} th dport {{ 80, 443 }}")));
             }
             _ => {}
@@ -85,11 +86,11 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             by_protocol.entry(*protocol).or_default().push(range.clone());
         }
 
-        let all = by_protocol.iter().map(|(protocol, ports)| match &ports[..] {
+        let port_matches = by_protocol.iter().map(|(protocol, ports)| match &ports[..] {
             [only] => format!("meta l4proto {protocol} th dport {} ", span(only)),
             _ => format!("meta l4proto {protocol} th dport {} ", merged(ports, u32::from)),
         });
-        for port_match in all.chain(ports.is_none().then(String::new)) {
+        for port_match in port_matches.chain(ports.is_none().then(String::new)) {
             rules.extend(peer_matches.iter().map(|peer_match| format!("{port_match}{peer_match} return")));
         }
     }

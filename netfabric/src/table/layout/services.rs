@@ -16,13 +16,17 @@ const FALLBACK_SERVERS: usize = 2;
 /// A network's DNS servers while this node's agent is down: the next nodes in a ring ordered by name, which
 /// spreads the load of a restart. Without any, the node itself.
 pub fn fallback_servers(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
-    let serving = desired.peers.iter().filter(|peer| peer.serves_dns);
-    let mut ring: Vec<_> = serving
+    let dns_peers = desired.peers.iter().filter(|peer| peer.serves_dns);
+    let mut ring: Vec<_> = dns_peers
         .filter_map(|peer| {
-            Some((&peer.name, peer.networks.iter().find(|part| part.id == network.id)?.overlay))
+            Some((
+                &peer.name,
+                peer.networks.iter().find(|peer_network| peer_network.id == network.id)?.overlay,
+            ))
         })
         .collect();
 
+    // The nodes after this one come first.
     ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
     let servers: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(FALLBACK_SERVERS).collect();
     if servers.is_empty() { vec![network.overlay] } else { servers }
@@ -30,11 +34,14 @@ pub fn fallback_servers(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
 
 /// A query stays in its pod's network, because the server selects the records by its source.
 pub fn dns_fallback_chain(desired: &Desired) -> Chain {
+    // The default network's rule matches every source, so it comes last.
     let rules = desired.networks.iter().enumerate().rev().map(|(index, network)| {
         let servers = fallback_servers(desired, network);
-        let arms = set_literal(servers.iter().enumerate().map(|(at, server)| format!("{at} : {server}")));
-        let from = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
-        format!("{from}dnat ip to numgen random mod {} map {arms}", servers.len())
+        let arms = set_literal(
+            servers.iter().enumerate().map(|(position, server)| format!("{position} : {server}")),
+        );
+        let source_match = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
+        format!("{source_match}dnat ip to numgen random mod {} map {arms}", servers.len())
     });
 
     regular_chain("stand_in", rules.collect())
@@ -43,19 +50,19 @@ pub fn dns_fallback_chain(desired: &Desired) -> Chain {
 /// Drops the clients that a load balancer's source ranges exclude. At a shared address, they apply only to the
 /// Service's own ports.
 pub fn source_ranges_chain(desired: &Desired) -> Chain {
-    let mut sharers: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
+    let mut service_counts: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
     for (_, balancer) in desired.load_balancers() {
-        *sharers.entry(balancer.address).or_default() += 1;
+        *service_counts.entry(balancer.address).or_default() += 1;
     }
 
     let mut rules = Vec::new();
     for (service, Balancer { address, sources, .. }) in desired.load_balancers() {
         let Some(sources) = sources else { continue };
-        let others =
+        let source_match =
             if sources.is_empty() { String::new() } else { format!(" ip saddr != {}", set_literal(sources)) };
         let ports = service.ports.iter().map(|port| format!(" {} dport {}", port.protocol.name(), port.port));
-        let ports = if sharers[address] > 1 { ports.collect() } else { vec![String::new()] };
-        rules.extend(ports.iter().map(|port| format!("ip daddr {address}{port}{others} drop")));
+        let ports = if service_counts[address] > 1 { ports.collect() } else { vec![String::new()] };
+        rules.extend(ports.iter().map(|port| format!("ip daddr {address}{port}{source_match} drop")));
     }
 
     regular_chain("ranges", rules)
@@ -70,20 +77,20 @@ pub fn affinity_chain(
     endpoints: &BTreeSet<Endpoint>,
     seconds: u32,
 ) -> Chain {
-    let mut known = Vec::new();
-    let mut new = Vec::new();
+    let mut known_client_rules = Vec::new();
+    let mut new_client_rules = Vec::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
         // A key cannot hold a constant, but a masked field can be one.
-        let pair = fnv64(&[&endpoint.address.octets(), &vip.octets()]) as u32;
-        let key = format!("ip saddr . (meta mark & 0x0 | {pair:#x})");
+        let endpoint_hash = fnv64(&[&endpoint.address.octets(), &vip.octets()]) as u32;
+        let key = format!("ip saddr . (meta mark & 0x0 | {endpoint_hash:#x})");
 
         let protocol = frontend.protocol().name();
         let translate = format!(
             "update @clients {{ {key} timeout {seconds}s }} meta l4proto {protocol} dnat ip to {endpoint}"
         );
-        known.push(format!("{key} @clients {translate}"));
-        new.push(format!("numgen random mod {} 0 {translate}", endpoints.len() - index));
+        known_client_rules.push(format!("{key} @clients {translate}"));
+        new_client_rules.push(format!("numgen random mod {} 0 {translate}", endpoints.len() - index));
     }
 
-    regular_chain(&sticky_chain(frontend), [known, new].concat())
+    regular_chain(&sticky_chain(frontend), [known_client_rules, new_client_rules].concat())
 }

@@ -60,8 +60,8 @@ pub(crate) fn profile_for(security: &Security) -> Result<Option<String>, AppArmo
 }
 
 /// The profile of an exec process, given that of its container, which may have been unloaded since.
-pub(crate) fn profile_for_exec(of_container: Option<&str>) -> Result<Option<String>, AppArmorError> {
-    match of_container {
+pub(crate) fn profile_for_exec(container_profile: Option<&str>) -> Result<Option<String>, AppArmorError> {
+    match container_profile {
         None => Ok(None),
         Some(DEFAULT_PROFILE) => Ok(default_if_available()),
         Some(name) => check_usable(name).map(|()| Some(name.to_owned())),
@@ -85,10 +85,10 @@ pub fn ensure_default() -> Result<(), AppArmorError> {
         return Ok(());
     }
 
-    let loaded = load_default();
+    let load_result = load_default();
 
     // An agent that may not load profiles can still use one that its host has loaded.
-    let result = check_usable(DEFAULT_PROFILE).or_else(|unusable| loaded.and(Err(unusable)));
+    let result = check_usable(DEFAULT_PROFILE).or_else(|error| load_result.and(Err(error)));
     if is_first && let Err(error) = &result {
         tracing::warn!(%error, "containers run without an AppArmor profile, so this node's profiles may apply to their programs");
     }

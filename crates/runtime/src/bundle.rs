@@ -137,12 +137,12 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
         .namespaces(namespaces(input))
         .build()?;
 
-    let confined = !security.privileged;
+    let is_confined = !security.privileged;
     linux.set_devices(Some(devices(input)).filter(|devices| !devices.is_empty()));
-    linux.set_masked_paths(confined.then(|| strings(MASKED_PATHS)));
-    linux.set_readonly_paths(confined.then(|| strings(READ_ONLY_PATHS)));
+    linux.set_masked_paths(is_confined.then(|| strings(MASKED_PATHS)));
+    linux.set_readonly_paths(is_confined.then(|| strings(READ_ONLY_PATHS)));
 
-    if confined && !security.seccomp_unconfined {
+    if is_confined && !security.seccomp_unconfined {
         linux.set_seccomp(Some(seccomp::profile(&capabilities::capabilities(security, input.host)?)?));
     }
 
@@ -153,8 +153,8 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
 fn devices(input: &BundleInput) -> Vec<LinuxDevice> {
     let is_in_volume =
         |device: &LinuxDevice| input.binds.iter().any(|bind| device.path().starts_with(&bind.target));
-    let all = input.devices.iter().chain(input.granted.iter().map(|granted| &granted.device));
-    let by_path: BTreeMap<_, _> = all.map(|device| (device.path(), device)).collect();
+    let all_devices = input.devices.iter().chain(input.granted.iter().map(|granted| &granted.device));
+    let by_path: BTreeMap<_, _> = all_devices.map(|device| (device.path(), device)).collect();
     by_path.into_values().filter(|device| !is_in_volume(device)).cloned().collect()
 }
 
@@ -186,9 +186,10 @@ fn namespaces(input: &BundleInput) -> Vec<LinuxNamespace> {
     let is_joined = |kind| input.namespaces.iter().any(|(joined, _)| *joined == kind);
     let created =
         [Pid, Mount, Cgroup].into_iter().filter(|kind| !(is_joined(*kind) || input.host_pid && *kind == Pid));
-    let all = joined.chain(created.map(|kind| (kind, None)));
-
-    all.map(|(kind, path)| LinuxNamespace::default().set_typ(kind).set_path(path).clone()).collect()
+    let all_namespaces = joined.chain(created.map(|kind| (kind, None)));
+    all_namespaces
+        .map(|(kind, path)| LinuxNamespace::default().set_typ(kind).set_path(path).clone())
+        .collect()
 }
 
 #[cfg(test)]

@@ -89,8 +89,8 @@ impl Cgroups {
     }
 
     fn from_mount_table(parent: &str, version: CgroupVersion, table: &str) -> Result<Self, CgroupError> {
-        let plain = |name: &str| !name.is_empty() && !name.starts_with('.');
-        if !parent.strip_prefix('/').is_some_and(|rest| rest.split('/').all(plain)) {
+        let is_plain_name = |name: &str| !name.is_empty() && !name.starts_with('.');
+        if !parent.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain_name)) {
             return Err(CgroupError::BadParent(parent.to_owned()));
         }
 
@@ -132,7 +132,8 @@ impl Cgroups {
     /// Whether swap can be limited together with memory.
     pub fn swap_accounting(&self) -> bool {
         let memory = self.hierarchy("memory");
-        self.unified || memory.is_some_and(|h| h.mount.join("memory.memsw.limit_in_bytes").exists())
+        self.unified
+            || memory.is_some_and(|hierarchy| hierarchy.mount.join("memory.memsw.limit_in_bytes").exists())
     }
 
     /// Limits the swap of a container with a memory limit on v2. libcgroups does not write a zero, and the
@@ -190,14 +191,14 @@ impl Cgroups {
         };
 
         let container = self.container(uid, name);
-        let others = if privileged { &OTHER_CONTROLLERS[..] } else { &[] };
-        let controllers = LIMIT_CONTROLLERS.iter().chain(others).copied();
-        let found =
+        let other_controllers = if privileged { &OTHER_CONTROLLERS[..] } else { &[] };
+        let controllers = LIMIT_CONTROLLERS.iter().chain(other_controllers).copied();
+        let directories =
             controllers.filter_map(|controller| Some((controller, directory(controller, &container)?)));
 
         // In systemd's hierarchy, libcontainer leaves a container in the cgroup of its shim.
         let systemd = directory("name=systemd", &self.shim(uid)).filter(|path| privileged && path.exists());
-        found.chain(systemd.map(|path| ("systemd", path))).collect()
+        directories.chain(systemd.map(|path| ("systemd", path))).collect()
     }
 
     /// Sets a container's CPU weight relative to the others in its pod.
@@ -211,7 +212,9 @@ impl Cgroups {
     }
 
     fn set_cpu_weight(&self, path: &str, weight: CpuWeight) -> Result<(), CgroupError> {
-        for hierarchy in self.hierarchies.iter().filter(|h| self.unified || h.has_controller("cpu")) {
+        for hierarchy in
+            self.hierarchies.iter().filter(|hierarchy| self.unified || hierarchy.has_controller("cpu"))
+        {
             let directory = below(&hierarchy.mount, path);
             let (file, value) = if self.unified {
                 ("cpu.weight", weight.v2_weight)
@@ -312,13 +315,15 @@ impl Cgroups {
         }
 
         let path = self.container(uid, name);
-        let (state, frozen_state) =
+        let (state_file, frozen_state) =
             if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         for _ in 0..MAX_POLLS {
             let Some(directory) = self.set_frozen(&path, true)? else {
                 return Err(CgroupError::NoCgroup(path));
             };
-            if fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(frozen_state)) {
+            if fs::read_to_string(directory.join(state_file))
+                .is_ok_and(|state_file| state_file.contains(frozen_state))
+            {
                 return Ok(());
             }
 
@@ -340,11 +345,11 @@ impl Cgroups {
             ("freezer.state", if frozen { "FROZEN" } else { "THAWED" })
         };
 
-        let found = self.directories(path).find(|directory| directory.join(file).exists());
-        if let Some(directory) = &found {
+        let freezer_directory = self.directories(path).find(|directory| directory.join(file).exists());
+        if let Some(directory) = &freezer_directory {
             write(&directory.join(file), value)?;
         }
-        Ok(found)
+        Ok(freezer_directory)
     }
 
     fn kill(&self, path: &str) -> Result<(), CgroupError> {
@@ -372,9 +377,11 @@ impl Cgroups {
         }
 
         let freezer = self.hierarchy("freezer");
-        let state = freezer.map(|h| below(&h.mount, path).join("freezer.state")).filter(|file| file.exists());
-        if let Some(state) = &state {
-            write(state, "FROZEN")?;
+        let state_file = freezer
+            .map(|hierarchy| below(&hierarchy.mount, path).join("freezer.state"))
+            .filter(|file| file.exists());
+        if let Some(state_file) = &state_file {
+            write(state_file, "FROZEN")?;
         }
 
         for pid in self.pids(path)? {
@@ -382,13 +389,13 @@ impl Cgroups {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
 
-        let Some(state) = state else { return Ok(()) };
+        let Some(state_file) = state_file else { return Ok(()) };
         // A cgroup that the container has frozen itself is not thawed with its parent.
-        for nested in state.parent().map(descendants).unwrap_or_default() {
+        for nested in state_file.parent().map(descendants).unwrap_or_default() {
             write(&nested.join("freezer.state"), "THAWED")?;
         }
 
-        write(&state, "THAWED")
+        write(&state_file, "THAWED")
     }
 
     fn remove(&self, path: &str) -> Result<(), CgroupError> {
@@ -399,7 +406,10 @@ impl Cgroups {
     }
 
     fn directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
-        self.hierarchies.iter().map(move |h| below(&h.mount, path)).filter(|directory| directory.exists())
+        self.hierarchies
+            .iter()
+            .map(move |hierarchy| below(&hierarchy.mount, path))
+            .filter(|directory| directory.exists())
     }
 
     fn pids(&self, path: &str) -> Result<BTreeSet<i32>, CgroupError> {
@@ -426,8 +436,10 @@ fn v1_hierarchies(table: &str) -> Result<Vec<Hierarchy>, CgroupError> {
     Ok(v1.into_iter().chain(v2).map(|(_, hierarchy)| hierarchy).collect())
 }
 
+/// Parses a line of mountinfo, if it is about a cgroup file system. Also returns the type of that.
 fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
     let (mount, file_system) = line.split_once(" - ")?;
+    // The mount point is the fifth field. The type, the source and the options follow the dash.
     let mount = mount.split(' ').nth(4)?;
     let mut file_system = file_system.split(' ');
     let kind = file_system.next().filter(|kind| matches!(*kind, "cgroup" | "cgroup2"))?;
@@ -485,22 +497,22 @@ fn descendants(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
-    let io = |source| CgroupError::Io { path: directory.to_owned(), source };
+    let io_error = |source| CgroupError::Io { path: directory.to_owned(), source };
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if is_gone(&error) => return Ok(Vec::new()),
-        Err(error) => return Err(io(error)),
+        Err(error) => return Err(io_error(error)),
     };
 
-    let mut found = Vec::new();
+    let mut directories = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(io)?;
-        if entry.file_type().map_err(io)?.is_dir() {
-            found.push(entry.path());
+        let entry = entry.map_err(io_error)?;
+        if entry.file_type().map_err(io_error)?.is_dir() {
+            directories.push(entry.path());
         }
     }
 
-    Ok(found)
+    Ok(directories)
 }
 
 /// Does nothing if the cgroup is gone, or if the kernel has no such file.
@@ -510,7 +522,7 @@ fn write(path: &Path, text: &str) -> Result<(), CgroupError> {
 
     match file.and_then(|mut file| file.write_all(text.as_bytes())) {
         Err(error) if is_gone(&error) => Ok(()),
-        done => done.map_err(|source| CgroupError::Io { path: path.to_owned(), source }),
+        result => result.map_err(|source| CgroupError::Io { path: path.to_owned(), source }),
     }
 }
 
@@ -568,16 +580,16 @@ mod tests {
         let memory_only = HYBRID.lines().next().unwrap();
         let cgroups = Cgroups::from_mount_table("/skein", CgroupVersion::V1, memory_only).unwrap();
 
-        let frozen = cgroups.freeze(&PodUid::new("u").unwrap(), &ContainerName::new("c").unwrap());
+        let result = cgroups.freeze(&PodUid::new("u").unwrap(), &ContainerName::new("c").unwrap());
 
-        assert!(matches!(frozen, Err(CgroupError::NoFreezer)), "{frozen:?}");
+        assert!(matches!(result, Err(CgroupError::NoFreezer)), "{result:?}");
     }
 
     #[test]
     fn a_parent_cannot_leave_the_hierarchy() {
         for parent in ["", "/", "skein", "/../x", "/a//b", "/a/.."] {
-            let refused = Cgroups::from_mount_table(parent, CgroupVersion::V1, HYBRID);
-            assert!(matches!(refused, Err(CgroupError::BadParent(_))), "{parent}");
+            let result = Cgroups::from_mount_table(parent, CgroupVersion::V1, HYBRID);
+            assert!(matches!(result, Err(CgroupError::BadParent(_))), "{parent}");
         }
     }
 }

@@ -17,15 +17,21 @@ pub const TARGETS: &[Target] =
 /// Checks the round trip by comparing the encoded bytes, because not all types implement `PartialEq`.
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = serde_json::from_slice::<T>(bytes) else { return Ok(false) };
-    let failed =
+    let describe =
         |error: serde_json::Error| format!("a decoded message cannot be encoded and decoded again: {error}");
-    let first = serde_json::to_vec(&value).map_err(failed)?;
-    let again = serde_json::to_vec(&serde_json::from_slice::<T>(&first).map_err(failed)?).map_err(failed)?;
-    if first == again { Ok(true) } else { Err("a message changed in an encode/decode round trip".into()) }
+    let first_encoding = serde_json::to_vec(&value).map_err(describe)?;
+    let second_encoding =
+        serde_json::to_vec(&serde_json::from_slice::<T>(&first_encoding).map_err(describe)?)
+            .map_err(describe)?;
+    if first_encoding == second_encoding {
+        Ok(true)
+    } else {
+        Err("a message changed in an encode/decode round trip".into())
+    }
 }
 
-fn encode_all(all: &[impl Serialize]) -> Vec<Vec<u8>> {
-    all.iter().filter_map(|value| serde_json::to_vec(value).ok()).collect()
+fn encode_all(values: &[impl Serialize]) -> Vec<Vec<u8>> {
+    values.iter().filter_map(|value| serde_json::to_vec(value).ok()).collect()
 }
 
 fn name() -> Option<ContainerName> {

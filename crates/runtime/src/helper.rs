@@ -127,10 +127,11 @@ impl Drop for Helper {
         let pid = process.id();
         let _ = process.kill();
         if !self.has_finished {
-            ABANDONED.send_modify(|all| all.push((pid, self.subject.clone())));
+            ABANDONED.send_modify(|helpers| helpers.push((pid, self.subject.clone())));
         }
 
-        let forget = move || ABANDONED.send_modify(|all| all.retain(|(other, _)| *other != pid));
+        let forget =
+            move || ABANDONED.send_modify(|helpers| helpers.retain(|(other_pid, _)| *other_pid != pid));
         let reaper = std::thread::Builder::new().name("helper-reaper".into()).spawn(move || {
             let _ = process.wait();
             forget();
@@ -143,8 +144,9 @@ impl Drop for Helper {
 
 async fn wait_for_abandoned(subject: &str) -> io::Result<()> {
     let mut abandoned = ABANDONED.subscribe();
-    let exited = abandoned.wait_for(|all| all.iter().all(|(_, other)| other != subject));
-    tokio::time::timeout(EXIT_WAIT, exited).await.map(drop).map_err(|_| stalled(subject))
+    let exit =
+        abandoned.wait_for(|helpers| helpers.iter().all(|(_, other_subject)| other_subject != subject));
+    tokio::time::timeout(EXIT_WAIT, exit).await.map(drop).map_err(|_| stalled(subject))
 }
 
 /// The error for a file system that does not respond.

@@ -69,9 +69,9 @@ pub(crate) fn read(
 ) -> Result<LogReceiver, LogError> {
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     if let Some(path) = paths.pop() {
-        let chain = LogFiles::open(&path).map_err(|source| LogError::Io { path, source })?;
+        let files = LogFiles::open(&path).map_err(|source| LogError::Io { path, source })?;
         let reader =
-            LogReader { latest: chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
+            LogReader { latest: files, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 };
         spawn_reader(reader.run(is_finished));
     }
 
@@ -80,7 +80,7 @@ pub(crate) fn read(
 
 /// The tail of a log, taken from its newest file only.
 pub(crate) fn read_tail(path: &Path) -> io::Result<String> {
-    let mut file = open(path)?;
+    let mut file = open_no_follow(path)?;
     let end = file.metadata()?.len();
     file.seek(SeekFrom::Start(end.saturating_sub(CHUNK_BYTES as u64)))?;
 
@@ -88,8 +88,8 @@ pub(crate) fn read_tail(path: &Path) -> io::Result<String> {
     file.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
 
     let lines: Vec<LogLine> = chunk.split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
-    let last = &lines[lines.len().saturating_sub(MAX_MESSAGE_LINES)..];
-    let text: Vec<u8> = last.iter().flat_map(|line| line.render(false)).collect();
+    let last_lines = &lines[lines.len().saturating_sub(MAX_MESSAGE_LINES)..];
+    let text: Vec<u8> = last_lines.iter().flat_map(|line| line.render(false)).collect();
 
     Ok(String::from_utf8_lossy(&text[text.len().saturating_sub(MAX_MESSAGE_BYTES)..]).into_owned())
 }
@@ -167,8 +167,8 @@ impl LogReader {
     async fn follow(&mut self, is_finished: impl Fn() -> bool) {
         loop {
             // Check before reading, so that everything written before the exit is still read.
-            let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
-            let is_last_round = is_finished() || self.sender.is_closed() || is_late;
+            let is_past_until = self.options.until.is_some_and(|until| crate::clock::wall() > until);
+            let is_last_round = is_finished() || self.sender.is_closed() || is_past_until;
             self.latest.catch_up();
 
             while let Some(lines) = self.latest.next() {
@@ -218,7 +218,7 @@ impl LogFiles {
     fn open(path: &Path) -> io::Result<Self> {
         let mut files: VecDeque<File> = VecDeque::new();
         for number in 0.. {
-            let file = match open(&rotated_path(path, number)) {
+            let file = match open_no_follow(&rotated_path(path, number)) {
                 Ok(file) => file,
                 // The newest file may not exist yet, or a rotation may be in progress.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && number == 0 => continue,
@@ -226,9 +226,10 @@ impl LogFiles {
                 Err(error) => return Err(error),
             };
 
-            let same = |newer: &File| Ok::<_, io::Error>(is_same_file(&newer.metadata()?, &file.metadata()?));
+            let is_same_as =
+                |newer: &File| Ok::<_, io::Error>(is_same_file(&newer.metadata()?, &file.metadata()?));
             // Skip a file that is already open because it was rotated since the previous iteration.
-            if !files.front().map(same).transpose()?.unwrap_or(false) {
+            if !files.front().map(is_same_as).transpose()?.unwrap_or(false) {
                 files.push_front(file);
             }
         }
@@ -265,22 +266,22 @@ impl LogFiles {
     /// Adds the files that rotation has created since the newest open one.
     fn catch_up(&mut self) {
         let Some(current) = self.files.back().and_then(|file| file.metadata().ok()) else {
-            if let Ok(file) = open(&self.path) {
+            if let Ok(file) = open_no_follow(&self.path) {
                 self.files.push_back(file);
             }
             return;
         };
 
-        let mut newer = Vec::new();
+        let mut newer_files = Vec::new();
         for number in 0.. {
-            let Ok(file) = open(&rotated_path(&self.path, number)) else { break };
+            let Ok(file) = open_no_follow(&rotated_path(&self.path, number)) else { break };
             if file.metadata().is_ok_and(|metadata| is_same_file(&metadata, &current)) {
                 break;
             }
-            newer.push(file);
+            newer_files.push(file);
         }
 
-        self.files.extend(newer.into_iter().rev());
+        self.files.extend(newer_files.into_iter().rev());
     }
 }
 
@@ -288,7 +289,7 @@ fn rotated_path(path: &Path, number: u32) -> PathBuf {
     if number == 0 { path.to_owned() } else { numbered(path, number) }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_no_follow(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 

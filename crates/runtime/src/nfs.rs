@@ -56,6 +56,7 @@ pub fn main(mut args: impl Iterator<Item = String>) -> ExitCode {
     if let Err(message) = run(job) {
         report(&format!("!{}", message.replace('\n', " ")));
     } else {
+        // An empty message clears a failure that was reported earlier.
         report("!");
     }
 
@@ -79,9 +80,9 @@ fn run(job: Job) -> Result<(), String> {
             Ok(())
         }
         Job::Fill(fill) => {
-            let watched = fill.volume.clone();
+            let volume = fill.volume.clone();
             spawn(move || {
-                while statfs(&watched).is_ok() {
+                while statfs(&volume).is_ok() {
                     report("");
                     std::thread::sleep(HEARTBEAT);
                 }
@@ -108,18 +109,18 @@ fn spawn(work: impl FnOnce() + Send + 'static) {
 }
 
 fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
-    let local = |error: io::Error| format!("{}: {error}", point.display());
-    let mounted = mounts::mount_points_below(point.parent().unwrap_or(point)).map_err(local)?;
-    if mounted.iter().any(|other| other.file_name() == point.file_name()) {
+    let local_error = |error: io::Error| format!("{}: {error}", point.display());
+    let mount_points = mounts::mount_points_below(point.parent().unwrap_or(point)).map_err(local_error)?;
+    if mount_points.iter().any(|other| other.file_name() == point.file_name()) {
         if statfs(point).is_ok() {
             return Ok(());
         }
 
         // The export was removed or replaced, and its file handles are stale.
-        mounts::unmount(point).map_err(local)?;
+        mounts::unmount(point).map_err(local_error)?;
     }
 
-    fs::create_dir_all(point).map_err(local)?;
+    fs::create_dir_all(point).map_err(local_error)?;
 
     let addresses = (export.server.as_str(), 0).to_socket_addrs().into_iter().flatten();
     let address = addresses.map(|socket| socket.ip()).min_by_key(IpAddr::is_ipv6);
@@ -129,7 +130,7 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
 
     let source = export.to_string();
     let flags = flags(&export.options);
-    let mut reported = None;
+    let mut first_error = None;
 
     for version in versions(&export.options) {
         let data = mount_data(&export.options, version, address);
@@ -137,10 +138,10 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
             return Ok(());
         };
 
-        if errno != Errno::EPROTONOSUPPORT && reported.is_none() {
+        if errno != Errno::EPROTONOSUPPORT && first_error.is_none() {
             let needs_rpcbind = version == "3" && !export.has("nolock") && !Path::new(RPCBIND).exists();
             // Report it now, because the attempt with the next version may hang.
-            report(&format!("!{}", reported.insert(explain(errno, needs_rpcbind))));
+            report(&format!("!{}", first_error.insert(explain(errno, needs_rpcbind))));
         }
 
         // A server may offer an export only with version 3.
@@ -149,7 +150,7 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
         }
     }
 
-    Err(reported.unwrap_or_else(|| explain(Errno::EPROTONOSUPPORT, false)))
+    Err(first_error.unwrap_or_else(|| explain(Errno::EPROTONOSUPPORT, false)))
 }
 
 fn versions(options: &[String]) -> Vec<&str> {
@@ -157,6 +158,7 @@ fn versions(options: &[String]) -> Vec<&str> {
     match options.iter().rev().find_map(|option| option.strip_prefix("vers=")) {
         None | Some("4") if has_minor => vec!["4"],
         None => VERSIONS.into(),
+        // All minor versions of 4.
         Some("4") => VERSIONS[..3].into(),
         Some(version) => vec![version],
     }
@@ -182,9 +184,9 @@ fn flags(options: &[String]) -> MsFlags {
 
 /// `nosharecache` gives the mount its own request queue, so that aborting its requests affects no other pod.
 fn mount_data(options: &[String], version: &str, address: IpAddr) -> String {
-    let extra = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
-    let extra: String = extra.flat_map(|option| [",", option]).collect();
-    format!("vers={version},addr={address},nosharecache{extra}")
+    let text_options = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
+    let text_options: String = text_options.flat_map(|option| [",", option]).collect();
+    format!("vers={version},addr={address},nosharecache{text_options}")
 }
 
 fn explain(errno: Errno, needs_rpcbind: bool) -> String {
@@ -210,7 +212,7 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     // process exits, because releasing the last reference to a mount waits for its server.
     std::mem::forget(points.iter().filter_map(|point| mounts::open_path(point).ok()).collect::<Vec<_>>());
 
-    let (sender, answers) = mpsc::channel();
+    let (sender, responses) = mpsc::channel();
     for point in points {
         let point = point.clone();
         let sender = sender.clone();
@@ -223,11 +225,13 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     }
 
     drop(sender);
-    let answered: Vec<PathBuf> = std::iter::from_fn(|| answers.recv_timeout(PROBE_TIMEOUT).ok()).collect();
-    let silent: Vec<&PathBuf> = points.iter().filter(|point| !answered.contains(point)).collect();
-    if !silent.is_empty() {
+    let responsive_points: Vec<PathBuf> =
+        std::iter::from_fn(|| responses.recv_timeout(PROBE_TIMEOUT).ok()).collect();
+    let unresponsive_points: Vec<&PathBuf> =
+        points.iter().filter(|point| !responsive_points.contains(point)).collect();
+    if !unresponsive_points.is_empty() {
         for _ in 0..ABORT_ROUNDS {
-            for point in &silent {
+            for point in &unresponsive_points {
                 let _ = umount2(*point, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
             }
             std::thread::sleep(ABORT_INTERVAL);
@@ -255,23 +259,23 @@ mod tests {
 
     #[test]
     fn the_version_is_negotiated_unless_the_options_fix_it() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("", "4.2 4.1 4.0 3"),
             ("vers=4", "4.2 4.1 4.0"),
             ("vers=4,minorversion=1", "4"),
             ("vers=4.1,vers=3", "3"),
         ] {
-            assert_eq!(versions(&options(text)).join(" "), wanted, "{text}");
+            assert_eq!(versions(&options(text)).join(" "), expected, "{text}");
         }
     }
 
     #[test]
     fn options_are_split_into_flags_and_text() {
-        let given = options("ro,vers=4,soft,noatime,timeo=50,rw");
-        let wanted = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        assert_eq!(flags(&given), wanted);
+        let mount_options = options("ro,vers=4,soft,noatime,timeo=50,rw");
+        let expected = MsFlags::MS_RDONLY | MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        assert_eq!(flags(&mount_options), expected);
         assert_eq!(
-            mount_data(&given, "4.1", [10, 0, 0, 1].into()),
+            mount_data(&mount_options, "4.1", [10, 0, 0, 1].into()),
             "vers=4.1,addr=10.0.0.1,nosharecache,soft,timeo=50"
         );
     }

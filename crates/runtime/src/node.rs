@@ -207,15 +207,17 @@ impl Runtime {
         let paths = self.inner.paths.pod(uid);
         let pod = self.inner.find(uid);
         let directory = paths.logs(container);
-        let kept = if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
-        let kept = kept.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
+        let kept_attempts =
+            if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
+        let kept_attempts =
+            kept_attempts.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
 
-        let path = |attempt| paths.log(container, attempt);
+        let log_path = |attempt| paths.log(container, attempt);
         let state = pod.as_ref().and_then(|pod| pod.container(container));
         let (latest, pod) = match (state, pod) {
             (Some(state), Some(pod)) => (state.attempt, pod),
             _ if options.all_attempts => {
-                return crate::logs::read(kept.map(path).collect(), options, || true);
+                return crate::logs::read(kept_attempts.map(log_path).collect(), options, || true);
             }
             (_, Some(_)) => return Err(LogError::UnknownContainer),
             (_, None) => return Err(LogError::UnknownPod),
@@ -223,7 +225,8 @@ impl Runtime {
 
         let attempt =
             if options.previous { latest.checked_sub(1).ok_or(LogError::NoPrevious)? } else { latest };
-        let all = kept.filter(|earlier| *earlier < attempt).chain([attempt]).map(path).collect();
+        let log_paths =
+            kept_attempts.filter(|earlier| *earlier < attempt).chain([attempt]).map(log_path).collect();
         let name = container.clone();
         let pod = Arc::downgrade(&pod);
 
@@ -235,20 +238,20 @@ impl Runtime {
             })
         };
 
-        crate::logs::read(all, options, is_finished)
+        crate::logs::read(log_paths, options, is_finished)
     }
 
     /// Collects the image store's garbage, keeping the images of local containers that may run again.
     pub async fn collect_garbage(
         &self,
-        mut live: BTreeSet<Digest>,
+        mut live_images: BTreeSet<Digest>,
         min_age: Duration,
     ) -> Result<Collected, StoreError> {
         let states = self.inner.all_pods().into_iter().map(|pod| pod.state()).filter(|state| !state.released);
         let containers = states.flat_map(|state| state.containers);
-        live.extend(containers.map(|container| container.image));
+        live_images.extend(containers.map(|container| container.image));
         let images = Arc::clone(&self.inner.images);
-        blocking(move || images.collect_garbage(&live, min_age, crate::clock::wall().seconds())).await
+        blocking(move || images.collect_garbage(&live_images, min_age, crate::clock::wall().seconds())).await
     }
 }
 
@@ -273,9 +276,9 @@ impl Inner {
         let host = host_facts(&cgroups, &device_filter);
         let pods = Mutex::default();
 
-        let shared = GuardPaths::below(&config.run);
-        let deadlines =
-            guard::read(&shared).map_err(|source| OpenError::Io { path: shared.deadlines, source })?;
+        let guard_paths = GuardPaths::below(&config.run);
+        let deadlines = guard::read(&guard_paths)
+            .map_err(|source| OpenError::Io { path: guard_paths.deadlines, source })?;
         let deadlines = Mutex::new(deadlines);
         let deleted = deleted::Index::load(&paths, config.log_retention);
 
@@ -372,7 +375,7 @@ fn held_capabilities() -> u64 {
 #[expect(clippy::disallowed_methods, reason = "the runtime's only use of the blocking pool; awaited here")]
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
+        Ok(value) => value,
         // Only a panic gets here, and it is propagated.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }

@@ -179,6 +179,7 @@ fn nested_cgroup(container: &Container, spec: &Spec) -> Option<String> {
     }
 
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", container.pid()?)).ok()?;
+    // `0::` introduces the cgroup in the v2 hierarchy.
     let current = Path::new(cgroups.lines().find_map(|line| line.strip_prefix("0::"))?);
     let nested = current.strip_prefix(spec.linux().as_ref()?.cgroups_path().as_ref()?).ok()?;
 
@@ -186,8 +187,8 @@ fn nested_cgroup(container: &Container, spec: &Spec) -> Option<String> {
 }
 
 fn kill(root: &Path, id: &str, signal: &str) -> Result<(), OciError> {
-    let bad = || OciError::Signal(signal.to_owned());
-    let signal = Signal::try_from(signal).map_err(|_| bad())?;
+    let invalid_signal = || OciError::Signal(signal.to_owned());
+    let signal = Signal::try_from(signal).map_err(|_| invalid_signal())?;
     Ok(load(root, id)?.kill(signal, false)?)
 }
 
@@ -267,12 +268,12 @@ fn exit_code(message: &str) -> u8 {
 /// Logs an error in the JSON format of crun and runc: one object with `msg` per line.
 fn report(log: Option<&Path>, message: &str) {
     let line = json!({ "level": "error", "msg": message });
-    let written = log.map(|log| {
+    let write_result = log.map(|log| {
         let file = std::fs::OpenOptions::new().append(true).create(true).open(log);
         file.and_then(|mut file| writeln!(file, "{line}"))
     });
 
-    if !matches!(written, Some(Ok(()))) {
+    if !matches!(write_result, Some(Ok(()))) {
         eprintln!("skein oci: {message}");
     }
 }
@@ -283,9 +284,9 @@ mod tests {
 
     #[test]
     fn missing_command_reports_the_executors_message() {
-        let ours = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
-        let wrapped = format!("exec process failed with error {EXECUTOR_PREFIX}{ours}");
-        assert_eq!(format_error(&std::io::Error::other(wrapped)), ours);
+        let message = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
+        let wrapped_message = format!("exec process failed with error {EXECUTOR_PREFIX}{message}");
+        assert_eq!(format_error(&std::io::Error::other(wrapped_message)), message);
         assert_eq!(format_error(&OciError::Threads), OciError::Threads.to_string());
     }
 

@@ -44,7 +44,7 @@ impl Overlay<'_> {
         // `volatile` skips all syncs, including the one on unmount. Kernels before 5.10 reject it.
         match mount_with(&format!("{options},volatile")) {
             Err(Errno::EINVAL) => Ok(mount_with(&options)?),
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 }

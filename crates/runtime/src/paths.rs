@@ -109,6 +109,7 @@ impl PodPaths {
         self.data.join("containers")
     }
 
+    /// Callers that need only paths that all attempts share pass attempt 0.
     pub fn container(&self, name: &ContainerName, attempt: u32) -> ContainerPaths {
         let data = self.containers().join(name.as_str());
         ContainerPaths {

@@ -37,13 +37,13 @@ const ERROR_LOG: &str = "shim.log";
 /// is listening, and the shim continues as a daemon in its own session.
 pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.into_iter().collect();
-    let done = match args.as_slice() {
+    let result = match args.as_slice() {
         [role] if role == pause::ARGUMENT => pause::run(),
         [role, run, cgroup_parent] if role == guard::ARGUMENT => guard::start(Path::new(run), cgroup_parent),
         _ => start(args),
     };
 
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("skein shim: {error}");
@@ -56,17 +56,18 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
     let (dir, program) =
         parse(args).ok_or_else(|| io::Error::other("usage: --dir DIR --oci-runtime PROGRAM"))?;
     let listener = protocol::bind_in(&dir, SHIM_SOCKET)?;
-    let (ready, ready_sender) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+    let (ready_receiver, ready_sender) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
 
+    // The parent waits for the daemon to write one byte. It reads none if the daemon has failed.
     if sys::fork_single_threaded()?.is_some() {
         drop(ready_sender);
-        return match nix::unistd::read(&ready, &mut [0])? {
+        return match nix::unistd::read(&ready_receiver, &mut [0])? {
             1 => Ok(()),
             _ => Err(io::Error::other(fs::read_to_string(dir.join(ERROR_LOG))?)),
         };
     }
 
-    drop(ready);
+    drop(ready_receiver);
     let result = serve(&dir, program, listener, ready_sender);
     if let Err(error) = &result {
         // Stderr is detached by now, so write the error to a file for diagnosis.

@@ -188,7 +188,7 @@ pub struct NfsExport {
 
 impl NfsExport {
     pub fn has(&self, option: &str) -> bool {
-        self.options.iter().any(|own| own == option)
+        self.options.iter().any(|candidate| candidate == option)
     }
 }
 

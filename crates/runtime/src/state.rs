@@ -92,6 +92,7 @@ impl Exit {
         finished_at: Timestamp,
     ) -> Self {
         // An OOM kill that the main process survived is not the reason for the exit.
+        // 137 is 128 + SIGKILL.
         let oom_killed = oom_seen && code == 137;
         let reason = match code {
             _ if oom_killed => ExitReason::OomKilled,

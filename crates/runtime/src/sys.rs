@@ -55,8 +55,8 @@ pub fn loopback_up() -> io::Result<()> {
     request.ifr_ifru.ifru_flags = up;
 
     // SAFETY: SIOCSIFFLAGS reads one ifreq, which outlives the call, and keeps no pointer to it.
-    let done = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Restricts glibc's lookups to /etc files and DNS, which are built in. Any other source in nsswitch.conf is a shared library
@@ -81,10 +81,10 @@ pub fn may_execute(path: &CStr) -> bool {
     unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::X_OK, libc::AT_EACCESS) == 0 }
 }
 
-pub fn ignore_signal(which: nix::sys::signal::Signal) -> io::Result<()> {
+pub fn ignore_signal(target_signal: nix::sys::signal::Signal) -> io::Result<()> {
     use nix::sys::signal::{SigHandler, signal};
     // SAFETY: ignoring installs no handler, so no code of ours can run in a signal's context.
-    unsafe { signal(which, SigHandler::SigIgn) }?;
+    unsafe { signal(target_signal, SigHandler::SigIgn) }?;
     Ok(())
 }
 
@@ -92,9 +92,11 @@ pub fn ignore_signal(which: nix::sys::signal::Signal) -> io::Result<()> {
 pub fn reset_signals() -> io::Result<()> {
     use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 
-    for which in Signal::iterator().filter(|which| !matches!(which, Signal::SIGKILL | Signal::SIGSTOP)) {
+    for target_signal in
+        Signal::iterator().filter(|target_signal| !matches!(target_signal, Signal::SIGKILL | Signal::SIGSTOP))
+    {
         // SAFETY: the default installs no handler, so no code of ours can run in a signal's context.
-        unsafe { signal(which, SigHandler::SigDfl) }?;
+        unsafe { signal(target_signal, SigHandler::SigDfl) }?;
     }
     Ok(SigSet::empty().thread_set_mask()?)
 }
@@ -112,8 +114,8 @@ pub fn send_signal(pid: Pid, signal: i32) -> io::Result<()> {
     }
 
     // SAFETY: the call takes two integers and touches no memory of ours.
-    let done = unsafe { libc::kill(pid.as_raw(), signal) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::kill(pid.as_raw(), signal) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Registers a descriptor with the tokio runtime of the caller.
@@ -128,15 +130,15 @@ pub fn terminal_size(terminal: impl AsFd) -> io::Result<(u16, u16)> {
     // SAFETY: winsize is plain data for which all zeroes is a valid value.
     let mut size: libc::winsize = unsafe { std::mem::zeroed() };
     // SAFETY: TIOCGWINSZ writes one winsize, which outlives the call, and keeps no pointer to it.
-    let done = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok((size.ws_col, size.ws_row)) }
+    let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok((size.ws_col, size.ws_row)) }
 }
 
 pub fn set_terminal_size(terminal: impl AsFd, (width, height): (u16, u16)) -> io::Result<()> {
     let size = libc::winsize { ws_row: height, ws_col: width, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: TIOCSWINSZ reads one winsize, which outlives the call, and keeps no pointer to it.
-    let done = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// A copy of the mount at `path` that is not attached anywhere, with or without its submounts.
@@ -168,11 +170,11 @@ pub fn set_mount_attributes(
     let size = size_of_val(&attributes);
 
     // SAFETY: the string and the structure of that size outlive the call, which only reads them.
-    let done = unsafe {
+    let result = unsafe {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attributes, size)
     };
 
-    Ok(Errno::result(done).map(drop)?)
+    Ok(Errno::result(result).map(drop)?)
 }
 
 /// Attaches a cloned mount in the calling thread's mount namespace, following symlinks.
@@ -209,6 +211,7 @@ pub fn load_device_program(instructions: &[[u8; 8]]) -> io::Result<OwnedFd> {
     }
 
     let count = u32::try_from(instructions.len()).map_err(io::Error::other)?;
+    // 15 is BPF_PROG_TYPE_CGROUP_DEVICE.
     let load = Load { kind: 15, count, instructions: instructions.as_ptr(), license: c"".as_ptr() };
 
     // SAFETY: the structure, that many instructions and the string outlive the call, which only reads them.
@@ -227,10 +230,10 @@ pub fn attach_device_program(program: &OwnedFd, cgroup: impl AsFd) -> io::Result
 
     let attach = [cgroup.as_fd().as_raw_fd(), program.as_raw_fd(), BPF_CGROUP_DEVICE, BPF_F_ALLOW_MULTI];
     // SAFETY: the four integers outlive the call, which only reads them.
-    let done =
+    let result =
         unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
 
-    Ok(Errno::result(done).map(drop)?)
+    Ok(Errno::result(result).map(drop)?)
 }
 
 /// Returns the free pages of the heap to the kernel. On its own, glibc returns only those at the heap's end.
@@ -257,14 +260,16 @@ unsafe extern "C" fn forget_read_only(
         let object = &*object;
         (object.dlpi_addr, std::slice::from_raw_parts(object.dlpi_phdr, usize::from(object.dlpi_phnum)))
     };
-    let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
+    let page_size = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
         .ok()
         .flatten()
         .map_or(4096, i64::unsigned_abs);
 
-    for header in headers.iter().filter(|h| h.p_type == libc::PT_LOAD && h.p_flags & libc::PF_W == 0) {
-        let start = (base + header.p_vaddr) / page * page;
-        let end = (base + header.p_vaddr + header.p_memsz).div_ceil(page) * page;
+    for header in
+        headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0)
+    {
+        let start = (base + header.p_vaddr) / page_size * page_size;
+        let end = (base + header.p_vaddr + header.p_memsz).div_ceil(page_size) * page_size;
         let (Ok(start), Ok(length)) = (usize::try_from(start), usize::try_from(end - start)) else {
             continue;
         };

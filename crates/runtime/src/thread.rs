@@ -5,7 +5,7 @@ use std::io;
 /// Avoids the thread pool, whose threads would be reused with those changes.
 #[expect(clippy::disallowed_methods, reason = "a namespace belongs to a thread; joined here")]
 pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    let joined = std::thread::scope(|scope| {
+    let result = std::thread::scope(|scope| {
         std::thread::Builder::new()
             .name("namespaces".into())
             .spawn_scoped(scope, work)?
@@ -13,5 +13,5 @@ pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send
             .map_err(|_| io::Error::other("a thread in another namespace panicked"))
     });
 
-    joined?
+    result?
 }

@@ -74,13 +74,13 @@ const ALL: [Cap; 41] = [
 /// An explicitly added capability that cannot be granted is an error. One that comes with a set is left out
 /// silently.
 pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capabilities, BundleError> {
-    let held = |capability: &Cap| is_held(*capability, host.capabilities);
+    let is_available = |capability: &Cap| is_held(*capability, host.capabilities);
     if security.privileged {
-        return Ok(ALL.into_iter().filter(held).collect());
+        return Ok(ALL.into_iter().filter(is_available).collect());
     }
 
     let mknod = (security.may_create_devices && host.filters_devices).then_some(Cap::Mknod);
-    let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(held).collect();
+    let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(is_available).collect();
     for name in &security.drop_capabilities {
         if name.eq_ignore_ascii_case("ALL") {
             set.clear();
@@ -91,12 +91,12 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
 
     for name in &security.add_capabilities {
         if name.eq_ignore_ascii_case("ALL") {
-            set.extend(ALL.into_iter().filter(held));
+            set.extend(ALL.into_iter().filter(is_available));
             continue;
         }
 
         let capability = parse(name)?;
-        if !held(&capability) {
+        if !is_available(&capability) {
             return Err(BundleError::CapabilityNotHeld(capability));
         }
         set.insert(capability);
@@ -118,11 +118,11 @@ pub(super) fn sets(set: &Capabilities) -> Result<LinuxCapabilities, OciSpecError
 }
 
 fn parse(name: &str) -> Result<Cap, BundleError> {
-    let upper = name.to_ascii_uppercase();
-    let short = upper.strip_prefix("CAP_").unwrap_or(&upper);
-    short.parse().map_err(|_| BundleError::UnknownCapability(name.to_owned()))
+    let upper_case_name = name.to_ascii_uppercase();
+    let short_name = upper_case_name.strip_prefix("CAP_").unwrap_or(&upper_case_name);
+    short_name.parse().map_err(|_| BundleError::UnknownCapability(name.to_owned()))
 }
 
-fn is_held(capability: Cap, held: u64) -> bool {
-    ALL.iter().position(|known| *known == capability).is_some_and(|bit| held >> bit & 1 == 1)
+fn is_held(capability: Cap, held_bits: u64) -> bool {
+    ALL.iter().position(|candidate| *candidate == capability).is_some_and(|bit| held_bits >> bit & 1 == 1)
 }

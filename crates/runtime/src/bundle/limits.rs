@@ -35,15 +35,15 @@ const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
 
 /// The highest limits that this process can set, by name. `may_raise` is whether it has `CAP_SYS_RESOURCE`.
 pub(crate) fn max_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
-    let open_files =
+    let max_open_files =
         std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
-    let highest = |resource| match (may_raise, resource, open_files) {
+    let max_of = |resource| match (may_raise, resource, max_open_files) {
         (true, Resource::RLIMIT_NOFILE, Some(max)) => max,
         (true, ..) if resource != Resource::RLIMIT_NOFILE => u64::MAX,
         _ => getrlimit(resource).map_or(1024, |(_, hard)| hard),
     };
 
-    RLIMITS.iter().map(|(name, resource, _)| (*name, highest(*resource))).collect()
+    RLIMITS.iter().map(|(name, resource, _)| (*name, max_of(*resource))).collect()
 }
 
 impl HostFacts {
@@ -52,10 +52,10 @@ impl HostFacts {
     }
 
     /// Describes the limits that this host applies only in part.
-    pub fn unmet_limits(&self, wanted: &Resources) -> Vec<String> {
+    pub fn unmet_limits(&self, requested: &Resources) -> Vec<String> {
         let mut warnings = Vec::new();
 
-        for limit in &wanted.rlimits {
+        for limit in &requested.rlimits {
             let max = self.max_rlimit(&limit.name);
             if limit.hard > max {
                 warnings.push(format!(
@@ -65,10 +65,10 @@ impl HostFacts {
             }
         }
 
-        if wanted.swap_bytes > 0 && !self.swap_accounting {
+        if requested.swap_bytes > 0 && !self.swap_accounting {
             warnings.push("Swap is not limited, because this node's kernel does not account for it".into());
         }
-        if wanted.memory_reservation_bytes.is_some() && !self.unified_cgroups {
+        if requested.memory_reservation_bytes.is_some() && !self.unified_cgroups {
             warnings.push(
                 "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into(),
             );
@@ -78,52 +78,54 @@ impl HostFacts {
     }
 }
 
-pub(super) fn rlimits(wanted: &Resources, host: &HostFacts) -> Result<Vec<PosixRlimit>, BundleError> {
-    let mut all = BTreeMap::from([("nofile", (DEFAULT_NOFILE, DEFAULT_NOFILE))]);
-    all.extend(wanted.rlimits.iter().map(|limit| (limit.name.as_str(), (limit.soft, limit.hard))));
+pub(super) fn rlimits(requested: &Resources, host: &HostFacts) -> Result<Vec<PosixRlimit>, BundleError> {
+    let mut limits = BTreeMap::from([("nofile", (DEFAULT_NOFILE, DEFAULT_NOFILE))]);
+    limits.extend(requested.rlimits.iter().map(|limit| (limit.name.as_str(), (limit.soft, limit.hard))));
 
     let rlimit = |(name, (soft, hard)): (&str, (u64, u64))| {
-        let found = RLIMITS.iter().find(|(known, ..)| *known == name);
-        let (.., kind) = found.ok_or_else(|| BundleError::UnknownRlimit(name.into()))?;
+        let entry = RLIMITS.iter().find(|(known_name, ..)| *known_name == name);
+        let (.., kind) = entry.ok_or_else(|| BundleError::UnknownRlimit(name.into()))?;
         let hard = hard.min(host.max_rlimit(name));
         Ok(PosixRlimitBuilder::default().typ(*kind).soft(soft.min(hard)).hard(hard).build()?)
     };
 
-    all.into_iter().map(rlimit).collect()
+    limits.into_iter().map(rlimit).collect()
 }
 
 pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleError> {
-    let wanted = &input.spec.resources;
+    let requested = &input.spec.resources;
     let host = input.host;
-    let signed = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
+    let to_i64 = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
     let mut resources = LinuxResources::default();
     resources.set_devices(Some(device_rules(input)?));
 
-    if wanted.memory_limit_bytes.or(wanted.memory_reservation_bytes).is_some() {
+    if requested.memory_limit_bytes.or(requested.memory_reservation_bytes).is_some() {
         // On v2 the agent sets the swap limit itself, because its file may be missing.
-        let swap = if host.unified_cgroups { 0 } else { wanted.swap_bytes };
-        let total =
-            wanted.memory_limit_bytes.map(|limit| i64::try_from(limit.saturating_add(swap)).unwrap_or(-1));
+        let swap = if host.unified_cgroups { 0 } else { requested.swap_bytes };
+        let memory_and_swap =
+            requested.memory_limit_bytes.map(|limit| i64::try_from(limit.saturating_add(swap)).unwrap_or(-1));
 
         let mut memory = LinuxMemoryBuilder::default().build()?;
-        memory.set_limit(wanted.memory_limit_bytes.map(signed));
-        memory.set_swap(if host.swap_accounting { total } else { None });
-        memory.set_reservation(wanted.memory_reservation_bytes.map(signed));
+        memory.set_limit(requested.memory_limit_bytes.map(to_i64));
+        memory.set_swap(if host.swap_accounting { memory_and_swap } else { None });
+        memory.set_reservation(requested.memory_reservation_bytes.map(to_i64));
         resources.set_memory(Some(memory));
     }
 
-    if wanted.cpu_shares.is_some() || wanted.cpu_quota_millis.is_some() || wanted.cpuset.is_some() {
+    if requested.cpu_shares.is_some() || requested.cpu_quota_millis.is_some() || requested.cpuset.is_some() {
         // The kernel rejects a quota below one millisecond.
-        let quota = wanted.cpu_quota_millis.map(|millis| signed((millis * PERIOD_MICROS / 1000).max(1000)));
+        let quota =
+            requested.cpu_quota_millis.map(|millis| to_i64((millis * PERIOD_MICROS / 1000).max(1000)));
         let mut cpu = LinuxCpu::default();
-        cpu.set_shares(wanted.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
+        // The range that the kernel accepts.
+        cpu.set_shares(requested.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
         cpu.set_quota(quota).set_period(quota.map(|_| PERIOD_MICROS));
-        cpu.set_cpus(wanted.cpuset.as_deref().map(|list| cpuset(list, &host.online_cpus)).transpose()?);
+        cpu.set_cpus(requested.cpuset.as_deref().map(|list| cpuset(list, &host.online_cpus)).transpose()?);
         resources.set_cpu(Some(cpu));
     }
 
-    if let Some(limit) = wanted.pids_limit {
-        resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(limit)).build()?));
+    if let Some(limit) = requested.pids_limit {
+        resources.set_pids(Some(LinuxPidsBuilder::default().limit(to_i64(limit)).build()?));
     }
 
     Ok(resources)
@@ -131,18 +133,19 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
 
 /// libcontainer applies these on cgroup v1, and adds the standard devices.
 fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecError> {
-    let all = LinuxDeviceCgroupBuilder::default().allow(input.spec.security.privileged).access("rwm").build();
-    let granted = input.granted.iter().map(|granted| {
-        let device = &granted.device;
+    let default_rule =
+        LinuxDeviceCgroupBuilder::default().allow(input.spec.security.privileged).access("rwm").build();
+    let granted_rules = input.granted.iter().map(|granted_rules| {
+        let device = &granted_rules.device;
         let rule = LinuxDeviceCgroupBuilder::default().allow(true);
         rule.typ(device.typ())
             .major(device.major())
             .minor(device.minor())
-            .access(&granted.permissions)
+            .access(&granted_rules.permissions)
             .build()
     });
 
-    [all].into_iter().chain(granted).collect()
+    [default_rule].into_iter().chain(granted_rules).collect()
 }
 
 fn cpuset(list: &str, online: &str) -> Result<String, BundleError> {

@@ -83,21 +83,21 @@ impl BindMount {
 
 pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
     let mode = if input.spec.security.privileged { "rw" } else { "ro" };
-    let system = |target: &str, kind: &str, options: &[&str]| mount(target, kind, kind, options);
+    let system_mount = |target: &str, kind: &str, options: &[&str]| mount(target, kind, kind, options);
     let mut mounts = vec![
-        system("/proc", "proc", &["nosuid", "noexec", "nodev"]),
-        system("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        system(
+        system_mount("/proc", "proc", &["nosuid", "noexec", "nodev"]),
+        system_mount("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        system_mount(
             "/dev/pts",
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
-        system("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
-        system("/sys", "sysfs", &["nosuid", "noexec", "nodev", mode]),
+        system_mount("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
+        system_mount("/sys", "sysfs", &["nosuid", "noexec", "nodev", mode]),
     ];
 
     if input.host.unified_cgroups {
-        mounts.push(system(CGROUPS, "cgroup", &["nosuid", "noexec", "nodev", "relatime", mode]));
+        mounts.push(system_mount(CGROUPS, "cgroup", &["nosuid", "noexec", "nodev", "relatime", mode]));
     }
 
     for bind in valid_binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
@@ -120,17 +120,17 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
 }
 
 pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError> {
-    let all = valid_binds(input)?;
+    let binds = valid_binds(input)?;
     let mut late = LateMounts { has_console: input.spec.tty, ..LateMounts::default() };
-    for bind in &all {
-        let is_covered = all.iter().any(|dev| dev.is_dev() && bind.is_below(dev));
+    for bind in &binds {
+        let is_covered = binds.iter().any(|dev| dev.is_dev() && bind.is_below(dev));
         if bind.is_withheld() || bind.is_shared() || is_covered {
             let allows_devices = allows_devices(input, bind);
             let replaces = !bind.is_withheld() && !is_covered;
             late.binds.push(LateBind { bind: (*bind).clone(), allows_devices, replaces });
         } else if bind.propagation == Propagation::Private {
-            let mut nested = all.iter().filter(|other| other.is_below(bind));
-            let recursive = nested.all(|other| other.propagation == Propagation::Private);
+            let mut nested_binds = binds.iter().filter(|other| other.is_below(bind));
+            let recursive = nested_binds.all(|other| other.propagation == Propagation::Private);
             late.private.push((bind.target.clone(), recursive));
         }
     }
@@ -140,7 +140,7 @@ pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError
 
 /// The valid binds. None is below a shared mount, from where it would propagate to the host and outlive the pod.
 fn valid_binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError> {
-    let mut valid = Vec::new();
+    let mut binds = Vec::new();
     for bind in input.binds {
         if !is_valid_target(&bind.target) {
             return Err(BundleError::BadTarget(bind.target.clone()));
@@ -150,7 +150,7 @@ fn valid_binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, Bundle
         }
 
         match input.binds.iter().find(|outer| outer.is_shared() && bind.is_below(outer)) {
-            None => valid.push(bind),
+            None => binds.push(bind),
             Some(_) if bind.origin == Origin::Implicit => {}
             Some(outer) => {
                 let target = bind.target.clone();
@@ -160,7 +160,7 @@ fn valid_binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, Bundle
         }
     }
 
-    Ok(valid)
+    Ok(binds)
 }
 
 /// On a host that cannot filter devices, only `nodev` keeps an unprivileged container from opening the host's
@@ -198,6 +198,6 @@ fn mount(target: &str, kind: &str, source: impl Into<PathBuf>, options: &[&str])
 /// An absolute path below `/` without `..`.
 pub(super) fn is_valid_target(target: &str) -> bool {
     let path = Path::new(target);
-    let plain = path.components().all(|part| part != std::path::Component::ParentDir);
-    path.is_absolute() && path.parent().is_some() && plain
+    let has_no_parent_part = path.components().all(|part| part != std::path::Component::ParentDir);
+    path.is_absolute() && path.parent().is_some() && has_no_parent_part
 }

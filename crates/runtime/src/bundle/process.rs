@@ -90,19 +90,19 @@ pub(crate) fn exec_as(
 }
 
 pub(super) fn command(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<String>, BundleError> {
-    let empty = Vec::new();
-    let (head, tail) = match (&spec.command, &spec.args) {
-        (Some(command), args) => (command, args.as_ref().unwrap_or(&empty)),
+    let no_args = Vec::new();
+    let (entrypoint, arguments) = match (&spec.command, &spec.args) {
+        (Some(command), args) => (command, args.as_ref().unwrap_or(&no_args)),
         (None, Some(args)) => (&image.entrypoint, args),
         (None, None) => (&image.entrypoint, &image.command),
     };
 
-    let all: Vec<String> = head.iter().chain(tail).cloned().collect();
-    if all.is_empty() {
+    let command_line: Vec<String> = entrypoint.iter().chain(arguments).cloned().collect();
+    if command_line.is_empty() {
         return Err(BundleError::NoCommand);
     }
 
-    Ok(reject_nul_bytes("command", &all)?.to_vec())
+    Ok(reject_nul_bytes("command", &command_line)?.to_vec())
 }
 
 fn environment(
@@ -113,13 +113,15 @@ fn environment(
 ) -> Result<Vec<String>, BundleError> {
     let mut env =
         vec![format!("PATH={DEFAULT_PATH}"), format!("HOSTNAME={hostname}"), format!("HOME={home}")];
-    let pair = |line: &String| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+
+    let split_variable =
+        |line: &String| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
 
     if spec.tty {
         env.push(TERM.to_owned());
     }
 
-    merge_env(&mut env, &image.env.iter().filter_map(pair).collect::<Vec<_>>())?;
+    merge_env(&mut env, &image.env.iter().filter_map(split_variable).collect::<Vec<_>>())?;
     merge_env(&mut env, &spec.env)?;
     Ok(env)
 }
@@ -132,8 +134,9 @@ fn merge_env(env: &mut Vec<String>, additions: &[(String, String)]) -> Result<()
             return Err(BundleError::ZeroByte { what: "env" });
         }
 
-        let same = |old: &&mut String| old.split_once('=').is_some_and(|(known, _)| known == name);
-        match env.iter_mut().find(same) {
+        let has_same_name =
+            |old: &&mut String| old.split_once('=').is_some_and(|(old_name, _)| old_name == name);
+        match env.iter_mut().find(has_same_name) {
             Some(old) => *old = line,
             None => env.push(line),
         }
@@ -150,6 +153,6 @@ fn reject_nul_bytes<'a>(what: &'static str, words: &'a [String]) -> Result<&'a [
 }
 
 pub(crate) fn working_dir(spec: &ContainerSpec, image: &ImageConfig) -> String {
-    let chosen = spec.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.working_dir);
-    if chosen.starts_with('/') { chosen.to_owned() } else { format!("/{chosen}") }
+    let directory = spec.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.working_dir);
+    if directory.starts_with('/') { directory.to_owned() } else { format!("/{directory}") }
 }

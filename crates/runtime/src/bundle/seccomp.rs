@@ -115,6 +115,7 @@ pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSp
 
     rules.extend([AF_ALG, AF_VSOCK].map(|family| deny_when("socket", 0, 0xffff_ffff, family)));
     rules.extend([TIOCSTI, TIOCLINUX].map(|request| deny_when("ioctl", 1, 0xffff_ffff, request)));
+
     LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActAllow)
         .architectures(architectures())

@@ -79,8 +79,8 @@ fn command_and_args_follow_kubernetes() {
         assert_eq!(config.unwrap()["process"]["args"], json!(expected));
     }
 
-    let empty = config_of(|spec, _| spec.command = words(&[]));
-    assert!(matches!(empty, Err(BundleError::NoCommand)));
+    let without_command = config_of(|spec, _| spec.command = words(&[]));
+    assert!(matches!(without_command, Err(BundleError::NoCommand)));
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn requested_limits_are_clamped_to_the_allowed_range() {
 
 #[test]
 fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
-    let limited = |swap_bytes, cpuset: &str| {
+    let limited_config = |swap_bytes, cpuset: &str| {
         config_of(|spec, host| {
             host.unified_cgroups = false;
             let limit = |name: &str| crate::spec::Rlimit { name: name.into(), soft: 5, hard: u64::MAX };
@@ -124,17 +124,17 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
         })
     };
 
-    let config = limited(50, "1-2,6").unwrap();
+    let config = limited_config(50, "1-2,6").unwrap();
     let rlimit = |name: &str, hard: u64| json!({"type": name, "soft": 5, "hard": hard});
     assert_eq!(
         config["process"]["rlimits"],
         json!([rlimit("RLIMIT_CORE", u64::MAX), rlimit("RLIMIT_NOFILE", 20_000)])
     );
     assert_eq!(config["linux"]["resources"]["memory"], json!({"limit": 100, "swap": 150, "reservation": 20}));
-    assert_eq!(limited(u64::MAX, "0").unwrap()["linux"]["resources"]["memory"]["swap"], -1);
+    assert_eq!(limited_config(u64::MAX, "0").unwrap()["linux"]["resources"]["memory"]["swap"], -1);
 
     for cpuset in ["4", "3-6", "2-1", "x"] {
-        assert!(matches!(limited(0, cpuset), Err(BundleError::NoSuchCpus { .. })), "{cpuset}");
+        assert!(matches!(limited_config(0, cpuset), Err(BundleError::NoSuchCpus { .. })), "{cpuset}");
     }
 }
 
@@ -195,19 +195,19 @@ fn a_granted_capability_unlocks_its_calls() {
 
 #[test]
 fn only_capabilities_that_the_agent_holds_are_granted() {
-    let confined = |host: &mut HostFacts| host.capabilities = 1 << 10; // NET_BIND_SERVICE
+    let confine = |host: &mut HostFacts| host.capabilities = 1 << 10; // NET_BIND_SERVICE
     let config = config_of(|spec, host| {
         spec.security.privileged = true;
-        confined(host);
+        confine(host);
     });
     assert_eq!(config.unwrap()["process"]["capabilities"]["bounding"], json!(["CAP_NET_BIND_SERVICE"]));
 
-    let refused = config_of(|spec, host| {
+    let result = config_of(|spec, host| {
         spec.security.add_capabilities = vec!["NET_ADMIN".into()];
-        confined(host);
+        confine(host);
     });
-    assert!(matches!(refused, Err(BundleError::CapabilityNotHeld(Capability::NetAdmin))));
-    assert!(refused.unwrap_err().to_string().starts_with("cannot grant capability NET_ADMIN: "));
+    assert!(matches!(result, Err(BundleError::CapabilityNotHeld(Capability::NetAdmin))));
+    assert!(result.unwrap_err().to_string().starts_with("cannot grant capability NET_ADMIN: "));
 }
 
 #[test]

@@ -57,7 +57,6 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
     // Otherwise a setgid program would drop the primary group, and with it any access that the group is denied.
     let mut gids = vec![gid];
     gids.extend(&security.supplementary_groups);
-
     for group in &security.added_groups {
         gids.push(find_group(&groups, group)?);
     }
@@ -80,12 +79,13 @@ fn read_database(root: &OwnedFd, file: &'static str) -> Result<String, UserError
 }
 
 /// Matches by name first, as Docker does, because a user may be named `1000`.
-fn find_user(passwd: &str, wanted: &str) -> Option<PasswdEntry> {
+fn find_user(passwd: &str, name_or_uid: &str) -> Option<PasswdEntry> {
     let entries = || passwd.lines().filter_map(parse_passwd);
-    let by_number = || wanted.parse().ok().and_then(|uid: u32| entries().find(|entry| entry.uid == uid));
-    entries().find(|entry| entry.name == wanted).or_else(by_number)
+    let by_number = || name_or_uid.parse().ok().and_then(|uid: u32| entries().find(|entry| entry.uid == uid));
+    entries().find(|entry| entry.name == name_or_uid).or_else(by_number)
 }
 
+/// A line is `name:password:uid:gid:comment:home:shell`.
 fn parse_passwd(line: &str) -> Option<PasswdEntry> {
     let mut fields = line.split(':');
     let name = fields.next().filter(|name| !name.is_empty())?.to_owned();
@@ -95,19 +95,21 @@ fn parse_passwd(line: &str) -> Option<PasswdEntry> {
     Some(PasswdEntry { name, uid, gid, home })
 }
 
+/// A line is `name:password:gid:members`. Returns the name, the ID and the members.
 fn parse_group(line: &str) -> Option<(&str, u32, &str)> {
     let mut fields = line.split(':');
     let name = fields.next().filter(|name| !name.is_empty())?;
     Some((name, fields.nth(1)?.parse().ok()?, fields.next().unwrap_or("")))
 }
 
-fn find_group(groups: &str, wanted: &str) -> Result<u32, UserError> {
-    let named = groups.lines().filter_map(parse_group).find(|(name, ..)| *name == wanted);
-    let gid = named.map(|(_, gid, _)| gid).or_else(|| wanted.parse().ok());
-    gid.ok_or_else(|| UserError::NoGroup(wanted.to_owned()))
+fn find_group(groups: &str, name_or_gid: &str) -> Result<u32, UserError> {
+    let entry = groups.lines().filter_map(parse_group).find(|(name, ..)| *name == name_or_gid);
+    let gid = entry.map(|(_, gid, _)| gid).or_else(|| name_or_gid.parse().ok());
+    gid.ok_or_else(|| UserError::NoGroup(name_or_gid.to_owned()))
 }
 
 fn memberships(groups: &str, user: &str) -> Vec<u32> {
-    let member = |(_, gid, members): (_, u32, &str)| members.split(',').any(|m| m == user).then_some(gid);
-    groups.lines().filter_map(parse_group).filter_map(member).collect()
+    let gid_if_member =
+        |(_, gid, members): (_, u32, &str)| members.split(',').any(|name| name == user).then_some(gid);
+    groups.lines().filter_map(parse_group).filter_map(gid_if_member).collect()
 }

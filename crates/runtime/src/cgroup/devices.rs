@@ -59,7 +59,8 @@ impl Cgroups {
 
         let path = below(&hierarchy.mount, &self.container(uid, name));
         let attach = |program: &OwnedFd| sys::attach_device_program(program, File::open(&path)?);
-        let failed = |source| CgroupError::DeviceFilter { path: path.clone(), source };
+        let filter_error = |source| CgroupError::DeviceFilter { path: path.clone(), source };
+        // The console is device 5:1.
         let has_console =
             granted.iter().any(|granted| (granted.device.major(), granted.device.minor()) == (5, 1));
 
@@ -67,10 +68,12 @@ impl Cgroups {
             DeviceFilter::Controller if has_console => Ok(()),
             // libcontainer also allows the host's console.
             DeviceFilter::Controller => write(&path.join("devices.deny"), "c 5:1 rwm"),
-            DeviceFilter::Program(standard) if granted.is_empty() => attach(standard).map_err(failed),
-            DeviceFilter::Program(_) => {
-                sys::load_device_program(&program(granted)).and_then(|custom| attach(&custom)).map_err(failed)
+            DeviceFilter::Program(standard_program) if granted.is_empty() => {
+                attach(standard_program).map_err(filter_error)
             }
+            DeviceFilter::Program(_) => sys::load_device_program(&program(granted))
+                .and_then(|custom_program| attach(&custom_program))
+                .map_err(filter_error),
             DeviceFilter::Unavailable => Ok(()),
         }
     }
@@ -112,7 +115,9 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
 
     for GrantedDevice { device, permissions, .. } in granted {
         let device_kind = if device.typ() == LinuxDeviceType::B { TYPE_BLOCK } else { TYPE_CHARACTER };
+        // The bits of BPF_DEVCG_ACC_READ and BPF_DEVCG_ACC_WRITE.
         let denied = [('r', 2), ('w', 4)].into_iter().filter(|(letter, _)| !permissions.contains(*letter));
+        // On a mismatch, each jump skips the rest of this device's instructions.
         code.extend([
             instruction(SKIP_UNLESS_EQUAL, kind, 5, device_kind),
             instruction(SKIP_UNLESS_EQUAL, major, 4, i32::try_from(device.major()).unwrap_or(-1)),
@@ -122,6 +127,7 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
         code.extend(exit_with(1));
     }
 
+    // All standard devices are character devices.
     code.push(instruction(SKIP_IF_EQUAL, kind, 2, TYPE_CHARACTER));
     code.extend(exit_with(0));
 

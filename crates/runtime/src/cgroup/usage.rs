@@ -118,6 +118,7 @@ fn parse_stat(text: &str) -> Option<(i32, u64, String)> {
     let (before, after) = text.rsplit_once(')')?;
     let name = before.split_once('(')?.1;
     let fields: Vec<&str> = after.split_whitespace().collect();
+    // After the name come the state, the parent's PID and, at 11 and 12, the user and system time.
     let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
     Some((fields.get(1)?.parse().ok()?, ticks / TICKS_PER_SECOND, name.into()))
 }

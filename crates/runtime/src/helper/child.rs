@@ -126,8 +126,8 @@ fn watch() {
 fn is_agent_connected_after_tick() -> bool {
     let socket = io::stdin();
     // A hang-up is reported without being requested.
-    let hung_up = poll(&mut [PollFd::new(socket.as_fd(), PollFlags::empty())], TICK_MS);
-    !matches!(hung_up, Ok(1..))
+    let hang_ups = poll(&mut [PollFd::new(socket.as_fd(), PollFlags::empty())], TICK_MS);
+    !matches!(hang_ups, Ok(1..))
 }
 
 /// Measures how long a thread has not run, from its `status` file.
@@ -140,6 +140,7 @@ struct IdleTime {
 impl IdleTime {
     fn tick(&mut self, status: &str) -> u32 {
         let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        // D and S are the uninterruptible and the interruptible sleep.
         let is_blocked = field("State:").is_some_and(|state| state.starts_with(['D', 'S']));
         let context_switches = field("voluntary_ctxt_switches:").and_then(|count| count.parse().ok());
 

@@ -11,16 +11,17 @@ const MAX_FILES: usize = 1000;
 
 /// The files with their attempts, newest first.
 fn list(directory: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     for name in files::names(directory)? {
         let mut numbers = name.split('.').map(str::parse::<u32>);
         if let Some(Ok(attempt)) = numbers.next() {
-            found.push((Reverse(attempt), numbers.nth(1).and_then(Result::ok), directory.join(&name)));
+            // The part's number follows `log`. The newest part has none, and so sorts first.
+            entries.push((Reverse(attempt), numbers.nth(1).and_then(Result::ok), directory.join(&name)));
         }
     }
 
-    found.sort();
-    Ok(found.into_iter().map(|(Reverse(attempt), _, path)| (attempt, path)).collect())
+    entries.sort();
+    Ok(entries.into_iter().map(|(Reverse(attempt), _, path)| (attempt, path)).collect())
 }
 
 /// The attempts that have a log, oldest first.

@@ -19,6 +19,7 @@ pub struct LogLine {
 
 impl LogLine {
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
+        // The fields are the time, the stream, `P` for a partial line or `F` for a full one, and the text.
         let mut fields = line.splitn(4, |byte| *byte == b' ');
         let time = Timestamp::parse(std::str::from_utf8(fields.next()?).ok()?)?;
         let stream = match fields.next()? {

@@ -21,15 +21,15 @@ use images::files;
 /// Adopts all pods of the previous agent. A pod that cannot be cleaned up is left for the next start, and
 /// does not block the others.
 pub(super) async fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
-    let names = |path: std::path::PathBuf| {
+    let list_names = |path: std::path::PathBuf| {
         files::names(&path).map_err(|source| OpenError::Io { path: path.clone(), source })
     };
-    let mut found = names(inner.paths.pods())?;
-    found.extend(names(inner.paths.run_pods())?);
-    found.sort();
-    found.dedup();
+    let mut pod_names = list_names(inner.paths.pods())?;
+    pod_names.extend(list_names(inner.paths.run_pods())?);
+    pod_names.sort();
+    pod_names.dedup();
 
-    for uid in found.iter().filter_map(|name| PodUid::new(name.as_str()).ok()) {
+    for uid in pod_names.iter().filter_map(|name| PodUid::new(name.as_str()).ok()) {
         adopt(inner, &uid).await;
     }
 
@@ -49,18 +49,18 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
 
     for container in pod.state().containers {
         // The previous agent may have exited during a pause, or during `skein commit`, which freezes the container.
-        let restored = if pod.is_paused(&container.name) {
+        let result = if pod.is_paused(&container.name) {
             pod.pause(&inner.cgroups, &container.name)
         } else {
             pod.resume(&inner.cgroups, &container.name)
         };
 
-        if let Err(error) = restored {
+        if let Err(error) = result {
             tracing::error!(%uid, %error, "cannot pause or unpause an adopted container");
         }
     }
 
-    let connected = connect(inner, &pod, uid).is_ok();
+    let is_connected = connect(inner, &pod, uid).is_ok();
     move_shim_to_own_cgroup(inner, &pod, uid).await;
 
     if paths.released().exists() {
@@ -71,7 +71,7 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         return;
     }
 
-    if connected && let Ok(reports) = fetch_reports(&pod).await {
+    if is_connected && let Ok(reports) = fetch_reports(&pod).await {
         apply_reports(&pod, reports);
         return kill_remaining(inner, &pod, uid).await;
     }
@@ -96,6 +96,7 @@ async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
 fn read_records(pod: &Pod, paths: &PodPaths) -> io::Result<()> {
     for name in files::names(&paths.containers())? {
         let Ok(name) = ContainerName::new(name) else { continue };
+        // The record's path is the same for all attempts.
         let record = files::read_json::<Record>(&paths.container(&name, 0).record()).unwrap_or_default();
         let Some(Record { attempt, image, image_name, .. }) = record else { continue };
         let exit = files::read_json::<Exit>(&paths.container(&name, attempt).exit()).unwrap_or_default();
@@ -169,12 +170,14 @@ async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     }
 
     let containers = pod.state().containers.into_iter();
-    for exited in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
+    for exited_container in
+        containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_)))
+    {
         let inner = Arc::clone(inner);
         let task_uid = uid.clone();
-        let name = exited.name.clone();
+        let name = exited_container.name.clone();
         if let Err(error) = blocking(move || inner.cgroups.kill_container(&task_uid, &name)).await {
-            tracing::warn!(%uid, container = %exited.name, %error, "cannot kill the remaining processes of an exited container");
+            tracing::warn!(%uid, container = %exited_container.name, %error, "cannot kill the remaining processes of an exited container");
         }
     }
 }
@@ -235,12 +238,11 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
     pod.set_shim(None);
     let task_inner = Arc::clone(inner);
     let task_uid = uid.clone();
-    let killed = blocking(move || {
+    let cleanup = blocking(move || {
         task_inner.cgroups.kill_pod(&task_uid)?;
         task_inner.cgroups.remove_pod(&task_uid)
     });
-
-    if let Err(error) = killed.await {
+    if let Err(error) = cleanup.await {
         tracing::error!(%uid, %error, "cannot stop a pod that lost its shim");
     }
 
@@ -262,8 +264,8 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
 
         let file = pod.paths.container(&name, attempt).exit();
         // The container may have exited before its shim did.
-        let known = files::read_json::<Exit>(&file).unwrap_or_default();
-        let exit = known.unwrap_or_else(|| {
+        let recorded_exit = files::read_json::<Exit>(&file).unwrap_or_default();
+        let exit = recorded_exit.unwrap_or_else(|| {
             // This needs no sync: without the record, the next agent finds the container lost again.
             let exit = Exit::shim_lost(started_at, clock::wall());
             if let Err(error) = files::write_json(&file, &exit) {

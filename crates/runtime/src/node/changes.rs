@@ -24,21 +24,21 @@ impl Runtime {
         pause: bool,
         read: impl FnOnce(Digest, &Changes) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let gone = || {
+        let no_files_error = || {
             io::Error::other("the container has no filesystem: it has not started, or its pod has terminated")
         };
 
-        let pod = self.inner.find(uid).ok_or_else(gone)?;
+        let pod = self.inner.find(uid).ok_or_else(no_files_error)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         let name = name.clone();
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            let state = pod.container(&name).ok_or_else(gone)?;
+            let state = pod.container(&name).ok_or_else(no_files_error)?;
             let paths = pod.paths.container(&name, state.attempt);
             let record = files::read_json::<Record>(&paths.record())?
                 .filter(|_| paths.upper().is_dir())
-                .ok_or_else(gone)?;
+                .ok_or_else(no_files_error)?;
             let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
             let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
             let read_changes = || read(record.image, &Changes::between(&layers, &paths.upper(), &mounts)?);
@@ -48,8 +48,8 @@ impl Runtime {
                 return read_changes();
             }
 
-            let frozen = inner.cgroups.freeze(&uid, &name).map_err(io::Error::other);
-            let result = frozen.and_then(|()| read_changes());
+            let freeze_result = inner.cgroups.freeze(&uid, &name).map_err(io::Error::other);
+            let result = freeze_result.and_then(|()| read_changes());
             inner.cgroups.thaw(&uid, &name).map_err(io::Error::other).and(result)
         })
         .await

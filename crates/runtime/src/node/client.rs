@@ -89,7 +89,7 @@ impl Shim {
     pub async fn call_with(&self, call: Call, fds: &[OwnedFd]) -> Result<Response, ShimError> {
         let (sender, receiver) = oneshot::channel();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let limit = call.timeout() + RESPONSE_MARGIN;
+        let timeout = call.timeout() + RESPONSE_MARGIN;
         self.pending.responses.lock().insert(id, sender);
 
         if let Err(error) = self.send(&Request { id, call }, fds).await {
@@ -97,7 +97,7 @@ impl Shim {
             return Err(error);
         }
 
-        let Ok(answer) = tokio::time::timeout(limit, receiver).await else {
+        let Ok(answer) = tokio::time::timeout(timeout, receiver).await else {
             self.pending.responses.lock().remove(&id);
             return Err(ShimError::Silent(self.pid.as_raw()));
         };
@@ -138,10 +138,11 @@ impl Shim {
     }
 
     async fn send(&self, request: &Request, fds: &[OwnedFd]) -> Result<(), ShimError> {
-        let borrowed: Vec<BorrowedFd> = fds.iter().map(AsFd::as_fd).collect();
+        let borrowed_fds: Vec<BorrowedFd> = fds.iter().map(AsFd::as_fd).collect();
         loop {
             let mut guard = self.socket.writable().await.map_err(ShimError::Socket)?;
-            match guard.try_io(|socket| protocol::send(socket.get_ref(), request, &borrowed)) {
+            match guard.try_io(|socket| protocol::send(socket.get_ref(), request, &borrowed_fds)) {
+                // The socket was not ready after all.
                 Err(_) => {}
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Err(ShimError::Gone),
@@ -190,8 +191,8 @@ async fn read_messages(
     pending.responses.lock().clear();
     pending.sessions.lock().clear();
 
-    let exited = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
-    on_event(if exited.is_ok() { ShimEvent::Died } else { ShimEvent::Disconnected });
+    let exit_wait = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
+    on_event(if exit_wait.is_ok() { ShimEvent::Died } else { ShimEvent::Disconnected });
 }
 
 async fn next_message(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, Vec<OwnedFd>)> {
@@ -200,6 +201,7 @@ async fn next_message(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(M
     loop {
         let mut guard = socket.readable().await.ok()?;
         match guard.try_io(|socket| protocol::receive::<Message>(socket.get_ref(), buffer)) {
+            // The socket was not ready after all.
             Err(_) => {}
             Ok(Ok(received)) => return received,
             // Ignore unknown messages, which come from a newer shim.

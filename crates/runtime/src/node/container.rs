@@ -222,17 +222,17 @@ impl Runtime {
 
 /// The containers in `names` that have not exited, with their stop signals.
 fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32)>, StopError> {
-    let mut found = Vec::new();
+    let mut containers = Vec::new();
     for name in names {
         let state = pod.container(name).ok_or(StopError::Unknown)?;
         if !matches!(state.status, ContainerStatus::Exited(_)) {
             let record = pod.paths.container(name, state.attempt).record();
             let record = files::read_json::<Record>(&record).map_err(StopError::Record)?;
-            found.push((name.clone(), record.map_or(libc::SIGTERM, |record| record.stop_signal)));
+            containers.push((name.clone(), record.map_or(libc::SIGTERM, |record| record.stop_signal)));
         }
     }
 
-    Ok(found)
+    Ok(containers)
 }
 
 async fn wait_for_exits(pod: &Pod, containers: &[(ContainerName, i32)]) {
@@ -259,10 +259,10 @@ async fn create_and_start(
 
     let task_inner = Arc::clone(inner);
     let task_spec = spec.clone();
-    let prepare::Prepared { late, devices } =
+    let prepare::Prepared { late: late_binds, devices } =
         blocking(move || prepare::prepare(&task_inner, &pod_spec, &task_spec, target_pid)).await?;
-    let shim = pod.shim().ok_or(StartError::NoSandbox)?;
 
+    let shim = pod.shim().ok_or(StartError::NoSandbox)?;
     let paths = pod.paths.container(&spec.name, spec.attempt);
     let (log_max_bytes, log_max_files) = inner.log_limits(&spec);
     let create = Create {
@@ -295,7 +295,7 @@ async fn create_and_start(
             .map_err(PrepareError::from)?;
     }
 
-    late_mounts::attach(inner, uid, late, pid).await?;
+    late_mounts::attach(inner, uid, late_binds, pid).await?;
 
     if spec.resources.memory_limit_bytes.is_some() {
         inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
@@ -358,6 +358,7 @@ async fn roll_back_start(
 /// crun and runc only in the message.
 pub(super) fn failure_exit_code(code: i32, message: &str) -> i32 {
     let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
+    // The first letters are left out, because their case varies.
     if code == i32::from(oci::NOT_FOUND)
         || mentions(&["not found in $PATH", "executable file", "o such file or directory"])
     {
@@ -395,6 +396,5 @@ async fn discard(
     let inner = Arc::clone(inner);
     let spec = pod.spec();
     let name = name.clone();
-
     blocking(move || prepare::discard(&inner, &spec, &name, keeps_files)).await
 }

@@ -116,8 +116,10 @@ impl Runtime {
         container: &ContainerName,
         options: LogOptions,
     ) -> Result<LogReceiver, LogError> {
-        let (_, last) = pod.containers.iter().find(|(name, _)| name == container).ok_or(LogError::NotKept)?;
-        let attempt = last.checked_sub(options.previous.into()).ok_or(LogError::NoPrevious)?;
+        let (_, last_attempt) =
+            pod.containers.iter().find(|(name, _)| name == container).ok_or(LogError::NotKept)?;
+        // `previous` counts as one attempt back.
+        let attempt = last_attempt.checked_sub(options.previous.into()).ok_or(LogError::NoPrevious)?;
         crate::logs::read(vec![self.inner.paths.deleted_log(&pod.uid, container, attempt)], options, || true)
     }
 
@@ -138,7 +140,6 @@ impl Runtime {
 pub(super) fn keep(inner: &Inner, state: PodState) {
     let limits = inner.config.log_retention;
     let uid = state.spec.uid.clone();
-
     if limits.age.is_zero() {
         return;
     }
@@ -195,8 +196,8 @@ fn started_at(container: &ContainerState) -> Option<Timestamp> {
 
 /// Leaves the two newest files of the last two attempts, so that one pod does not displace all others. Returns their
 /// size.
-fn trim(directory: &Path, last: u32) -> io::Result<u64> {
-    crate::logs::prune(directory, last, None)?;
+fn trim(directory: &Path, last_attempt: u32) -> io::Result<u64> {
+    crate::logs::prune(directory, last_attempt, None)?;
     let mut bytes = 0;
     for name in files::names(directory)? {
         if name.ends_with(".log") || name.ends_with(".log.1") {

@@ -18,36 +18,36 @@ pub(super) fn of_host() -> Vec<LinuxDevice> {
 }
 
 /// The devices at a source, which may be a symlink, with their paths in the container.
-pub(super) fn granted(wanted: &Device) -> Result<Vec<GrantedDevice>, PrepareError> {
-    let missing = |what| PrepareError::Device { path: wanted.source.clone(), what };
-    let file = fs::metadata(&wanted.source)
-        .map_err(|_| missing("it does not exist on this node; check that its driver is loaded"))?;
-    let found = if file.is_dir() {
-        below(&wanted.source)
+pub(super) fn granted(requested: &Device) -> Result<Vec<GrantedDevice>, PrepareError> {
+    let device_error = |what| PrepareError::Device { path: requested.source.clone(), what };
+    let metadata = fs::metadata(&requested.source)
+        .map_err(|_| device_error("it does not exist on this node; check that its driver is loaded"))?;
+    let devices = if metadata.is_dir() {
+        below(&requested.source)
     } else {
-        Vec::from_iter(device(wanted.source.clone(), &file))
+        Vec::from_iter(device(requested.source.clone(), &metadata))
     };
 
-    if found.is_empty() {
-        return Err(missing(
+    if devices.is_empty() {
+        return Err(device_error(
             "it is neither a device nor a directory with devices; mount files with --volume",
         ));
     }
 
     let grant = |mut device: LinuxDevice| {
         let source = device.path().clone();
-        let rest = source.strip_prefix(&wanted.source).into_iter().flatten();
-        device.set_path(Path::new(&wanted.target).iter().chain(rest).collect());
-        GrantedDevice { device, source, permissions: wanted.permissions.clone() }
+        let relative_path = source.strip_prefix(&requested.source).into_iter().flatten();
+        device.set_path(Path::new(&requested.target).iter().chain(relative_path).collect());
+        GrantedDevice { device, source, permissions: requested.permissions.clone() }
     };
 
-    Ok(found.into_iter().map(grant).collect())
+    Ok(devices.into_iter().map(grant).collect())
 }
 
 /// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.
-fn below(top: &Path) -> Vec<LinuxDevice> {
+fn below(root: &Path) -> Vec<LinuxDevice> {
     let mut devices = Vec::new();
-    let mut directories = vec![top.to_owned()];
+    let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.metadata()) else { continue };
@@ -68,17 +68,17 @@ fn below(top: &Path) -> Vec<LinuxDevice> {
     devices
 }
 
-fn device(path: PathBuf, file: &fs::Metadata) -> Option<LinuxDevice> {
-    let kind = match file.file_type() {
+fn device(path: PathBuf, metadata: &fs::Metadata) -> Option<LinuxDevice> {
+    let kind = match metadata.file_type() {
         kind if kind.is_block_device() => LinuxDeviceType::B,
         kind if kind.is_char_device() => LinuxDeviceType::C,
         _ => return None,
     };
 
     let mut device = LinuxDevice::default();
-    device.set_path(path).set_typ(kind).set_file_mode(Some(file.mode() & 0o777));
-    device.set_major(libc::major(file.rdev()).into()).set_minor(libc::minor(file.rdev()).into());
-    device.set_uid(Some(file.uid())).set_gid(Some(file.gid()));
+    device.set_path(path).set_typ(kind).set_file_mode(Some(metadata.mode() & 0o777));
+    device.set_major(libc::major(metadata.rdev()).into()).set_minor(libc::minor(metadata.rdev()).into());
+    device.set_uid(Some(metadata.uid())).set_gid(Some(metadata.gid()));
 
     Some(device)
 }

@@ -32,10 +32,10 @@ fn connect(port: u16) -> io::Result<std::net::TcpStream> {
     let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
 
-    let refused = match std::net::TcpStream::connect_timeout(&v4, CONNECT_TIMEOUT) {
+    let v4_error = match std::net::TcpStream::connect_timeout(&v4, CONNECT_TIMEOUT) {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
 
-    std::net::TcpStream::connect_timeout(&v6, CONNECT_TIMEOUT).map_err(|_| refused)
+    std::net::TcpStream::connect_timeout(&v6, CONNECT_TIMEOUT).map_err(|_| v4_error)
 }

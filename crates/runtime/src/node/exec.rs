@@ -80,9 +80,9 @@ impl Runtime {
             clippy::disallowed_methods,
             reason = "the task is awaited here, unless the caller is cancelled"
         )]
-        let starting = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
+        let task = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
 
-        starting.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
+        task.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
     }
 }
 
@@ -108,16 +108,17 @@ impl Inner {
 
         let (session, code) = shim.new_session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
-        let process = paths.bundle.join(format!("exec-{session}.json"));
+        let process_file = paths.bundle.join(format!("exec-{session}.json"));
         let wants_input = exec.stdin;
-        let destination = process.clone();
-        let (ours, theirs) = open_pipes(wants_input && !tty)?;
+        let destination = process_file.clone();
+        let (agent_pipes, process_pipes) = open_pipes(wants_input && !tty)?;
         blocking(move || write_process(&paths, &destination, &exec)).await?;
 
         let limit_ms = self.timeout_ms();
-        let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty };
-        let response = shim.call_with(call, &theirs).await;
-        files::remove_file(&process)?;
+        let call = Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty };
+
+        let response = shim.call_with(call, &process_pipes).await;
+        files::remove_file(&process_file)?;
 
         let fds = match response {
             Ok((_, fds)) => fds,
@@ -134,14 +135,14 @@ impl Inner {
                     None => None,
                 };
 
-                let (code, message) =
-                    failure.map_or((failure_exit_code(code, &message), message), |why| (126, why));
+                let (code, message) = failure
+                    .map_or((failure_exit_code(code, &message), message), |explanation| (126, explanation));
                 return Err(ExecError::CannotRun { code, message });
             }
             Err(error) => return Err(error.into()),
         };
 
-        let AgentPipes { mut stdin, mut stdout, stderr } = ours;
+        let AgentPipes { mut stdin, mut stdout, stderr } = agent_pipes;
         let terminal = fds.into_iter().next().map(Terminal);
         if let Some(terminal) = &terminal {
             stdout = terminal.output()?;
@@ -171,8 +172,8 @@ impl Job for CheckWorkingDir {
         let CheckWorkingDir { pid, directory } = self;
         let root = std::fs::File::open(format!("/proc/{pid}/root"))?;
 
-        let opened = images::open_in_root(&root, directory.as_ref(), OFlag::O_PATH | OFlag::O_DIRECTORY);
-        Ok(opened.err().map(|error| format!("cannot change to the working directory {directory}: {error}")))
+        let result = images::open_in_root(&root, directory.as_ref(), OFlag::O_PATH | OFlag::O_DIRECTORY);
+        Ok(result.err().map(|error| format!("cannot change to the working directory {directory}: {error}")))
     }
 }
 

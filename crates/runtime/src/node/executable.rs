@@ -15,16 +15,16 @@ const MAX_SEAL_RETRIES: u32 = 20;
 const SEAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
-    let mut from = File::open(executable)?;
+    let mut source = File::open(executable)?;
     let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-    let mut to = File::from(memfd_create("skein", flags)?);
-    io::copy(&mut from, &mut to)?;
+    let mut memfd = File::from(memfd_create("skein", flags)?);
+    io::copy(&mut source, &mut memfd)?;
 
     let seals =
         SealFlag::F_SEAL_SEAL | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_WRITE;
-    seal(&to, seals)?;
+    seal(&memfd, seals)?;
 
-    Ok(to.into())
+    Ok(memfd.into())
 }
 
 /// The kernel refuses to seal while something still holds a page of the file, which on a loaded machine takes a moment after the copy.
@@ -32,7 +32,7 @@ fn seal(file: &File, seals: SealFlag) -> io::Result<()> {
     for _ in 0..MAX_SEAL_RETRIES {
         match fcntl(file, FcntlArg::F_ADD_SEALS(seals)) {
             Err(Errno::EBUSY) => std::thread::sleep(SEAL_RETRY_DELAY),
-            done => return Ok(done.map(drop)?),
+            result => return Ok(result.map(drop)?),
         }
     }
 

@@ -145,7 +145,7 @@ impl Runtime {
                     let image = record.ok_or(FileSystemError::NoFiles)?.image;
                     open_stopped(&inner, &pod, &ContainerSpec { image, ..spec })
                 }
-                opened => opened,
+                result => result,
             }
         })
         .await
@@ -175,7 +175,7 @@ fn open_running(
         return Err(FileSystemError::Frozen);
     }
 
-    let (main, attempt) = main_process(inner, pod, uid, name)?;
+    let (container_process, attempt) = main_process(inner, pod, uid, name)?;
     // A helper that waits for a dead server would keep its mount alive.
     nfs::probe(inner, uid).map_err(failed_to("open the container's volumes"))?;
 
@@ -184,24 +184,24 @@ fn open_running(
     let process = process.ok_or(FileSystemError::NotRunning)?;
     let user = (process.user().uid(), process.user().gid());
 
-    open(inner, pod, Root::Running(main), process.cwd().clone(), user)
+    open(inner, pod, Root::Running(container_process), process.cwd().clone(), user)
 }
 
 fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
-    let last = prepare::last_attempt(&pod.paths.container(&spec.name, 0))
+    let last_attempt = prepare::last_attempt(&pod.paths.container(&spec.name, 0))
         .map_err(failed_to("list the container's files"))?;
-    let paths = pod.paths.container(&spec.name, last.unwrap_or(0));
+    let paths = pod.paths.container(&spec.name, last_attempt.unwrap_or(0));
     let (layers, image) = inner.images.unpacked(&spec.image).map_err(PrepareError::from)?;
 
     if !volumes::is_mount_point(&paths.rootfs()).unwrap_or(false) {
         // After a reboot, overlayfs refuses the work directory of a volatile mount.
-        let created = files::remove_tree(&paths.work())
+        let result = files::remove_tree(&paths.work())
             .and_then(|()| prepare::make_directories(&pod.paths, &paths, spec));
-        created.map_err(failed_to("create the container's directories"))?;
+        result.map_err(failed_to("create the container's directories"))?;
         prepare::mount_root(&layers, &paths, spec, &image)?;
     }
 
-    let plain = mounts::open_path(&paths.rootfs()).map_err(failed_to("open the container's root"))?;
+    let bare_root = mounts::open_path(&paths.rootfs()).map_err(failed_to("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, spec);
     binds.retain(|bind| bind.source.is_file());
     binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec).map_err(PrepareError::from)?.binds);
@@ -209,8 +209,8 @@ fn open_stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSy
 
     let root = Root::Stopped { rootfs: paths.rootfs(), binds, read_only: spec.security.read_only_root };
     // A missing user may be why the container does not start, and a copy may add it.
-    let user =
-        bundle::resolve_user(&plain, &spec.security, &image.user).map_or((0, 0), |user| (user.uid, user.gid));
+    let user = bundle::resolve_user(&bare_root, &spec.security, &image.user)
+        .map_or((0, 0), |user| (user.uid, user.gid));
 
     open(inner, pod, root, bundle::working_dir(spec, &image).into(), user)
 }
@@ -226,11 +226,11 @@ fn open(
     let spec = pod.spec();
     let job = CopyFiles { pod: format!("{}/{}", spec.namespace, spec.name), root, working_dir, user };
 
-    let opened = tokio::runtime::Handle::current().block_on(async {
+    let result = tokio::runtime::Handle::current().block_on(async {
         let (mut helper, stream) = Helper::start(&executable::path(&inner.executable), &job).await?;
         let is_open: bool = helper.receive().await?;
         let interrupt = Interrupt(pod.copies.0.subscribe());
         Ok(is_open.then_some(FileSystem { helper, stream: Some(stream), interrupt }))
     });
-    opened.map_err(failed_to("open the container's files"))?.ok_or(FileSystemError::NotRunning)
+    result.map_err(failed_to("open the container's files"))?.ok_or(FileSystemError::NotRunning)
 }

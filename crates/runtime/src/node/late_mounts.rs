@@ -64,14 +64,14 @@ impl Job for Attach {
 fn enter_and_attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
     let trees = late.binds.iter().map(|late| clone_source(late).map_err(mount_error(&late.bind.target)));
     let trees: Vec<OwnedFd> = trees.collect::<Result<_, _>>()?;
-    let entered = on_own_thread(|| {
+    let result = on_own_thread(|| {
         let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
         Ok(attach_inside(late, &trees))
     });
 
-    entered.map_err(|source| PrepareError::Io { action: "enter the container's mount namespace", source })?
+    result.map_err(|source| PrepareError::Io { action: "enter the container's mount namespace", source })?
 }
 
 /// A clone of a shared mount is its peer, unless it is changed here.
@@ -95,8 +95,8 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
     // These come first: once a shared mount is attached, a symlink could lead them to the host's mounts.
     for (target, recursive) in &late.private {
         let flags = MsFlags::MS_PRIVATE | if *recursive { MsFlags::MS_REC } else { MsFlags::empty() };
-        let changed = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
-        changed.map_err(io::Error::from).map_err(mount_error(target))?;
+        let change_result = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
+        change_result.map_err(io::Error::from).map_err(mount_error(target))?;
     }
 
     for LateBind { bind, .. } in late.binds.iter().filter(|late| late.replaces) {
@@ -105,24 +105,24 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
     }
 
     for (LateBind { bind, .. }, tree) in late.binds.iter().zip(trees) {
-        let attached = match bind.origin {
+        let attach_result = match bind.origin {
             _ if bind.is_dev() => cover_dev(tree, late.has_console),
             Origin::Implicit => attach_if_possible(tree, &bind.target),
             _ => sys::attach_mount(tree, Path::new(&bind.target)),
         };
-        attached.map_err(mount_error(&bind.target))?;
+        attach_result.map_err(mount_error(&bind.target))?;
     }
 
     Ok(())
 }
 
 fn cover_dev(tree: &OwnedFd, has_console: bool) -> io::Result<()> {
-    let kept = &KEPT_IN_DEV[..KEPT_IN_DEV.len() - usize::from(!has_console)];
-    let clones = kept.iter().map(|(source, _)| sys::clone_mount(Path::new(source), false));
+    let kept_mounts = &KEPT_IN_DEV[..KEPT_IN_DEV.len() - usize::from(!has_console)];
+    let clones = kept_mounts.iter().map(|(source, _)| sys::clone_mount(Path::new(source), false));
     let clones: Vec<OwnedFd> = clones.collect::<io::Result<_>>()?;
     sys::attach_mount(tree, Path::new("/dev"))?;
 
-    for (clone, (_, target)) in clones.iter().zip(kept) {
+    for (clone, (_, target)) in clones.iter().zip(kept_mounts) {
         attach_if_possible(clone, target)?;
     }
     Ok(())
@@ -132,7 +132,7 @@ fn cover_dev(tree: &OwnedFd, has_console: bool) -> io::Result<()> {
 fn attach_if_possible(tree: &OwnedFd, target: &str) -> io::Result<()> {
     match sys::attach_mount(tree, Path::new(target)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 

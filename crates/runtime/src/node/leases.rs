@@ -54,9 +54,10 @@ fn publish(inner: &Inner, deadlines: Deadlines) -> io::Result<()> {
     let paths = GuardPaths::below(&inner.paths.run);
     files::write_json(&paths.deadlines, &deadlines)?;
 
-    let before = std::mem::replace(&mut *inner.deadlines(), deadlines.clone());
+    let previous_deadlines = std::mem::replace(&mut *inner.deadlines(), deadlines.clone());
     // If the guard was killed, a new one has to thaw the pods that are released now.
-    let is_needed = !deadlines.is_empty() || !before.is_empty();
+    let is_needed = !deadlines.is_empty() || !previous_deadlines.is_empty();
+    // If the lock is taken, a guard is running.
     if !is_needed || guard::try_lock(&paths)?.is_none() {
         return Ok(());
     }

@@ -67,13 +67,13 @@ impl Runtime {
         let pod = inner.find_or_insert(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            let created = create(&inner, &pod, &spec);
-            if created.is_err() {
+            let result = create(&inner, &pod, &spec);
+            if result.is_err() {
                 pod.remove(&spec.name);
                 prepare::discard(&inner, &pod.spec(), &spec.name, true)?;
             }
 
-            created
+            result
         })
         .await
     }
@@ -128,22 +128,24 @@ impl Runtime {
             return Err(ExecError::Paused);
         }
 
-        let (number, _) = shim.new_session();
-        shim.forget_session(number);
+        // The session's number only makes the file's name unique.
+        let (file_number, _) = shim.new_session();
+        shim.forget_session(file_number);
 
         let paths = pod.paths.container(name, state.attempt);
-        let process = paths.bundle.join(format!("exec-{number}.json"));
-        let destination = process.clone();
+        let process_file = paths.bundle.join(format!("exec-{file_number}.json"));
+        let destination = process_file.clone();
         blocking(move || write_process(&paths, &destination, &exec)).await?;
 
-        let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
+        let open_null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let session = DETACHED_SESSION;
         let limit_ms = self.inner.timeout_ms();
-        let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty: false };
-        let started = shim.call_with(call, &[null()?, null()?, null()?]).await;
-        files::remove_file(&process)?;
+        let call =
+            Call::Exec { name: name.clone(), session, process: process_file.clone(), limit_ms, tty: false };
+        let response = shim.call_with(call, &[open_null()?, open_null()?, open_null()?]).await;
+        files::remove_file(&process_file)?;
 
-        started.map(drop).map_err(|error| match error {
+        response.map(drop).map_err(|error| match error {
             ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,
             ShimError::Refused(Refusal::Runtime { code, message }) => {
                 ExecError::CannotRun { code: failure_exit_code(code, &message), message }
@@ -154,10 +156,10 @@ impl Runtime {
 }
 
 fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareError> {
-    let failed = |source| PrepareError::Io { action: "record the container", source };
+    let record_error = |source| PrepareError::Io { action: "record the container", source };
     let pod_spec = pod.spec();
-    files::create_private_dir(&pod.paths.data).map_err(failed)?;
-    durable::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
+    files::create_private_dir(&pod.paths.data).map_err(record_error)?;
+    durable::write_json(&pod.paths.spec(), &pod_spec).map_err(record_error)?;
 
     // An earlier agent may have been interrupted here.
     prepare::discard(inner, &pod_spec, &spec.name, true)?;
@@ -165,7 +167,8 @@ fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareE
 
     let exit =
         Exit { reason: ExitReason::NotStarted, ..Exit::of_process(0, None, false, None, clock::wall()) };
-    durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit).map_err(failed)?;
+    durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit)
+        .map_err(record_error)?;
 
     pod.put(ContainerState {
         name: spec.name.clone(),

@@ -23,19 +23,20 @@ const MAX_OPTIONS_BYTES: usize = 4000;
 
 /// Mounts a container's root: the layers, lowest first, under a new writable directory.
 pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
-    let plain: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
-    let length: usize = plain.iter().map(|layer| layer.len() + 1).sum();
+    let layer_paths: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
+    let length: usize = layer_paths.iter().map(|layer| layer.len() + 1).sum();
+    // Leave space for the other options.
     if length < MAX_OPTIONS_BYTES - 1000 {
-        return mount_overlay(&plain, paths, spec);
+        return mount_overlay(&layer_paths, paths, spec);
     }
 
     // With many layers, refer to them by file descriptor to keep the options short.
     let open = |layer: &PathBuf| fs::File::open(layer).map(OwnedFd::from);
     let descriptors: Vec<OwnedFd> = layers.iter().map(open).collect::<io::Result<_>>()?;
-    let named: Vec<String> =
+    let fd_paths: Vec<String> =
         descriptors.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
 
-    mount_overlay(&named, paths, spec)
+    mount_overlay(&fd_paths, paths, spec)
 }
 
 fn mount_overlay(layers: &[String], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
@@ -74,6 +75,8 @@ fn table() -> io::Result<Vec<Entry>> {
     // A container can create mount points whose names are not UTF-8.
     let table = fs::read("/proc/thread-self/mountinfo")?;
 
+    // A line begins with the mount's ID, has its mount point at index 4, and optional fields from index 6 up to
+    // the dash.
     let entry = |line: &[u8]| {
         let fields: Vec<&[u8]> =
             line.split(|byte| *byte == b' ').take_while(|field| *field != b"-").collect();
@@ -92,8 +95,8 @@ pub(super) fn containing(path: &Path) -> io::Result<Entry> {
     let file = open_path(path)?;
     let info = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd()))?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
-    let found = table()?.into_iter().find(|entry| entry.id == id);
-    found.ok_or_else(|| io::Error::other("its mount is not in the mount table"))
+    let mount_entry = table()?.into_iter().find(|entry| entry.id == id);
+    mount_entry.ok_or_else(|| io::Error::other("its mount is not in the mount table"))
 }
 
 /// The mount points at or below a directory, each followed by those below it.

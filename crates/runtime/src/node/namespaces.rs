@@ -28,39 +28,39 @@ pub(super) struct SysctlError(String);
 
 /// The OCI type and path of each of the pod's namespaces, except those shared with the host.
 pub(super) fn of_pod(paths: &Paths, spec: &PodSpec) -> Vec<(LinuxNamespaceType, PathBuf)> {
-    let of_host = |kind| spec.host_network && kind == Network || spec.host_ipc && kind == Ipc;
-    let shared = SHARED.iter().filter(|(kind, _)| !of_host(*kind));
-    shared.map(|(kind, file)| (*kind, paths.namespace(file, &spec.uid))).collect()
+    let is_hosts = |kind| spec.host_network && kind == Network || spec.host_ipc && kind == Ipc;
+    let namespaces = SHARED.iter().filter(|(kind, _)| !is_hosts(*kind));
+    namespaces.map(|(kind, file)| (*kind, paths.namespace(file, &spec.uid))).collect()
 }
 
 /// Creates and pins the namespaces that are not pinned yet.
 pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
-    let all = of_pod(paths, spec);
-    if all.iter().all(|(_, path)| is_pinned(path)) {
+    let namespaces = of_pod(paths, spec);
+    if namespaces.iter().all(|(_, path)| is_pinned(path)) {
         return Ok(());
     }
 
     unpin(paths, &spec.uid)?;
-    for (_, path) in &all {
+    for (_, path) in &namespaces {
         if let Some(directory) = path.parent() {
             files::create_public_dir(directory)?;
         }
         File::create(path)?;
     }
 
-    on_own_thread(|| create_and_pin(paths, spec, &all))
+    on_own_thread(|| create_and_pin(paths, spec, &namespaces))
 }
 
 /// The process of another pod whose PID namespace this pod's containers join.
 pub(super) fn joined_process(inner: &Inner, spec: &PodSpec) -> io::Result<Option<i32>> {
-    let Some(other) = &spec.joined.pid else { return Ok(None) };
-    let mut containers = inner.find(other).into_iter().flat_map(|pod| pod.state().containers);
-    let running = containers.find_map(|container| match container.status {
+    let Some(joined_uid) = &spec.joined.pid else { return Ok(None) };
+    let mut containers = inner.find(joined_uid).into_iter().flat_map(|pod| pod.state().containers);
+    let running_pid = containers.find_map(|container| match container.status {
         ContainerStatus::Running(started) => Some(started.pid),
         _ => None,
     });
 
-    running.map(Some).ok_or_else(|| io::Error::other("the container that --pid names is not running"))
+    running_pid.map(Some).ok_or_else(|| io::Error::other("the container that --pid names is not running"))
 }
 
 /// Runs `work` in the pod's network namespace, which may be the host's.
@@ -96,7 +96,11 @@ fn is_pinned(path: &Path) -> bool {
 }
 
 /// Runs on a dedicated thread, so the namespace changes end when the thread exits.
-fn create_and_pin(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
+fn create_and_pin(
+    paths: &Paths,
+    spec: &PodSpec,
+    namespaces: &[(LinuxNamespaceType, PathBuf)],
+) -> io::Result<()> {
     for (uses_host, joined_pod, file, flag) in [
         (spec.host_network, &spec.joined.network, "net", CloneFlags::CLONE_NEWNET),
         (spec.host_ipc, &spec.joined.ipc, "ipc", CloneFlags::CLONE_NEWIPC),
@@ -128,8 +132,8 @@ fn create_and_pin(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, Pat
         }
     }
 
-    for (kind, target) in all {
-        let file = SHARED.iter().find(|(known, _)| known == kind).map_or("", |(_, file)| file);
+    for (kind, target) in namespaces {
+        let file = SHARED.iter().find(|(candidate, _)| candidate == kind).map_or("", |(_, file)| file);
         let source = format!("/proc/thread-self/ns/{file}");
         mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }

@@ -43,15 +43,15 @@ pub(super) fn mount(
     (container, index): (&ContainerName, usize),
     sub_path: Option<&str>,
 ) -> Result<PathBuf, VolumeError> {
-    let failed = |message| VolumeError::Nfs { export: export.to_string(), message };
+    let nfs_error = |message| VolumeError::Nfs { export: export.to_string(), message };
     let directory = inner.paths.nfs(uid);
-    files::create_private_dir(&directory).map_err(|error| failed(error.to_string()))?;
+    files::create_private_dir(&directory).map_err(|error| nfs_error(error.to_string()))?;
 
     let point = directory.join(format!("volume_{name}"));
     let sub_path = sub_path.map(|path| (path.into(), directory.join(format!("subpath_{container}_{index}"))));
     let source = sub_path.as_ref().map_or(&point, |(_, pin)| pin).clone();
 
-    run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(failed)
+    run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(nfs_error)
 }
 
 /// Copies the image's files into a volume, if that is empty.
@@ -122,8 +122,8 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").args(["nfs-helper", &job]).env_clear();
 
-    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut child = spawned.map_err(|error| format!("cannot start the NFS helper: {error}"))?;
+    let spawn_result = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut child = spawn_result.map_err(|error| format!("cannot start the NFS helper: {error}"))?;
     let outcome = child.stdout.take().map_or(Ok(()), read_outcome);
     let _ = child.kill();
     let _ = std::thread::Builder::new().name("nfs-reaper".into()).spawn(move || child.wait());
@@ -136,6 +136,7 @@ fn read_outcome(mut output: ChildStdout) -> Result<(), String> {
     let mut received = Vec::new();
     let mut chunk = [0; 512];
     let interruption = loop {
+        // The helper's last line is a dot.
         if received.ends_with(b"\n.\n") {
             break None;
         }
@@ -158,6 +159,7 @@ fn read_outcome(mut output: ChildStdout) -> Result<(), String> {
     };
 
     let received = String::from_utf8_lossy(&received);
+    // The last line that starts with `!` has the failure, unless it is empty.
     let failure =
         received.lines().rev().find_map(|line| line.strip_prefix('!')).filter(|text| !text.is_empty());
     failure.map(String::from).or(interruption).map_or(Ok(()), Err)

@@ -33,13 +33,13 @@ struct State {
 
 impl Pod {
     pub fn new(spec: PodSpec, paths: PodPaths) -> Self {
-        let current = State { spec, shim: None, released: false, containers: BTreeMap::new() };
+        let initial_state = State { spec, shim: None, released: false, containers: BTreeMap::new() };
         let changing = tokio::sync::Mutex::default();
         Self {
             paths,
             changing,
             copies: Copies::default(),
-            locked: Mutex::new(current),
+            locked: Mutex::new(initial_state),
             version: watch::Sender::new(0),
         }
     }

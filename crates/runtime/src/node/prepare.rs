@@ -88,12 +88,14 @@ pub(super) fn prepare(
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
 
+    // A container without kept files is new, so its volumes are to be filled from the image.
     if !paths.kept().is_dir() && !spec.filled.is_empty() {
         mark_unfilled(&paths).map_err(failed_to("record the container"))?;
     }
 
     make_directories(&pod_paths, &paths, spec).map_err(failed_to("create the container's directories"))?;
 
+    // Record the attempt.
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let image_name = spec.image_name.clone();
     let attempt = spec.attempt;
@@ -107,11 +109,13 @@ pub(super) fn prepare(
     durable::write_json(&paths.record(), &record).map_err(failed_to("record the container"))?;
 
     let logs = pod_paths.logs(&spec.name);
-    let (size, count) = inner.log_limits(spec);
-    let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
+    let (max_log_bytes, max_log_files) = inner.log_limits(spec);
+    let budget = spec.keeps_files.then(|| max_log_bytes.saturating_mul(max_log_files.into()));
     crate::logs::prune(&logs, attempt, budget).map_err(failed_to("remove the container's old logs"))?;
 
+    // Mount the root, and collect the bind mounts.
     let root = mount_root(&layers, &paths, spec, &image)?;
+
     let mut binds = pod_binds(&pod_paths, spec);
     if let Some(target) = spec.message_path.clone() {
         files::replace(&paths.message(), b"", 0o666)
@@ -127,25 +131,25 @@ pub(super) fn prepare(
             .map_err(failed_to("copy the image's files into a new volume"))?;
     }
 
-    let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
-    binds.extend(granted.iter().filter_map(device_bind));
+    let granted_devices = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
+    binds.extend(granted_devices.iter().filter_map(device_bind));
 
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     check_file_types(&root, &binds, &resolved.directories)?;
 
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
-    let joined = namespaces::joined_process(inner, pod).map_err(failed_to("join the PID namespace"))?;
-    let pid_namespace = match joined.or(target_pid) {
+    let joined_pid = namespaces::joined_process(inner, pod).map_err(failed_to("join the PID namespace"))?;
+    let pid_namespace = match joined_pid.or(target_pid) {
         _ if pod.host_pid => None,
         _ if pod.shared_pid => Some(pod_paths.shared_pid()),
         pid => pid.map(|pid| format!("/proc/{pid}/ns/pid").into()),
     };
-
     if let Some(path) = pid_namespace {
         namespaces.push((LinuxNamespaceType::Pid, path));
     }
 
+    // Write the bundle.
     let privileged = spec.security.privileged;
     let input = BundleInput {
         spec,
@@ -159,14 +163,14 @@ pub(super) fn prepare(
         host_pid: pod.host_pid,
         binds: &binds,
         devices: &if privileged { devices::of_host() } else { Vec::new() },
-        granted: &granted,
+        granted: &granted_devices,
         v1_cgroups: &inner.cgroups.v1_directories(&pod.uid, &spec.name, privileged),
         apparmor_profile: apparmor::profile_for(&spec.security)?,
     };
 
     let config = bundle::config(&input)?;
     files::write_json(&paths.bundle.join("config.json"), &config).map_err(failed_to("write the bundle"))?;
-    Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
+    Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted_devices })
 }
 
 /// Without the marker, the attempt after an interrupted one would take the container for an old one.
@@ -244,15 +248,15 @@ pub(super) fn last_attempt(container: &ContainerPaths) -> io::Result<Option<u32>
 
 /// Preserves the files that the container has written. The latest attempt has all of them.
 fn keep_files(container: &ContainerPaths) -> io::Result<()> {
-    let Some(last) = last_attempt(container)? else { return Ok(()) };
+    let Some(attempt) = last_attempt(container)? else { return Ok(()) };
     if container.record().exists() {
         fs::rename(container.record(), container.kept_record())?;
     }
 
-    let written = container.data.join(last.to_string()).join("upper");
-    if written.is_dir() {
+    let upper_directory = container.data.join(attempt.to_string()).join("upper");
+    if upper_directory.is_dir() {
         files::remove_tree(&container.kept())?;
-        fs::rename(written, container.kept())?;
+        fs::rename(upper_directory, container.kept())?;
         // The directory that it was in is removed next.
         durable::sync_parent(&container.kept())?;
     }
@@ -291,15 +295,17 @@ pub(super) fn mount_root(
     spec: &ContainerSpec,
     image: &ImageConfig,
 ) -> Result<OwnedFd, PrepareError> {
-    let empty = [paths.attempt.join("empty")];
+    // An overlay needs at least one lower layer.
+    let empty_layer = [paths.attempt.join("empty")];
     let layers = if layers.is_empty() {
-        files::create_public_dir(&empty[0]).map_err(failed_to("create the container's directories"))?;
-        &empty
+        files::create_public_dir(&empty_layer[0]).map_err(failed_to("create the container's directories"))?;
+        &empty_layer
     } else {
         layers
     };
 
     mounts::overlay(layers, paths, spec).map_err(failed_to("mount the container's root (overlayfs)"))?;
+
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let root = nix::fcntl::open(&paths.rootfs(), flags, nix::sys::stat::Mode::empty());
     let root = root.map_err(|error| failed_to("open the container's root")(error.into()))?;
@@ -322,10 +328,10 @@ pub(super) fn mount_root(
 
 /// The pod's own files and shared memory, unless the container mounts something there itself.
 pub(super) fn pod_binds(pod: &PodPaths, spec: &ContainerSpec) -> Vec<BindMount> {
-    let etc = ["hosts", "hostname", "resolv.conf"].map(|file| (pod.etc(file), format!("/etc/{file}")));
-    let all = etc.into_iter().chain([(pod.shm(), "/dev/shm".to_owned())]);
-    let wanted = all.filter(|(_, target)| !spec.mounts.iter().any(|mount| mount.target == *target));
-    wanted.map(|(source, target)| BindMount::implicit(source, target)).collect()
+    let etc_files = ["hosts", "hostname", "resolv.conf"].map(|file| (pod.etc(file), format!("/etc/{file}")));
+    let candidates = etc_files.into_iter().chain([(pod.shm(), "/dev/shm".to_owned())]);
+    let binds = candidates.filter(|(_, target)| !spec.mounts.iter().any(|mount| mount.target == *target));
+    binds.map(|(source, target)| BindMount::implicit(source, target)).collect()
 }
 
 /// Removes an attempt whose processes have exited. Keeps the logs and, if `keeps_files` is set, the files

@@ -76,8 +76,8 @@ impl Runtime {
         }
 
         let network = inner.paths.namespace("net", &spec.uid);
-        let is_own = !spec.host_network && spec.joined.network.is_none();
-        Ok(Sandbox { network_namespace: is_own.then_some(network) })
+        let has_own_network = !spec.host_network && spec.joined.network.is_none();
+        Ok(Sandbox { network_namespace: has_own_network.then_some(network) })
     }
 
     /// Rewrites a pod's /etc/hosts after its addresses have changed, in place, since its containers have mounted it.
@@ -134,13 +134,12 @@ fn create_sandbox(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     // After a lost shim, remount it to discard what the old containers left in it.
     mounts::unmount(&shm).map_err(failed_to(uid, "mount /dev/shm"))?;
 
-    let mounted = match &spec.joined.ipc {
-        Some(other) => {
-            mounts::open_path(&inner.paths.pod(other).shm()).and_then(|source| mounts::bind(&source, &shm))
-        }
+    let result = match &spec.joined.ipc {
+        Some(joined_uid) => mounts::open_path(&inner.paths.pod(joined_uid).shm())
+            .and_then(|source| mounts::bind(&source, &shm)),
         None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
     };
-    mounted.map_err(failed_to(uid, "mount /dev/shm"))?;
+    result.map_err(failed_to(uid, "mount /dev/shm"))?;
 
     spawn_shim(inner, uid)
 }

@@ -16,11 +16,11 @@ const DATA: &str = "..data";
 
 /// The first path that is invalid for a file in a volume.
 pub(super) fn bad_path(contents: &BTreeMap<String, VolumeFile>) -> Option<&String> {
-    let is_good = |path: &str| {
-        let plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
-        plain && !path.is_empty() && !path.starts_with("..") && !path.contains('\0')
+    let is_valid = |path: &str| {
+        let is_plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+        is_plain && !path.is_empty() && !path.starts_with("..") && !path.contains('\0')
     };
-    contents.keys().find(|path| !is_good(path))
+    contents.keys().find(|path| !is_valid(path))
 }
 
 /// Makes the volume contain exactly these files. Does nothing if the contents are unchanged.
@@ -30,20 +30,22 @@ pub(super) fn write(
     group: Option<u32>,
 ) -> io::Result<()> {
     files::create_public_dir(volume)?;
-    let current = fs::read_link(volume.join(DATA)).ok();
-    if current.as_ref().is_some_and(|current| has_contents(&volume.join(current), contents)) {
+    let old_directory = fs::read_link(volume.join(DATA)).ok();
+    if old_directory.as_ref().is_some_and(|old_directory| has_contents(&volume.join(old_directory), contents))
+    {
         return Ok(());
     }
 
-    let number = current.as_ref().and_then(|name| name.to_str()?.strip_prefix("..")?.parse::<u64>().ok());
+    let number =
+        old_directory.as_ref().and_then(|name| name.to_str()?.strip_prefix("..")?.parse::<u64>().ok());
     let name = format!("..{}", number.unwrap_or(0) + 1);
-    let next = volume.join(&name);
-    files::remove_tree(&next)?;
-    files::create_public_dir(&next)?;
+    let new_directory = volume.join(&name);
+    files::remove_tree(&new_directory)?;
+    files::create_public_dir(&new_directory)?;
 
     for (path, file) in contents {
-        let path = next.join(path);
-        for directory in path.ancestors().skip(1).take_while(|directory| *directory != next) {
+        let path = new_directory.join(path);
+        for directory in path.ancestors().skip(1).take_while(|directory| *directory != new_directory) {
             files::create_public_dir(directory)?;
         }
 
@@ -55,23 +57,24 @@ pub(super) fn write(
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
 
-    let new = volume.join("..new");
-    files::remove_file(&new)?;
-    symlink(&name, &new)?;
-    fs::rename(&new, volume.join(DATA))?;
+    // Switch all files at once by renaming a new symlink over the old one.
+    let new_link = volume.join("..new");
+    files::remove_file(&new_link)?;
+    symlink(&name, &new_link)?;
+    fs::rename(&new_link, volume.join(DATA))?;
     update_links(volume, contents)?;
 
-    if let Some(current) = current {
-        files::remove_tree(&volume.join(current))?;
+    if let Some(old_directory) = old_directory {
+        files::remove_tree(&volume.join(old_directory))?;
     }
     Ok(())
 }
 
 fn has_contents(directory: &Path, contents: &BTreeMap<String, VolumeFile>) -> bool {
-    let same = |(path, file): (&String, &VolumeFile)| {
+    let is_unchanged = |(path, file): (&String, &VolumeFile)| {
         fs::read(directory.join(path)).is_ok_and(|old| old == file.bytes)
     };
-    contents.iter().all(same) && count_files(directory).is_ok_and(|count| count == contents.len())
+    contents.iter().all(is_unchanged) && count_files(directory).is_ok_and(|count| count == contents.len())
 }
 
 fn count_files(directory: &Path) -> io::Result<usize> {
@@ -85,14 +88,14 @@ fn count_files(directory: &Path) -> io::Result<usize> {
 
 /// Updates the top-level symlinks that point through `..data`.
 fn update_links(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::Result<()> {
-    let top: BTreeSet<&str> = contents.keys().filter_map(|path| path.split('/').next()).collect();
-    for old in files::names(volume)? {
-        if !old.starts_with("..") && !top.contains(old.as_str()) {
-            files::remove_file(&volume.join(old))?;
+    let top_level_names: BTreeSet<&str> = contents.keys().filter_map(|path| path.split('/').next()).collect();
+    for old_name in files::names(volume)? {
+        if !old_name.starts_with("..") && !top_level_names.contains(old_name.as_str()) {
+            files::remove_file(&volume.join(old_name))?;
         }
     }
 
-    for name in top {
+    for name in top_level_names {
         match symlink(Path::new(DATA).join(name), volume.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}

@@ -53,8 +53,8 @@ impl Runtime {
 
         let paths = self.inner.paths.pod(uid);
         let directories = volumes.iter().map(|name| paths.volume(name)).collect();
-        let measured = self.inner.run_job(&MeasureUsage { pod: uid.clone(), directories }).await;
-        measured.unwrap_or_else(|error| {
+        let result = self.inner.run_job(&MeasureUsage { pod: uid.clone(), directories }).await;
+        result.unwrap_or_else(|error| {
             tracing::warn!(%uid, %error, "cannot measure a pod's volumes");
             0
         })
@@ -95,7 +95,7 @@ pub(super) fn resolve(
 
     for (index, mount) in spec.mounts.iter().enumerate() {
         let mut job = PrepareMount {
-            source: source(inner, uid, container, spec, index)?,
+            source: prepare_source(inner, uid, container, spec, index)?,
             target: mount.target.clone(),
             host_path_kind: None,
             must_be_shared: mount.propagation == Propagation::Bidirectional,
@@ -128,12 +128,12 @@ pub(super) fn resolve(
 /// Removes all mounts below the directory of a pod or container. Those of subPaths belong to volumes.
 pub(super) fn unmount_below(inner: &Inner, directory: &Path) -> io::Result<()> {
     let points = mounts::mount_points_below(directory)?;
-    let (pins, others) = split_pins(points);
+    let (pins, other_points) = split_pins(points);
 
     for directory in pins {
         inner.run_job_blocking(&Unmount(directory))?;
     }
-    mounts::unmount_all(&others)
+    mounts::unmount_all(&other_points)
 }
 
 /// Splits sorted mount points into the directories of pinned subPaths, and the points outside those.
@@ -155,7 +155,7 @@ fn sub_path(mount: &Mount) -> Option<&str> {
 }
 
 /// The volume of the mount with this index. For NFS, its subPath is resolved too.
-fn source(
+fn prepare_source(
     inner: &Inner,
     uid: &PodUid,
     container: &ContainerPaths,
@@ -164,7 +164,7 @@ fn source(
 ) -> Result<PathBuf, VolumeError> {
     let mount = &spec.mounts[index];
     let group = spec.volume_group;
-    let io = |source| VolumeError::Io { target: mount.target.clone(), source };
+    let io_error = |source| VolumeError::Io { target: mount.target.clone(), source };
     match &mount.source {
         MountSource::HostPath { path, .. } => Ok(path.clone()),
         MountSource::Nfs { name, export } => {
@@ -172,19 +172,19 @@ fn source(
         }
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
-            empty_dir(&path, *memory, *size_bytes, group).map_err(io)?;
+            empty_dir(&path, *memory, *size_bytes, group).map_err(io_error)?;
 
             if let Some(options) = spec.tmpfs.get(&mount.target) {
-                set_access(&path, options).map_err(io)?;
+                set_access(&path, options).map_err(io_error)?;
             }
             Ok(path)
         }
         MountSource::Files { name, files, memory } => {
             let path = container.files(name);
             if *memory {
-                files::create_public_dir(&path).map_err(io)?;
-                if !is_mount_point(&path).map_err(io)? {
-                    mounts::tmpfs(&path, "mode=0755").map_err(io)?;
+                files::create_public_dir(&path).map_err(io_error)?;
+                if !is_mount_point(&path).map_err(io_error)? {
+                    mounts::tmpfs(&path, "mode=0755").map_err(io_error)?;
                 }
             }
 
@@ -199,8 +199,8 @@ fn write_files(
     contents: &BTreeMap<String, VolumeFile>,
     group: Option<u32>,
 ) -> Result<(), VolumeError> {
-    if let Some(bad) = volume_files::bad_path(contents) {
-        return Err(VolumeError::FileName(bad.clone()));
+    if let Some(invalid_path) = volume_files::bad_path(contents) {
+        return Err(VolumeError::FileName(invalid_path.clone()));
     }
 
     let target = || path.display().to_string();
@@ -236,10 +236,10 @@ fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u
 
     // After a crash, the directory is either missing or has its mode.
     if !path.is_dir() {
-        let new = path.with_file_name(".new");
-        files::create_private_dir(&new)?;
-        open_to_all(&new)?;
-        fs::rename(new, path)?;
+        let new_directory = path.with_file_name(".new");
+        files::create_private_dir(&new_directory)?;
+        open_to_all(&new_directory)?;
+        fs::rename(new_directory, path)?;
     }
 
     if memory && !is_mount_point(path)? {
@@ -260,6 +260,6 @@ fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
 
 pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let parent = path.parent().map(fs::metadata).transpose()?;
-    let here = fs::metadata(path)?;
-    Ok(parent.is_some_and(|parent| parent.dev() != here.dev()))
+    let metadata = fs::metadata(path)?;
+    Ok(parent.is_some_and(|parent| parent.dev() != metadata.dev()))
 }

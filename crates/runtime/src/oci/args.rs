@@ -72,11 +72,12 @@ fn read_options(args: impl IntoIterator<Item = String>) -> Result<Options, Strin
     let mut options = Options::default();
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
-        let (name, inline) = match arg.split_once('=') {
+        let (name, inline_value) = match arg.split_once('=') {
             Some((name, value)) if name.starts_with("--") => (name.to_owned(), Some(value.to_owned())),
             _ => (arg, None),
         };
-        let mut value = || inline.clone().or_else(|| args.next()).ok_or(format!("{name} requires a value"));
+        let mut value =
+            || inline_value.clone().or_else(|| args.next()).ok_or(format!("{name} requires a value"));
 
         match name.as_str() {
             "--root" => options.root = Some(value()?.into()),

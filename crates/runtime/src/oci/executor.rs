@@ -39,11 +39,13 @@ impl ContainerExecutor {
         let terminal_owner = (process.terminal() == Some(true)).then(|| process.user().uid());
         // Installing a filter takes either no_new_privs, which disables setuid programs, or CAP_SYS_ADMIN.
         let needs_admin = seccomp.is_some() && process.no_new_privileges() != Some(true);
-        let needed = [needs_admin.then_some(Capability::SysAdmin), terminal_owner.map(|_| Capability::Chown)];
+        let extra_capabilities =
+            [needs_admin.then_some(Capability::SysAdmin), terminal_owner.map(|_| Capability::Chown)];
         let capabilities = process.capabilities().clone();
         if let Some(mut sets) = capabilities.clone() {
-            let [effective, permitted] = [sets.effective(), sets.permitted()]
-                .map(|set| set.iter().flatten().chain(needed.iter().flatten()).copied().collect());
+            let [effective, permitted] = [sets.effective(), sets.permitted()].map(|set| {
+                set.iter().flatten().chain(extra_capabilities.iter().flatten()).copied().collect()
+            });
             sets.set_effective(Some(effective)).set_permitted(Some(permitted));
             process.set_capabilities(Some(sets));
         }
@@ -85,14 +87,14 @@ impl Executor for ContainerExecutor {
         restore_working_dir(spec).map_err(other)?;
 
         let program = find_program(spec, args).map_err(other)?;
-        let strings: Result<Vec<CString>, NulError> =
+        let c_args: Result<Vec<CString>, NulError> =
             args.iter().map(|arg| CString::new(arg.as_str())).collect();
-        let strings = strings.map_err(|_| ExecutorError::InvalidArg)?;
+        let c_args = c_args.map_err(|_| ExecutorError::InvalidArg)?;
 
         // The container would inherit ignored and blocked signals, and a shell cannot trap an ignored one.
         sys::reset_signals().map_err(other)?;
 
-        let Err(error) = nix::unistd::execv(&program, &strings);
+        let Err(error) = nix::unistd::execv(&program, &c_args);
         // `create` has already succeeded, so this error goes to the container's own log.
         let name = program.to_string_lossy();
 
@@ -122,19 +124,19 @@ fn find_program(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidat
     let error = |text: String| ExecutorValidationError::ArgValidationError(text);
     let name = args.first().map(String::as_str).unwrap_or_default();
 
-    let mut seen = None;
+    let mut non_executable = None;
     for candidate in candidates(spec, name) {
         let path =
             CString::new(candidate.as_str()).map_err(|_| error(format!("{name:?} {NOT_FOUND_TEXT}")))?;
         let is_file = Path::new(&candidate).metadata().map(|metadata| metadata.is_file());
         match is_file {
             Ok(true) if sys::may_execute(&path) => return Ok(path),
-            Ok(_) => seen = Some(candidate),
+            Ok(_) => non_executable = Some(candidate),
             Err(_) => {}
         }
     }
 
-    Err(error(match seen {
+    Err(error(match non_executable {
         Some(path) => format!("{path:?} {NOT_EXECUTABLE_TEXT}: it is not a file that this user may execute"),
         None => format!("{name:?} {NOT_FOUND_TEXT}: check the command, the image and its PATH"),
     }))

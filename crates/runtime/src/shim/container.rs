@@ -39,6 +39,7 @@ pub(super) struct Container {
 
 struct Output {
     file: LogFile,
+    /// Both arrays are in the order of `STREAMS`.
     pipes: [Option<File>; 2],
     lines: [Lines; 2],
 }
@@ -49,9 +50,10 @@ impl Container {
     /// Creates the container's state and stdio pipes. The returned descriptors are for the OCI runtime.
     pub fn new(create: Create) -> io::Result<(Self, [OwnedFd; 3])> {
         let file = LogFile::open(&create.log, create.log_max_bytes, create.log_max_files)?;
-        let (out, out_write) = output_pipe()?;
-        let (err, err_write) = output_pipe()?;
-        let output = Output { file, pipes: [Some(out), Some(err)], lines: Default::default() };
+        let (stdout_read, stdout_write) = output_pipe()?;
+        let (stderr_read, stderr_write) = output_pipe()?;
+        let output =
+            Output { file, pipes: [Some(stdout_read), Some(stderr_read)], lines: Default::default() };
         let (stdin, input) = if create.stdin && !create.tty {
             pipe2(OFlag::O_CLOEXEC).map(|(read, write)| (read, Some(write)))?
         } else {
@@ -62,13 +64,14 @@ impl Container {
         let viewers = Viewers::default();
         let container = Self { create, pid: None, started_at: None, exit: None, output, input, viewers };
 
-        Ok((container, [stdin, out_write, err_write]))
+        Ok((container, [stdin, stdout_write, stderr_write]))
     }
 
     /// Switches the container's input and output to its terminal.
     pub fn set_terminal(&mut self, terminal: OwnedFd) -> io::Result<()> {
         self.input = Some(terminal.try_clone()?);
         if let Some(output) = &mut self.output {
+            // A terminal's output counts as stdout.
             output.pipes[0] = Some(terminal.into());
         }
         Ok(())

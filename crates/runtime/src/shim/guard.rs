@@ -66,8 +66,9 @@ pub(crate) fn read(paths: &GuardPaths) -> io::Result<Deadlines> {
 /// Runs until no pod has a lease.
 fn enforce(paths: &GuardPaths, cgroups: &Cgroups) {
     // An earlier guard may have frozen any pod.
-    let known = files::names(&paths.pods).unwrap_or_default();
-    let mut frozen: BTreeSet<PodUid> = known.into_iter().filter_map(|name| PodUid::new(name).ok()).collect();
+    let pod_names = files::names(&paths.pods).unwrap_or_default();
+    let mut frozen_pods: BTreeSet<PodUid> =
+        pod_names.into_iter().filter_map(|name| PodUid::new(name).ok()).collect();
     let mut deadlines = None;
     loop {
         deadlines = read(paths).ok().or(deadlines);
@@ -79,11 +80,12 @@ fn enforce(paths: &GuardPaths, cgroups: &Cgroups) {
             // Repeated in every round: the cgroup may be new, and a failed write is retried.
             for uid in deadlines.keys().filter(|uid| is_expired(uid)) {
                 let _ = cgroups.freeze_pod(uid, true);
-                frozen.insert(uid.clone());
+                frozen_pods.insert(uid.clone());
             }
 
-            frozen.retain(|uid| is_expired(uid) || cgroups.freeze_pod(uid, false).is_err());
-            if deadlines.is_empty() && frozen.is_empty() {
+            // Thaw the pods whose lease is valid again, and keep those for which that fails.
+            frozen_pods.retain(|uid| is_expired(uid) || cgroups.freeze_pod(uid, false).is_err());
+            if deadlines.is_empty() && frozen_pods.is_empty() {
                 return;
             }
         }

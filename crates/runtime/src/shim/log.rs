@@ -43,7 +43,7 @@ pub(super) struct Lines {
 
 impl LogFile {
     pub fn open(path: &Path, max_bytes: u64, max_files: u32) -> io::Result<Self> {
-        let file = open(path)?;
+        let file = open_for_append(path)?;
         let size = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, size, max_bytes, max_files: max_files.max(1) })
     }
@@ -86,13 +86,13 @@ impl LogFile {
             _ => fs::rename(&self.path, numbered(&self.path, 1))?,
         }
 
-        self.file = open(&self.path)?;
+        self.file = open_for_append(&self.path)?;
         self.size = 0;
         Ok(())
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)
 }
 
@@ -108,14 +108,14 @@ impl Lines {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             let mut rest = part;
             while self.partial.len() + rest.len() > MAX_LINE_BYTES {
-                let (fits, more) = rest.split_at(MAX_LINE_BYTES - self.partial.len());
-                if more == b"\n" {
+                let (head, tail) = rest.split_at(MAX_LINE_BYTES - self.partial.len());
+                if tail == b"\n" {
                     break;
                 }
 
-                self.partial.extend_from_slice(fits);
+                self.partial.extend_from_slice(head);
                 self.emit(stream, now, 'P', out);
-                rest = more;
+                rest = tail;
             }
 
             self.partial.extend_from_slice(rest);
@@ -166,14 +166,18 @@ mod tests {
 
     #[test]
     fn long_lines_are_cut_and_marked() {
-        let long = vec![b'x'; MAX_LINE_BYTES];
-        assert_eq!(lines(&[&long, b"\n"]).len(), MAX_LINE_BYTES + 3, "exactly as long as allowed: one line");
+        let long_line = vec![b'x'; MAX_LINE_BYTES];
+        assert_eq!(
+            lines(&[&long_line, b"\n"]).len(),
+            MAX_LINE_BYTES + 3,
+            "exactly as long as allowed: one line"
+        );
 
-        let cut = lines(&[&long, b"y\n"]);
-        assert!(cut.starts_with("P xxx") && cut.ends_with("x\nF y\n"));
+        let split_output = lines(&[&long_line, b"y\n"]);
+        assert!(split_output.starts_with("P xxx") && split_output.ends_with("x\nF y\n"));
 
-        let whole: Vec<u8> = long.iter().chain(b"y\n").copied().collect();
-        assert_eq!(lines(&[&whole]), cut, "independent of how the input is split");
+        let single_chunk: Vec<u8> = long_line.iter().chain(b"y\n").copied().collect();
+        assert_eq!(lines(&[&single_chunk]), split_output, "independent of how the input is split");
     }
 
     #[test]

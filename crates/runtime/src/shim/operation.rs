@@ -74,12 +74,12 @@ pub(super) struct Plan<'a> {
 pub(super) fn spawn(
     dir: &Path,
     program: Option<&Path>,
-    plan: Plan,
+    call: Plan,
     caller: Caller,
 ) -> io::Result<(Pid, Operation)> {
-    let files = format!("{}-{}-{}", plan.id, caller.connection, caller.request);
-    let log = dir.join(format!("oci-{files}.log"));
-    let pid_file = dir.join(format!("oci-{files}.pid"));
+    let file_stem = format!("{}-{}-{}", call.id, caller.connection, caller.request);
+    let log = dir.join(format!("oci-{file_stem}.log"));
+    let pid_file = dir.join(format!("oci-{file_stem}.pid"));
 
     let mut command = Command::new(program.unwrap_or(Path::new("/proc/self/exe")));
     if program.is_none() {
@@ -87,9 +87,9 @@ pub(super) fn spawn(
     }
 
     command.arg("--root").arg(oci_root(dir)).arg("--log").arg(&log).args(["--log-format", "json"]);
-    command.arg(plan.kind.verb());
+    command.arg(call.kind.verb());
 
-    match (&plan.kind, plan.input) {
+    match (&call.kind, call.input) {
         (Kind::Create { .. }, Some(bundle)) => {
             command.arg("--bundle").arg(bundle).arg("--pid-file").arg(&pid_file);
         }
@@ -103,16 +103,16 @@ pub(super) fn spawn(
     }
 
     let mut console = None;
-    if plan.tty {
-        let name = format!("oci-{files}.tty");
+    if call.tty {
+        let name = format!("oci-{file_stem}.tty");
         let socket = protocol::console(dir, &name)?;
         let path = dir.join(name);
         command.arg("--console-socket").arg(&path);
         console = Some((path, socket));
     }
 
-    command.arg(&plan.id).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").process_group(0);
-    match plan.stdio {
+    command.arg(&call.id).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").process_group(0);
+    match call.stdio {
         Some([stdin, stdout, stderr]) => {
             command.stdin(Stdio::from(stdin)).stdout(Stdio::from(stdout)).stderr(Stdio::from(stderr));
         }
@@ -122,10 +122,10 @@ pub(super) fn spawn(
     }
 
     let child = command.spawn()?;
-    let deadline = clock::monotonic() + Duration::from_millis(plan.limit_ms);
+    let deadline = clock::monotonic() + Duration::from_millis(call.limit_ms);
     let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
-    let kind = plan.kind;
-    let limit_ms = plan.limit_ms;
+    let kind = call.kind;
+    let limit_ms = call.limit_ms;
 
     Ok((pid, Operation { kind, caller, deadline, limit_ms, timed_out: false, log, pid_file, console }))
 }

@@ -31,7 +31,7 @@ pub(super) struct Pause {
 impl Pause {
     /// Creates the PID namespace and a symlink to it at `link`. Blocks until the pause process has isolated itself.
     pub fn spawn(link: &Path) -> io::Result<Pause> {
-        let own = File::open("/proc/self/ns/pid")?;
+        let own_namespace = File::open("/proc/self/ns/pid")?;
         unshare(CloneFlags::CLONE_NEWPID)?;
 
         let mut command = Command::new("/proc/self/exe");
@@ -39,19 +39,21 @@ impl Pause {
 
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         // Switch back, so that later children start in the shim's own PID namespace.
-        setns(&own, CloneFlags::CLONE_NEWPID)?;
+        setns(&own_namespace, CloneFlags::CLONE_NEWPID)?;
 
         let mut child = child?;
-        let (Some(shim), Some(mut ready)) = (child.stdin.take(), child.stdout.take()) else {
+        let (Some(lifeline), Some(mut ready_pipe)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(io::Error::other("the pause process has no pipes"));
         };
 
-        ready.read_exact(&mut [0]).map_err(|_| io::Error::other("the pod's pause process did not start"))?;
+        ready_pipe
+            .read_exact(&mut [0])
+            .map_err(|_| io::Error::other("the pod's pause process did not start"))?;
         files::remove_file(link)?;
         symlink(format!("/proc/{}/ns/pid", child.id()), link)?;
 
         let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
-        Ok(Pause { pid, _shim: shim })
+        Ok(Pause { pid, _shim: lifeline })
     }
 }
 
@@ -62,6 +64,8 @@ pub(super) fn run() -> io::Result<()> {
     prctl::set_name(c"pause")?;
     isolate()?;
     sys::release_memory();
+
+    // Tell the shim that this process is ready, then block until the shim closes the pipe.
     io::stdout().write_all(b"\n")?;
     io::copy(&mut io::stdin(), &mut io::sink())?;
 

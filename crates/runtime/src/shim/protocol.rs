@@ -215,9 +215,9 @@ pub(crate) fn send(socket: impl AsFd, message: &impl Serialize, fds: &[BorrowedF
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "message too long for a shim"));
     }
 
-    let raw: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
-    let rights = [ControlMessage::ScmRights(&raw)];
-    let control = if raw.is_empty() { &[][..] } else { &rights[..] };
+    let raw_fds: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
+    let rights = [ControlMessage::ScmRights(&raw_fds)];
+    let control = if raw_fds.is_empty() { &[][..] } else { &rights[..] };
     let flags = MsgFlags::MSG_NOSIGNAL;
     sendmsg::<()>(socket.as_fd().as_raw_fd(), &[IoSlice::new(&bytes)], control, flags, None)?;
 
@@ -244,8 +244,8 @@ fn receive_bytes(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec
 
     let mut fds = Vec::new();
     for message in received.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(raw) = message {
-            fds.extend(raw.into_iter().map(crate::sys::adopt_fd));
+        if let ControlMessageOwned::ScmRights(raw_fds) = message {
+            fds.extend(raw_fds.into_iter().map(crate::sys::adopt_fd));
         }
     }
 

@@ -156,14 +156,14 @@ impl Server {
             }
         }
 
-        let mut polled = poll(&mut fds, self.timeout());
-        if polled == Ok(0) && self.operations.is_empty() {
+        let mut poll_result = poll(&mut fds, self.timeout());
+        if poll_result == Ok(0) && self.operations.is_empty() {
             // Every pod has a shim and most are idle, so release memory just before a long wait.
             crate::sys::release_memory();
-            polled = poll(&mut fds, PollTimeout::NONE);
+            poll_result = poll(&mut fds, PollTimeout::NONE);
         }
 
-        match polled {
+        match poll_result {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -224,6 +224,7 @@ impl Server {
         }
     }
 
+    /// `Ok(None)` means that the response follows when the OCI runtime has finished.
     fn call(&mut self, caller: Caller, call: Call, fds: Vec<OwnedFd>) -> Result<Option<Response>, Refusal> {
         match call {
             Call::Create(create) => self.create(caller, create),
@@ -274,8 +275,8 @@ impl Server {
                 send_signal(pid, signal)
             }
             Call::SignalSession { session, signal } => {
-                let found = self.sessions.iter().find(|(_, known)| known.session == session);
-                let pid = *found.ok_or(Refusal::NotRunning)?.0;
+                let entry = self.sessions.iter().find(|(_, candidate)| candidate.session == session);
+                let pid = *entry.ok_or(Refusal::NotRunning)?.0;
 
                 if signal == libc::SIGKILL {
                     // Kill the whole process group, as closing a terminal would.
@@ -314,35 +315,36 @@ impl Server {
         let name = create.name.clone();
         let bundle = create.bundle.clone();
         let limit_ms = create.limit_ms;
-        let io = |error: io::Error| Refusal::Io(error.to_string());
+        let io_refusal = |error: io::Error| Refusal::Io(error.to_string());
 
         if create.shared_pid && self.pause.is_none() {
-            self.pause = Some(Pause::spawn(&self.dir.join(SHARED_PID)).map_err(io)?);
+            self.pause = Some(Pause::spawn(&self.dir.join(SHARED_PID)).map_err(io_refusal)?);
         }
 
         let tty = create.tty;
-        let (container, stdio) = Container::new(create).map_err(io)?;
+        let (container, stdio) = Container::new(create).map_err(io_refusal)?;
         let kind = Kind::Create { name: name.clone() };
         let id = container.id();
         let stdio = Some(stdio);
-        let spawned = self.spawn(caller, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
+        let result = self.spawn(caller, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
         self.containers.insert(name, container);
 
-        spawned
+        result
     }
 
     fn spawn(&mut self, caller: Caller, plan: Plan) -> Result<Option<Response>, Refusal> {
-        let spawned = operation::spawn(&self.dir, self.program.as_deref(), plan, caller);
-        let (pid, operation) = spawned.map_err(|error| Refusal::Io(error.to_string()))?;
+        let result = operation::spawn(&self.dir, self.program.as_deref(), plan, caller);
+        let (pid, operation) = result.map_err(|error| Refusal::Io(error.to_string()))?;
         self.operations.insert(pid, operation);
         Ok(None)
     }
 
     fn reap(&mut self) -> io::Result<()> {
+        // Signals coalesce, so they are only drained. `waitpid` finds every child that has exited.
         while self.children.read_signal()?.is_some() {}
 
         loop {
-            let (pid, end) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            let (pid, process_exit) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, ProcessExit { code, signal: None }),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => {
                     let signal = signal as i32;
@@ -354,8 +356,8 @@ impl Server {
             };
 
             match self.operations.remove(&pid) {
-                Some(operation) => self.handle_operation_exit(&operation, end),
-                None => self.handle_process_exit(pid, end),
+                Some(operation) => self.handle_operation_exit(&operation, process_exit),
+                None => self.handle_process_exit(pid, process_exit),
             }
         }
 
@@ -366,16 +368,16 @@ impl Server {
         Ok(())
     }
 
-    fn handle_operation_exit(&mut self, operation: &Operation, end: ProcessExit) {
-        let outcome = operation.finish(end.code);
+    fn handle_operation_exit(&mut self, operation: &Operation, process_exit: ProcessExit) {
+        let outcome = operation.finish(process_exit.code);
         let pid = *outcome.as_ref().unwrap_or(&None);
         let answer = outcome.and_then(|pid| {
             let answer = self.apply_operation(operation, pid);
             let terminal = operation.terminal()?;
             match (&operation.kind, terminal) {
                 (Kind::Create { name }, Some(terminal)) => {
-                    let set = self.container(name)?.set_terminal(terminal);
-                    set.map_err(|error| Refusal::Io(error.to_string()))?;
+                    let result = self.container(name)?.set_terminal(terminal);
+                    result.map_err(|error| Refusal::Io(error.to_string()))?;
                     Ok(answer.into())
                 }
                 (_, fd) => Ok(Response { answer, fd }),
@@ -384,7 +386,7 @@ impl Server {
 
         if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
             // The ID is never reused, so any state that the runtime left behind is harmless.
-            self.containers.retain(|known, container| known != name || container.is_running());
+            self.containers.retain(|other_name, container| other_name != name || container.is_running());
         }
 
         // Respond before sending the exit event, because the process may already have exited.
@@ -427,15 +429,15 @@ impl Server {
 
     /// Handles a process that exited before its PID was known.
     fn handle_early_exit(&mut self, pid: Pid) {
-        if let Some(at) = self.early_exits.iter().position(|(known, _)| *known == pid) {
-            let (_, end) = self.early_exits.remove(at);
-            self.handle_process_exit(pid, end);
+        if let Some(index) = self.early_exits.iter().position(|(exited_pid, _)| *exited_pid == pid) {
+            let (_, process_exit) = self.early_exits.remove(index);
+            self.handle_process_exit(pid, process_exit);
         }
     }
 
-    fn handle_process_exit(&mut self, pid: Pid, end: ProcessExit) {
+    fn handle_process_exit(&mut self, pid: Pid, process_exit: ProcessExit) {
         if let Some(Session { connection, session }) = self.sessions.remove(&pid) {
-            self.send_message(connection, &Message::SessionExited { session, code: end.code });
+            self.send_message(connection, &Message::SessionExited { session, code: process_exit.code });
             return;
         }
 
@@ -444,13 +446,13 @@ impl Server {
             return;
         }
 
-        let found = self.containers.values_mut().find(|container| container.pid == Some(pid));
-        let Some(container) = found else {
-            self.early_exits.push((pid, end));
+        let owner = self.containers.values_mut().find(|container| container.pid == Some(pid));
+        let Some(container) = owner else {
+            self.early_exits.push((pid, process_exit));
             return;
         };
 
-        let exit = container.record_exit(end.code, end.signal, &mut self.buffer);
+        let exit = container.record_exit(process_exit.code, process_exit.signal, &mut self.buffer);
         let name = container.create.name.clone();
         let attempt = container.create.attempt;
         let message = Message::Exited { name, attempt, exit };

@@ -18,6 +18,7 @@ pub(super) struct Viewers {
 }
 
 struct Viewer {
+    /// 0 for stdout, 1 for stderr.
     stream: usize,
     pipe: File,
     pending: Vec<u8>,

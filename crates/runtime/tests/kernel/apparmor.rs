@@ -46,9 +46,9 @@ fn missing_named_profile_prevents_the_start() {
         let mut spec = host.shell("main", "true");
         use_missing_profile(&mut spec);
 
-        let refused = host.runtime().start_container(&uid, spec).await;
+        let result = host.runtime().start_container(&uid, spec).await;
 
-        match refused {
+        match result {
             Err(StartError::Prepare(PrepareError::AppArmor(AppArmorError::Disabled(_)))) => {
                 assert!(!apparmor::is_enabled());
             }

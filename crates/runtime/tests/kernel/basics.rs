@@ -39,12 +39,12 @@ fn process_merges_the_image_and_the_spec() {
             (Some(vec!["/bin/echo", "mine"]), Some(vec!["args"]), "mine args\n"),
         ];
 
-        let owned = |words: Vec<&str>| words.into_iter().map(str::to_owned).collect();
+        let to_strings = |words: Vec<&str>| words.into_iter().map(str::to_owned).collect();
         for (number, (command, args, expected)) in cases.into_iter().enumerate() {
             let change = |spec: &mut runtime::spec::ContainerSpec| {
                 spec.image = image;
-                spec.command = command.map(owned);
-                spec.args = args.map(owned);
+                spec.command = command.map(to_strings);
+                spec.args = args.map(to_strings);
             };
 
             let (log, exit) = host.output(&format!("case{number}"), change, "").await;
@@ -72,8 +72,8 @@ fn unrunnable_command_exits_with_127_or_126() {
             let mut spec = host.shell(name, "");
             spec.command = Some(vec![command.to_owned()]);
 
-            let refused = host.runtime().start_container(&uid, spec.clone()).await;
-            let Err(StartError::CannotRun(exit)) = refused else { panic!("{command}: {refused:?}") };
+            let result = host.runtime().start_container(&uid, spec.clone()).await;
+            let Err(StartError::CannotRun(exit)) = result else { panic!("{command}: {result:?}") };
 
             assert_eq!((exit.code, exit.reason), (code, ExitReason::CannotRun), "{}", exit.message);
             assert!(exit.message.contains(command), "{}", exit.message);
@@ -91,10 +91,10 @@ fn unrunnable_command_exits_with_127_or_126() {
 fn stop_kills_after_the_grace_period() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
-        let polite =
+        let handles_term =
             host.shell("polite", "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.05; done");
-        let deaf = host.shell("deaf", "trap '' TERM; echo up; while true; do sleep 0.05; done");
-        for spec in [polite, deaf] {
+        let ignores_term = host.shell("deaf", "trap '' TERM; echo up; while true; do sleep 0.05; done");
+        for spec in [handles_term, ignores_term] {
             let name = spec.name.clone();
             host.runtime().start_container(&uid, spec).await.unwrap();
             let is_up = async || (host.log(&uid, name.as_str()).await == "up\n").then_some(());
@@ -124,8 +124,8 @@ fn restart_has_a_fresh_root_and_a_previous_log() {
         }
 
         assert_eq!(host.log(&uid, "main").await, "try 2\n");
-        let previous = runtime::LogOptions { previous: true, ..Default::default() };
-        assert_eq!(host.log_with(&uid, "main", previous).await, "try 1\n");
+        let previous_attempt = runtime::LogOptions { previous: true, ..Default::default() };
+        assert_eq!(host.log_with(&uid, "main", previous_attempt).await, "try 1\n");
 
         let logs = host.config.data.join("pods/p1/logs/main");
         assert_eq!(std::fs::read_dir(logs).unwrap().count(), 2, "older logs are gone");

@@ -73,8 +73,9 @@ fn exec_joins_a_nested_v2_cgroup() {
 fn v1_hierarchy_on_a_v2_host_is_ignored() {
     on_v2_host(async |host| {
         // A hierarchy without controllers takes none away from the machine.
-        let extra = host.tmpfs("v1");
-        mount(Some("extra"), &extra, Some("cgroup"), MsFlags::empty(), Some("none,name=systemd")).unwrap();
+        let mount_point = host.tmpfs("v1");
+        mount(Some("extra"), &mount_point, Some("cgroup"), MsFlags::empty(), Some("none,name=systemd"))
+            .unwrap();
         host.kill_agent();
         host.open().await.unwrap();
 

@@ -15,8 +15,8 @@ fn disk(host: &Host) -> (PathBuf, File) {
     let image = host.dir.join("disk");
     fs::write(&image, format!("{:512}", "secret")).unwrap();
 
-    let attached = Command::new("losetup").args(["--find", "--show"]).arg(&image).output().unwrap();
-    let path = PathBuf::from(String::from_utf8(attached.stdout).unwrap().trim());
+    let losetup_output = Command::new("losetup").args(["--find", "--show"]).arg(&image).output().unwrap();
+    let path = PathBuf::from(String::from_utf8(losetup_output.stdout).unwrap().trim());
     let file = File::open(&path).unwrap();
     assert!(Command::new("losetup").arg("--detach").arg(&path).status().unwrap().success());
 
@@ -47,20 +47,20 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     let (path, disk) = disk(host);
     let dev = dev(host, &disk);
     let number = disk.metadata().unwrap().rdev();
-    let make = format!("mknod /dev/made b {} {}", libc::major(number), libc::minor(number));
+    let mknod_command = format!("mknod /dev/made b {} {}", libc::major(number), libc::minor(number));
     let script = format!(
-        "exec 2>&1; {make}; for disk in /host/disk /host/sub/disk /dev/one /dev/made; do head -c 6 $disk; done; \
+        "exec 2>&1; {mknod_command}; for disk in /host/disk /host/sub/disk /dev/one /dev/made; do head -c 6 $disk; done; \
          head -c 3 /host/zero | wc -c; head -c 4 /dev/random | wc -c"
     );
 
     let mounts = [(dev.clone(), "/host"), (dev.join("disk"), "/dev/one"), (dev.join("zero"), "/dev/random")];
     let mounts = Vec::from(mounts.map(|(source, target)| host_path(&source, target)));
-    let confined = |spec: &mut ContainerSpec| {
+    let confine = |spec: &mut ContainerSpec| {
         spec.mounts = mounts.clone();
         spec.security.add_capabilities = vec!["MKNOD".into()];
     };
 
-    let (log, _) = host.output("p1", confined, &script).await;
+    let (log, _) = host.output("p1", confine, &script).await;
     assert!(log.matches("Operation not permitted").count() == 4 && log.ends_with("\n3\n4\n"), "{log}");
     assert!(!log.contains("mknod"), "{log}");
 
@@ -78,16 +78,17 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
         assert_eq!(log.trim_end(), expected, "{permissions}");
     }
 
-    let empty = host.tmpfs("empty");
-    let privileged = |spec: &mut ContainerSpec| {
+    let empty_volume = host.tmpfs("empty");
+    let make_privileged = |spec: &mut ContainerSpec| {
         spec.mounts = mounts.clone();
         spec.security.privileged = true;
-        spec.mounts.push(host_path(&empty, "/dev/net"));
+        spec.mounts.push(host_path(&empty_volume, "/dev/net"));
     };
 
-    let (log, _) = host.output("p2", privileged, &format!("{script}; head -c 6 {}", path.display())).await;
+    let (log, _) =
+        host.output("p2", make_privileged, &format!("{script}; head -c 6 {}", path.display())).await;
     assert_eq!(log.trim_end(), "secretsecretsecretsecret3\n4\nsecret");
-    assert_eq!(fs::read_dir(empty).unwrap().count(), 0, "no node is created in a volume");
+    assert_eq!(fs::read_dir(empty_volume).unwrap().count(), 0, "no node is created in a volume");
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn volume_at_dev_keeps_terminals_and_is_unchanged() {
         let dev = dev(host, &disk);
         for (pod, privileged, expected) in [("p1", false, "not permitted"), ("p2", true, "secret")] {
             let uid = host.pod(pod).await;
-            let before = snapshot(&dev);
+            let snapshot_before = snapshot(&dev);
             let mut spec =
                 host.shell("main", "tty; touch /dev/shm/own; echo up > /dev/console; exec sleep 1000");
             spec.mounts = vec![host_path(&dev, "/dev")];
@@ -135,15 +136,15 @@ fn volume_at_dev_keeps_terminals_and_is_unchanged() {
             assert!(output.starts_with("/dev/pts/1") && output.contains(expected), "{output}");
 
             fs::remove_file(dev.join("later")).unwrap();
-            assert_eq!(snapshot(&dev), before);
+            assert_eq!(snapshot(&dev), snapshot_before);
 
             spec.name = "other".parse().unwrap();
             spec.mounts.push(host_path(&host.dir.join("disk"), "/dev/absent"));
-            let refused = host.runtime().start_container(&uid, spec).await.unwrap_err().to_string();
-            assert!(refused.contains("/dev/absent: the volume at /dev has no such path"), "{refused}");
+            let message = host.runtime().start_container(&uid, spec).await.unwrap_err().to_string();
+            assert!(message.contains("/dev/absent: the volume at /dev has no such path"), "{message}");
 
             host.runtime().remove_pod(&uid).await.unwrap();
-            assert_eq!(snapshot(&dev), before);
+            assert_eq!(snapshot(&dev), snapshot_before);
             assert!(!dev.join("shm/own").exists());
         }
     });

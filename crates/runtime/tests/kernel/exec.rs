@@ -35,17 +35,18 @@ fn exec_has_streams_exit_code_and_confinement() {
             (out, err, session.wait().await.unwrap())
         };
 
-        let cat = ExecSpec { stdin: true, ..shell("wc -c; echo bad >&2; exit 5") };
-        let (out, err, code) = run(cat, &"x".repeat(300_000)).await;
+        let with_input = ExecSpec { stdin: true, ..shell("wc -c; echo bad >&2; exit 5") };
+        let (out, err, code) = run(with_input, &"x".repeat(300_000)).await;
         assert_eq!((out.trim(), err.as_str(), code), ("300000", "bad\n", 5));
 
-        let env = ExecSpec {
+        let with_env = ExecSpec {
             env: vec![("B".into(), "exec".into())],
             cwd: Some("/tmp".into()),
             ..shell("echo $A $B; pwd")
         };
-        assert_eq!(run(env, "").await, ("container exec\n/tmp\n".into(), String::new(), 0));
+        assert_eq!(run(with_env, "").await, ("container exec\n/tmp\n".into(), String::new(), 0));
 
+        // The default capabilities are the bits a00425fb.
         let status = "grep -E '^(Seccomp|NoNewPrivs|CapBnd):' /proc/self/status; ls /proc/self/fd; mount -t tmpfs x /tmp";
         let (out, err, _) = run(shell(status), "").await;
         assert!(
@@ -58,8 +59,8 @@ fn exec_has_streams_exit_code_and_confinement() {
         let (_, _, code) = run(shell("kill -9 $$"), "").await;
         assert_eq!(code, 137);
 
-        let missing = ExecSpec { args: vec!["nosuch".into()], ..ExecSpec::default() };
-        match host.runtime().exec(&uid, &name, missing).await {
+        let missing_command = ExecSpec { args: vec!["nosuch".into()], ..ExecSpec::default() };
+        match host.runtime().exec(&uid, &name, missing_command).await {
             Err(ExecError::CannotRun { code: 127, message }) => {
                 assert!(message.contains("nosuch"), "{message}")
             }
@@ -68,8 +69,8 @@ fn exec_has_streams_exit_code_and_confinement() {
 
         for cwd in ["/proc/self/fd/3", "/proc/self/fd/5", "/proc/self/fd/7", "/proc/self/fd/10"] {
             let spec = ExecSpec { cwd: Some(cwd.to_owned()), ..shell("pwd; ls") };
-            let refused = host.runtime().exec(&uid, &name, spec).await;
-            assert!(refused.is_err(), "{cwd}");
+            let result = host.runtime().exec(&uid, &name, spec).await;
+            assert!(result.is_err(), "{cwd}");
         }
     });
 }
@@ -90,7 +91,7 @@ fn dropped_session_kills_only_its_process() {
         drop(session);
         until("its process has ended", async || (count() == 1).then_some(())).await;
         host.runtime().stop_container(&uid, &name, Duration::ZERO).await.unwrap();
-        let refused = host.runtime().exec(&uid, &name, shell("true")).await;
-        assert!(matches!(refused, Err(ExecError::NotRunning)));
+        let result = host.runtime().exec(&uid, &name, shell("true")).await;
+        assert!(matches!(result, Err(ExecError::NotRunning)));
     });
 }

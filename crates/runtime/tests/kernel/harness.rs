@@ -119,6 +119,7 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
     }
 
     let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
+    // The mount point is the fifth field.
     let mounts = table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
     let mut mounts: Vec<PathBuf> = mounts.filter(|mount| mount.starts_with(dir)).collect();
     mounts.reverse();
@@ -145,11 +146,11 @@ fn sweep() {
 
 /// The shims that serve pods below `dir`.
 pub fn shims(dir: &Path) -> Vec<i32> {
-    let wanted = dir.to_string_lossy().into_owned();
+    let directory = dir.to_string_lossy().into_owned();
     let is_ours = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        line.starts_with("skein shim") && line.contains(&format!("{wanted}/"))
+        line.starts_with("skein shim") && line.contains(&format!("{directory}/"))
     };
 
     let entries = fs::read_dir("/proc").unwrap().flatten();
@@ -388,19 +389,20 @@ impl Host {
         for controller in hierarchies() {
             let parent = controller.join(cgroup.trim_start_matches('/'));
             let leftover: Vec<_> =
-                fs::read_dir(&parent).into_iter().flatten().flatten().map(|e| e.path()).collect();
+                fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
             assert!(!leftover.iter().any(|path| path.is_dir()), "cgroups {leftover:?}");
         }
 
         let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         let mounts: Vec<&str> =
             table.lines().filter(|line| line.contains(&*self.dir.to_string_lossy())).collect();
+        // Only the tmpfs of the run directory remains.
         assert_eq!(mounts.len(), 1, "mounts {mounts:?}");
 
         for leftover in ["data/pods", "run/pods", "run/netns", "run/utsns", "run/ipcns", "data/staging"] {
             let leftover = self.dir.join(leftover);
             let names: Vec<_> =
-                fs::read_dir(&leftover).into_iter().flatten().flatten().map(|e| e.path()).collect();
+                fs::read_dir(&leftover).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
             assert!(names.is_empty(), "files {names:?}");
         }
     }

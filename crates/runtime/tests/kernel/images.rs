@@ -62,8 +62,8 @@ pub fn add_raw(tar: &mut tar::Builder<Vec<u8>>, kind: tar::EntryType, path: &str
 
 pub fn busybox_layer() -> Vec<u8> {
     // The set-up provides a static one in the checkout if the system's is linked dynamically.
-    let provided = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.cache/tools/bin/busybox");
-    let busybox = std::fs::read(provided).or_else(|_| std::fs::read("/bin/busybox"));
+    let checkout_path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.cache/tools/bin/busybox");
+    let busybox = std::fs::read(checkout_path).or_else(|_| std::fs::read("/bin/busybox"));
     let busybox = busybox.expect("run 'scripts/setup.sh test' first");
 
     let mut tar = tar::Builder::new(Vec::new());
@@ -115,14 +115,14 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
     };
 
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
-    let compressed: Vec<Value> = layers
+    let layer_descriptors: Vec<Value> = layers
         .iter()
         .enumerate()
         .map(|(index, layer)| match index {
             0 => blob(gzip(layer), "application/vnd.oci.image.layer.v1.tar+gzip"),
             1 => {
-                let compressed = zstd::encode_all(layer.as_slice(), 1).unwrap();
-                blob(compressed, "application/vnd.oci.image.layer.v1.tar+zstd")
+                let layer_descriptors = zstd::encode_all(layer.as_slice(), 1).unwrap();
+                blob(layer_descriptors, "application/vnd.oci.image.layer.v1.tar+zstd")
             }
             _ => blob(layer.clone(), "application/vnd.oci.image.layer.v1.tar"),
         })
@@ -140,7 +140,7 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": config,
-        "layers": compressed,
+        "layers": layer_descriptors,
     });
 
     let mut descriptor =
@@ -148,7 +148,10 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
     descriptor["annotations"] = json!({ "org.opencontainers.image.ref.name": "box:1" });
 
     let manifest: Digest = serde_json::from_value(descriptor["digest"].clone()).unwrap();
-    let layers = compressed.iter().map(|l| serde_json::from_value(l["digest"].clone()).unwrap()).collect();
+    let layers = layer_descriptors
+        .iter()
+        .map(|layer| serde_json::from_value(layer["digest"].clone()).unwrap())
+        .collect();
     let index = json!({ "schemaVersion": 2, "manifests": [descriptor] });
     files.push(("index.json".to_owned(), index.to_string().into_bytes()));
 

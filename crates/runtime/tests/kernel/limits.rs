@@ -81,17 +81,17 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
             CgroupVersion::V1 => read("/cpu", "cpu.shares"),
             CgroupVersion::V2 => read("", "cpu.weight"),
         };
-        let at_start = weight();
+        let initial_weight = weight();
         host.runtime()
             .set_cpu_weights(&uid, 512, vec![(crate::harness::container("main"), 512)])
             .await
             .unwrap();
-        assert_eq!(weight(), at_start, "an adopted container has the same weight as a new one");
+        assert_eq!(weight(), initial_weight, "an adopted container has the same weight as a new one");
 
         let score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", started.pid)).unwrap();
-        let own = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap();
-        let lowest = if has_sys_resource() { "-999" } else { own.trim() };
-        assert_eq!(score.trim(), lowest, "the score is clamped to the lowest allowed");
+        let own_score = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap();
+        let expected_score = if has_sys_resource() { "-999" } else { own_score.trim() };
+        assert_eq!(score.trim(), expected_score, "the score is clamped to the lowest allowed");
     });
 }
 

@@ -12,16 +12,21 @@ fn termination_message_falls_back_to_the_log() {
             spec.message_path = Some("/dev/termination-log".into());
             spec.message_from_log = true;
         };
-        let (_, failed) = host.output("p1", from_log, "seq 200; exit 3").await;
-        let last: Vec<String> = (121..=200).map(|number| format!("{number}\n")).collect();
-        assert_eq!(failed.message, last.concat());
+        let (_, failed_exit) = host.output("p1", from_log, "seq 200; exit 3").await;
+        // The message has the last 80 lines, and at most 2048 bytes.
+        let last_lines: Vec<String> = (121..=200).map(|number| format!("{number}\n")).collect();
+        assert_eq!(failed_exit.message, last_lines.concat());
 
-        let (_, long) = host.output("p2", from_log, "seq 100000 101000 | tr '\\n' x; exit 3").await;
-        assert!(long.message.len() == 2048 && long.message.ends_with("101000x"), "{long:?}");
+        let (_, long_line_exit) = host.output("p2", from_log, "seq 100000 101000 | tr '\\n' x; exit 3").await;
+        assert!(
+            long_line_exit.message.len() == 2048 && long_line_exit.message.ends_with("101000x"),
+            "{long_line_exit:?}"
+        );
 
-        let (_, done) = host.output("p3", from_log, "echo fine").await;
-        let (_, explicit) = host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
-        assert_eq!((done.message.as_str(), explicit.message.as_str()), ("", "why"));
+        let (_, clean_exit) = host.output("p3", from_log, "echo fine").await;
+        let (_, explicit_exit) =
+            host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
+        assert_eq!((clean_exit.message.as_str(), explicit_exit.message.as_str()), ("", "why"));
     });
 }
 
@@ -47,8 +52,8 @@ fn follow_crosses_rotations_and_ends_on_exit() {
             std::fs::read_dir(dir).unwrap().flatten().map(|entry| entry.metadata().unwrap().len()).collect();
         assert!(sizes.len() == 3 && sizes.iter().all(|size| *size <= 20_000), "{sizes:?}");
 
-        let retained = host.log(&uid, "main").await;
-        assert!(retained.ends_with("line 2999\nline 3000\n") && retained.len() < expected.len());
+        let retained_log = host.log(&uid, "main").await;
+        assert!(retained_log.ends_with("line 2999\nline 3000\n") && retained_log.len() < expected.len());
 
         let tail = LogOptions { tail: Some(2), ..LogOptions::default() };
         assert_eq!(host.log_with(&uid, "main", tail).await, "line 2999\nline 3000\n");
@@ -63,16 +68,16 @@ fn since_limit_and_long_lines() {
         host.run(&uid, host.shell("main", &script.replace("tr '\\0' x", "cat"))).await;
 
         let mut lines = host.runtime().logs(&uid, &container("main"), LogOptions::default()).unwrap();
-        let mut all = Vec::new();
+        let mut records = Vec::new();
         while let Some(line) = lines.recv().await {
-            all.push(line);
+            records.push(line);
         }
 
-        let partial: Vec<bool> = all.iter().map(|line| line.partial).collect();
-        assert_eq!(partial, [true, true, false, true]);
-        assert_eq!(all.iter().map(|line| line.text.len()).sum::<usize>(), 40_004);
+        let partial_flags: Vec<bool> = records.iter().map(|line| line.partial).collect();
+        assert_eq!(partial_flags, [true, true, false, true]);
+        assert_eq!(records.iter().map(|line| line.text.len()).sum::<usize>(), 40_004);
 
-        let since = LogOptions { since: Some(all[3].time), ..LogOptions::default() };
+        let since = LogOptions { since: Some(records[3].time), ..LogOptions::default() };
         assert_eq!(host.log_with(&uid, "main", since).await, "last");
 
         let limit = LogOptions { limit_bytes: Some(100), ..LogOptions::default() };

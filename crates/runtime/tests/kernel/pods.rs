@@ -26,9 +26,12 @@ fn empty_dir(name: &str, target: &str, memory: bool) -> Mount {
 fn containers_share_namespaces_and_volumes() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
-        let show = "for n in net uts ipc; do readlink /proc/self/ns/$n; done; hostname; ls /dev/shm /tmp/v";
-        let mut first = host.shell("first", &format!("touch /dev/shm/s /tmp/v/v; {show}; ip link show lo"));
-        let mut second = host.shell("second", &format!("{show}; readlink /proc/self/ns/mnt; ps | wc -l"));
+        let show_script =
+            "for n in net uts ipc; do readlink /proc/self/ns/$n; done; hostname; ls /dev/shm /tmp/v";
+        let mut first =
+            host.shell("first", &format!("touch /dev/shm/s /tmp/v/v; {show_script}; ip link show lo"));
+        let mut second =
+            host.shell("second", &format!("{show_script}; readlink /proc/self/ns/mnt; ps | wc -l"));
         for spec in [&mut first, &mut second] {
             spec.mounts = vec![empty_dir("v", "/tmp/v", false)];
         }
@@ -38,8 +41,8 @@ fn containers_share_namespaces_and_volumes() {
 
         let first_log = host.log(&uid, "first").await;
         let second_log = host.log(&uid, "second").await;
-        let shared = first_log.lines().take(9).collect::<Vec<_>>();
-        assert_eq!(shared, second_log.lines().take(9).collect::<Vec<_>>());
+        let shared_lines = first_log.lines().take(9).collect::<Vec<_>>();
+        assert_eq!(shared_lines, second_log.lines().take(9).collect::<Vec<_>>());
         assert!(first_log.contains("web-0\n") && first_log.contains("LOOPBACK,UP"), "{first_log}");
 
         let host_network = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
@@ -51,6 +54,7 @@ fn containers_share_namespaces_and_volumes() {
 
         // Kept across a restart of the container.
         first.attempt = 1;
+        // The script is the argument after `sh -c`.
         first.command.as_mut().unwrap()[2] = "ls /tmp/v".to_owned();
         host.run(&uid, first).await;
         assert_eq!(host.log(&uid, "first").await, "v\n");
@@ -80,8 +84,11 @@ fn containers_may_share_a_pid_namespace() {
         let started = host.runtime().start_container(&uid, second.clone()).await.unwrap();
         let has_reported = async || host.log(&uid, "second").await.contains("CapPrm:\t").then_some(());
         until("it has listed the processes", has_reported).await;
-        let seen = host.log(&uid, "second").await;
-        assert!(seen.contains("sleep 7777") && seen.contains("\n0\nCapPrm:\t0000000000000000"), "{seen}");
+        let inspection = host.log(&uid, "second").await;
+        assert!(
+            inspection.contains("sleep 7777") && inspection.contains("\n0\nCapPrm:\t0000000000000000"),
+            "{inspection}"
+        );
 
         host.kill_agent();
         host.open().await.unwrap();
@@ -90,7 +97,8 @@ fn containers_may_share_a_pid_namespace() {
         assert_eq!(host.wait_for_exit(&uid, &first.name).await.code, 3);
 
         let link = std::fs::read_link(host.config.run.join("pods/p1/pidns")).unwrap();
-        let pause = link.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
+        // The link is /proc/PID/ns/pid.
+        let pause_pid = link.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
         first.attempt = 1;
         first.command.as_mut().unwrap()[2] = "ps".to_owned();
         host.run(&uid, first).await;
@@ -101,10 +109,10 @@ fn containers_may_share_a_pid_namespace() {
             "a container's processes exit with it: {processes}"
         );
         assert_eq!(host.status(&uid, &second.name).await, ContainerStatus::Running(started));
-        assert!(!is_gone(pause));
+        assert!(!is_gone(pause_pid));
 
         host.runtime().remove_pod(&uid).await.unwrap();
-        until("the first process ends with its shim", async || is_gone(pause).then_some(())).await;
+        until("the first process ends with its shim", async || is_gone(pause_pid).then_some(())).await;
     });
 }
 
@@ -133,13 +141,13 @@ fn etc_files_follow_the_pod_spec() {
 fn volumes_mount_and_sub_paths_cannot_escape() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
-        let shared = host.dir.join("shared");
-        std::fs::create_dir_all(shared.join("sub")).unwrap();
-        std::fs::write(shared.join("sub/file"), "from the host").unwrap();
-        std::os::unix::fs::symlink("/", shared.join("up")).unwrap();
+        let shared_directory = host.dir.join("shared");
+        std::fs::create_dir_all(shared_directory.join("sub")).unwrap();
+        std::fs::write(shared_directory.join("sub/file"), "from the host").unwrap();
+        std::os::unix::fs::symlink("/", shared_directory.join("up")).unwrap();
 
         let host_path = |target: &str, sub: Option<&str>, read_only| Mount {
-            source: MountSource::HostPath { path: shared.clone(), kind: HostPathKind::Directory },
+            source: MountSource::HostPath { path: shared_directory.clone(), kind: HostPathKind::Directory },
             target: target.to_owned(),
             read_only,
             sub_path: sub.map(str::to_owned),
@@ -183,13 +191,13 @@ fn volumes_mount_and_sub_paths_cannot_escape() {
             "{log}"
         );
 
-        assert!(shared.join("w").exists());
+        assert!(shared_directory.join("w").exists());
 
         for (sub_path, kind) in [(Some("../data"), HostPathKind::Directory), (None, HostPathKind::File)] {
-            let mut bad = host.shell("bad", "true");
-            let source = MountSource::HostPath { path: shared.clone(), kind };
+            let mut invalid_spec = host.shell("bad", "true");
+            let source = MountSource::HostPath { path: shared_directory.clone(), kind };
             let sub_path = sub_path.map(str::to_owned);
-            bad.mounts = vec![Mount {
+            invalid_spec.mounts = vec![Mount {
                 source,
                 target: "/x".to_owned(),
                 read_only: false,
@@ -197,8 +205,8 @@ fn volumes_mount_and_sub_paths_cannot_escape() {
                 propagation: Default::default(),
             }];
 
-            let refused = host.runtime().start_container(&uid, bad).await;
-            assert!(matches!(refused, Err(runtime::StartError::Prepare(_))), "{refused:?}");
+            let result = host.runtime().start_container(&uid, invalid_spec).await;
+            assert!(matches!(result, Err(runtime::StartError::Prepare(_))), "{result:?}");
         }
     });
 }
@@ -234,14 +242,14 @@ fn many_pods_leave_nothing() {
         sandbox_times.sort();
         start_times.sort();
 
-        let middle = start_times.len() / 2;
+        let median_index = start_times.len() / 2;
         println!(
             "create_pod: p50 {:?}; with start_container: p50 {:?}",
-            sandbox_times[middle], start_times[middle]
+            sandbox_times[median_index], start_times[median_index]
         );
         println!("the slowest: {:?}", start_times[start_times.len() - 1]);
         println!("shim PSS: {:?} KiB", shims(&host.dir).into_iter().map(pss).collect::<Vec<_>>());
-        assert!(start_times[middle] < stretch(Duration::from_millis(500)));
+        assert!(start_times[median_index] < stretch(Duration::from_millis(500)));
     });
 }
 
@@ -269,10 +277,10 @@ fn pod_cpu_weight_follows_its_requests() {
         assert!(["512", "20"].contains(&weight.trim()), "{weight}");
 
         host.runtime().set_cpu_weights(&uid, 1024, vec![(container("main"), 2)]).await.unwrap();
-        let weights = ["", "main/"].map(|of| {
-            let v1 = read("/cpu", &format!("{of}cpu.shares"));
-            v1.or_else(|_| read("", &format!("{of}cpu.weight"))).unwrap().trim().to_owned()
+        let weights = ["", "main/"].map(|subdirectory| {
+            let v1 = read("/cpu", &format!("{subdirectory}cpu.shares"));
+            v1.or_else(|_| read("", &format!("{subdirectory}cpu.weight"))).unwrap().trim().to_owned()
         });
-        assert!([["1024", "2"], ["39", "1"]].iter().any(|known| weights == *known), "{weights:?}");
+        assert!([["1024", "2"], ["39", "1"]].iter().any(|expected| weights == *expected), "{weights:?}");
     });
 }

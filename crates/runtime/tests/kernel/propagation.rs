@@ -37,8 +37,12 @@ fn later_mounts_propagate_as_each_volume_specifies() {
         assert_eq!(host.exec(&uid, "main", |_| {}, script).await, "/b/later/file /c/later/file\n");
 
         host.runtime().remove_pod(&uid).await.unwrap();
-        let has = |path: &str| modes.map(|(name, _)| host.dir.join("host").join(name).join(path).exists());
-        assert_eq!((has("own/file"), has("later/file")), ([false, false, true], [true; 3]));
+        let exists_in_each_volume =
+            |path: &str| modes.map(|(name, _)| host.dir.join("host").join(name).join(path).exists());
+        assert_eq!(
+            (exists_in_each_volume("own/file"), exists_in_each_volume("later/file")),
+            ([false, false, true], [true; 3])
+        );
     });
 }
 
@@ -78,15 +82,15 @@ fn pod_removal_keeps_host_mounts_and_files() {
         assert_eq!(host.exec(&uid, "reader", |_| {}, "ls /v/tree/disk").await, "file\n");
 
         // These propagate into the pod's directory: below the subPath's bind mount, and on top of `stack`.
-        for later in ["data/part/later", "data/plain"] {
-            files.push(host.tmpfs(later).join("file"));
+        for path in ["data/part/later", "data/plain"] {
+            files.push(host.tmpfs(path).join("file"));
             fs::write(files.last().unwrap(), "").unwrap();
         }
 
-        let before = mount_points_below(&data).unwrap();
+        let mounts_before = mount_points_below(&data).unwrap();
         host.runtime().remove_container(&uid, &container("reader")).await.unwrap();
         host.runtime().remove_pod(&uid).await.unwrap();
-        assert_eq!(mount_points_below(&data).unwrap(), before);
+        assert_eq!(mount_points_below(&data).unwrap(), mounts_before);
         assert!(files.iter().all(|file| file.exists()), "{files:?}");
 
         nix::mount::umount(&data.join("plain")).unwrap();
@@ -99,9 +103,10 @@ fn a_bidirectional_mount_that_cannot_work_is_refused() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let data = host.tmpfs("data");
-        let refusal = async |privileged: bool, more: Option<Mount>| {
+        let refusal = async |privileged: bool, extra_mount: Option<Mount>| {
             let mut spec = host.shell("main", "true");
-            spec.mounts = more.into_iter().chain([propagating(&data, "/data", Bidirectional)]).collect();
+            spec.mounts =
+                extra_mount.into_iter().chain([propagating(&data, "/data", Bidirectional)]).collect();
             spec.security.privileged = privileged;
             host.runtime().start_container(&uid, spec).await.unwrap_err().to_string()
         };

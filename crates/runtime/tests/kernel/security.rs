@@ -54,13 +54,13 @@ fn the_default_profile_denies_with_eperm() {
 #[test]
 fn non_root_reopens_stdout_and_binds_low_ports() {
     on_host(async |host| {
-        let nobody = |spec: &mut ContainerSpec| {
+        let unprivileged = |spec: &mut ContainerSpec| {
             spec.security.user = Some("101".into());
             spec.security.drop_capabilities = vec!["all".into()];
         };
         let script = "echo said > /dev/stdout; echo $HOME > /dev/stderr; timeout 1 nc -l -p 80; echo $?; trap 'echo trapped' INT PIPE; \
             kill -INT $$; kill -PIPE $$; grep SigBlk /proc/self/status";
-        let (log, _) = host.output("p1", nobody, script).await;
+        let (log, _) = host.output("p1", unprivileged, script).await;
         assert!(log.contains("said\n") && log.contains("/\n"), "{log}");
         assert!(log.contains("143\n"), "it listened until it was ended: {log}");
 
@@ -82,23 +82,24 @@ fn privileges_can_be_given_and_taken() {
         let (log, _) = host.output("p1", drop_all, &format!("{status}; touch /x")).await;
         assert!(log.contains("CapEff:\t0000000000000400\n") && log.contains("Read-only"), "{log}");
 
-        let may_gain = |spec: &mut ContainerSpec| spec.security.no_new_privileges = false;
-        let (log, _) = host.output("p2", may_gain, status).await;
+        let allow_new_privileges = |spec: &mut ContainerSpec| spec.security.no_new_privileges = false;
+        let (log, _) = host.output("p2", allow_new_privileges, status).await;
         assert!(log.contains("NoNewPrivs:\t0\n") && log.contains("Seccomp:\t2\n"), "{log}");
 
-        let privileged = |spec: &mut ContainerSpec| spec.security.privileged = true;
-        let (log, _) =
-            host.output("p3", privileged, &format!("{status}; mount -t tmpfs x /tmp && echo mounted")).await;
+        let make_privileged = |spec: &mut ContainerSpec| spec.security.privileged = true;
+        let (log, _) = host
+            .output("p3", make_privileged, &format!("{status}; mount -t tmpfs x /tmp && echo mounted"))
+            .await;
         assert!(log.contains("Seccomp:\t0\n") && log.contains("mounted"), "{log}");
 
-        let user = |spec: &mut ContainerSpec| spec.security.user = Some("web".into());
-        let (log, _) = host.output("p4", user, status).await;
+        let as_web_user = |spec: &mut ContainerSpec| spec.security.user = Some("web".into());
+        let (log, _) = host.output("p4", as_web_user, status).await;
         assert!(log.contains("CapEff:\t0000000000000000\n"), "{log}");
 
-        let mut unknown = host.shell("main", "true");
-        unknown.security.user = Some("nobody-here".into());
-        let refused = host.runtime().start_container(&"p4".parse().unwrap(), unknown).await;
-        assert!(refused.unwrap_err().to_string().contains("numeric uid"));
+        let mut unknown_user_spec = host.shell("main", "true");
+        unknown_user_spec.security.user = Some("nobody-here".into());
+        let result = host.runtime().start_container(&"p4".parse().unwrap(), unknown_user_spec).await;
+        assert!(result.unwrap_err().to_string().contains("numeric uid"));
     });
 }
 
@@ -135,9 +136,9 @@ fn setuid_in_exec_matches_the_container() {
             let uid = host.pod(pod).await;
             spec.security.no_new_privileges = no_new_privileges;
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
-            let wanted = format!("{user}\nCapBnd:\t00000000a00425fb\nSeccomp:\t2\n");
-            assert_eq!(host.until_logged(&uid, "main", "Seccomp").await, wanted);
-            assert_eq!(host.exec(&uid, "main", |_| {}, script).await, wanted);
+            let expected = format!("{user}\nCapBnd:\t00000000a00425fb\nSeccomp:\t2\n");
+            assert_eq!(host.until_logged(&uid, "main", "Seccomp").await, expected);
+            assert_eq!(host.exec(&uid, "main", |_| {}, script).await, expected);
 
             let as_root =
                 host.exec(&uid, "main", |exec| exec.user = Some("0".into()), "grep CapPrm /proc/$$/status");
@@ -228,10 +229,10 @@ fn symlinked_system_directories_are_refused() {
             let mut spec = host.shell("main", "true");
             spec.image = image;
 
-            let refused = host.runtime().start_container(&uid, spec).await;
+            let result = host.runtime().start_container(&uid, spec).await;
             assert!(
-                matches!(refused, Err(StartError::Prepare(PrepareError::UnsafeRoot { .. }))),
-                "{name}: {refused:?}"
+                matches!(result, Err(StartError::Prepare(PrepareError::UnsafeRoot { .. }))),
+                "{name}: {result:?}"
             );
         }
 
@@ -251,7 +252,7 @@ fn layers_cannot_write_outside() {
 
         type Entry<'a> = (EntryType, &'a str, &'a str);
 
-        let through = format!("{canary_path}/x");
+        let outside_file = format!("{canary_path}/x");
         let cases: Vec<Vec<Entry>> = vec![
             vec![(EntryType::Regular, "../x", "")],
             vec![(EntryType::Regular, "a/../../x", "")],
@@ -263,7 +264,7 @@ fn layers_cannot_write_outside() {
             vec![(EntryType::Symlink, "out", canary_path), (EntryType::Regular, "out/.wh.secret", "")],
             vec![(EntryType::Symlink, "out", canary_path), (EntryType::Link, "hard", "out/secret")],
             vec![(EntryType::Regular, ".wh...", "")],
-            vec![(EntryType::Symlink, "x", &through), (EntryType::Regular, "x", "")],
+            vec![(EntryType::Symlink, "x", &outside_file), (EntryType::Regular, "x", "")],
         ];
 
         let uid = host.pod("p1").await;
@@ -285,10 +286,9 @@ fn layers_cannot_write_outside() {
             }
 
             let names: Vec<_> =
-                std::fs::read_dir(&canary).unwrap().flatten().map(|e| e.file_name()).collect();
+                std::fs::read_dir(&canary).unwrap().flatten().map(|entry| entry.file_name()).collect();
             assert_eq!(names, ["secret"], "{case:?}");
             assert_eq!(std::fs::read_to_string(&secret).unwrap(), "secret", "{case:?}");
-
             assert_eq!(std::fs::metadata(&secret).unwrap().nlink(), 1, "{case:?}");
         }
     });
@@ -302,8 +302,8 @@ fn a_working_directory_outside_is_refused() {
         for fd in 3..32 {
             let mut spec = host.shell("main", "pwd; ls ../../..");
             spec.working_dir = Some(format!("/proc/self/fd/{fd}"));
-            let refused = host.runtime().start_container(&uid, spec).await;
-            assert!(matches!(refused, Err(StartError::CannotRun(_))), "{fd}: {refused:?}");
+            let result = host.runtime().start_container(&uid, spec).await;
+            assert!(matches!(result, Err(StartError::CannotRun(_))), "{fd}: {result:?}");
         }
     });
 }

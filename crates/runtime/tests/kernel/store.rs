@@ -74,8 +74,8 @@ fn truncated_archive_is_refused_and_leaves_nothing() {
     // The last 1024 bytes are tar's end marker, which is optional.
     let blocks = (tar.len() - 1024) / 512;
     for cut in (0..blocks).map(|block| block * 512).chain((0..20).map(|i| i * 397 % tar.len().min(4000))) {
-        let refused = store.load_archive(&tar[..cut], None);
-        assert!(refused.is_err(), "cut at {cut} of {}", tar.len());
+        let result = store.load_archive(&tar[..cut], None);
+        assert!(result.is_err(), "cut at {cut} of {}", tar.len());
         assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0), "cut at {cut}");
     }
 }
@@ -92,18 +92,18 @@ fn wrong_archives_are_refused_with_the_reason() {
         error
     };
 
-    let corrupt = refuse(&|archive| {
+    let digest_error = refuse(&|archive| {
         let layer = archive.layers[0];
         archive.blob(&layer)[20] ^= 1;
     });
-    assert!(matches!(corrupt, ArchiveError::WrongDigest { .. }), "{corrupt}");
+    assert!(matches!(digest_error, ArchiveError::WrongDigest { .. }), "{digest_error}");
 
-    let missing =
+    let missing_blob_error =
         refuse(&|archive| archive.files.retain(|(path, _)| !path.contains(&archive.layers[0].hex())));
-    assert!(matches!(missing, ArchiveError::MissingBlob(_)), "{missing}");
+    assert!(matches!(missing_blob_error, ArchiveError::MissingBlob(_)), "{missing_blob_error}");
 
-    let not_oci = refuse(&|archive| archive.files.retain(|(path, _)| path != "index.json"));
-    assert!(matches!(not_oci, ArchiveError::NotAnArchive), "{not_oci}");
+    let format_error = refuse(&|archive| archive.files.retain(|(path, _)| path != "index.json"));
+    assert!(matches!(format_error, ArchiveError::NotAnArchive), "{format_error}");
 
     let index = refuse(&|archive| {
         let index = archive.files.iter_mut().find(|(path, _)| path == "index.json").unwrap();
@@ -122,8 +122,8 @@ fn wrong_archives_are_refused_with_the_reason() {
 
     let mut tar = tar::Builder::new(small().tar()[..small().tar().len() - 1024].to_vec());
     add_raw(&mut tar, EntryType::Regular, "blobs/sha256/../../../evil", "");
-    let escape = store.load_archive(tar.into_inner().unwrap().as_slice(), None).unwrap_err();
-    assert!(matches!(escape, ArchiveError::Escapes(_)), "{escape}");
+    let escape_error = store.load_archive(tar.into_inner().unwrap().as_slice(), None).unwrap_err();
+    assert!(matches!(escape_error, ArchiveError::Escapes(_)), "{escape_error}");
     assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
 }
 
@@ -138,9 +138,9 @@ fn blobs_from_peers_are_verified() {
     assert!(matches!(store.put(&digest, 6, bytes), Err(PutError::WrongSize { .. })));
     assert!(!store.has(&digest) && dir.files("staging") == 0);
 
-    let mut cut_off = store.ingest(&digest, 5).unwrap();
-    cut_off.write(b"hel").unwrap();
-    drop(cut_off);
+    let mut partial_ingest = store.ingest(&digest, 5).unwrap();
+    partial_ingest.write(b"hel").unwrap();
+    drop(partial_ingest);
     assert_eq!(dir.files("staging"), 0);
 
     store.put(&digest, 5, bytes).unwrap();
@@ -156,18 +156,18 @@ fn damaged_blob_is_quarantined_and_replaced() {
 
     for digest in store.references(&archive.manifest).unwrap() {
         let path = dir.0.join("blobs/sha256").join(digest.hex());
-        let good = std::fs::read(&path).unwrap();
-        let mut bad = good.clone();
+        let original = std::fs::read(&path).unwrap();
+        let mut corrupted = original.clone();
 
         // Corrupt a JSON document so that it remains valid JSON.
-        let letter = bad.iter().position(u8::is_ascii_lowercase).filter(|_| bad[0] == b'{');
-        bad[letter.unwrap_or(good.len() / 2)] ^= 1;
-        std::fs::write(&path, &bad).unwrap();
+        let letter = corrupted.iter().position(u8::is_ascii_lowercase).filter(|_| corrupted[0] == b'{');
+        corrupted[letter.unwrap_or(original.len() / 2)] ^= 1;
+        std::fs::write(&path, &corrupted).unwrap();
         let error = store.unpacked(&archive.manifest).unwrap_err();
         assert_eq!(error.corrupted_blob(), Some(digest), "{error}");
         assert!(!store.has(&digest) && store.is_quarantined(&digest));
 
-        store.put(&digest, good.len() as u64, good.as_slice()).unwrap();
+        store.put(&digest, original.len() as u64, original.as_slice()).unwrap();
         assert!(store.has(&digest) && !store.is_quarantined(&digest) && store.verify(&digest));
     }
 
@@ -186,15 +186,15 @@ fn an_archive_whose_name_is_refused_leaves_nothing() {
     let store = dir.open();
 
     let archive = small().tar();
-    let refuses = |name: Option<&str>| Some(format!("not {name:?}"));
-    let refused = |name| {
+    let reject_name = |name: Option<&str>| Some(format!("not {name:?}"));
+    let error_for = |name| {
         store
-            .load_if(archive.as_slice(), name, &["amd64".into(), "arm64".into()], refuses)
+            .load_if(archive.as_slice(), name, &["amd64".into(), "arm64".into()], reject_name)
             .unwrap_err()
             .to_string()
     };
-    assert_eq!(refused(None), "not Some(\"box:1\")");
-    assert_eq!(refused(Some("mine")), "not Some(\"mine\")");
+    assert_eq!(error_for(None), "not Some(\"box:1\")");
+    assert_eq!(error_for(Some("mine")), "not Some(\"mine\")");
     assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
 }
 
@@ -213,35 +213,36 @@ fn crash_leftovers_and_garbage_are_removed() {
     store.put(&Digest::of(b"stray"), 5, b"stray".as_slice()).unwrap();
 
     let live = BTreeSet::from([archive.manifest]);
-    let young = store.collect_garbage(&BTreeSet::new(), Duration::from_secs(60), wall().seconds()).unwrap();
-    assert_eq!(young, Default::default(), "recent blobs may be about to be used");
+    let collected_young =
+        store.collect_garbage(&BTreeSet::new(), Duration::from_secs(60), wall().seconds()).unwrap();
+    assert_eq!(collected_young, Default::default(), "recent blobs may be about to be used");
     assert_eq!(
         store.collect_garbage(&live, Duration::ZERO, wall().seconds()).unwrap().blobs,
         [Digest::of(b"stray")]
     );
 
-    let all = store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
-    assert_eq!((all.blobs.len(), all.layers.len(), dir.files("layers")), (3, 1, 0));
+    let collected_all = store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
+    assert_eq!((collected_all.blobs.len(), collected_all.layers.len(), dir.files("layers")), (3, 1, 0));
 }
 
 #[test]
 fn upper_layers_hide_replace_and_link() {
     on_host(async |host| {
         let mut upper = tar::Builder::new(Vec::new());
-        let mut empty = |name: &str| {
+        let mut add_empty_file = |name: &str| {
             upper
                 .append_data(&mut images::header(EntryType::Regular, 0o644, 0), name, std::io::empty())
                 .unwrap();
         };
 
-        empty("etc/.wh.plain");
-        empty("home/.wh..wh..opq");
+        add_empty_file("etc/.wh.plain");
+        add_empty_file("home/.wh..wh..opq");
 
         // A layer's own entry is kept whether it precedes or follows the whiteout.
-        empty("usr/.wh.share");
-        empty("usr/share/own");
-        empty("var/own");
-        empty(".wh.var");
+        add_empty_file("usr/.wh.share");
+        add_empty_file("usr/share/own");
+        add_empty_file("var/own");
+        add_empty_file(".wh.var");
         add_file(&mut upper, "home/new", b"new\n", 0o4751, 1000);
 
         let mut link = images::header(EntryType::Link, 0o644, 0);
@@ -257,15 +258,16 @@ fn upper_layers_hide_replace_and_link() {
 
         let expected = "ls: /etc/plain: No such file or directory\nhard\nnew\n/usr/share:\nown\n\n/var:\nown\nreplaced\n4751 1000 2\n";
         let mut lines: Vec<&str> = log.lines().collect();
-        let mut wanted: Vec<&str> = expected.lines().collect();
+        let mut expected_lines: Vec<&str> = expected.lines().collect();
         lines.sort_unstable();
-        wanted.sort_unstable();
-        assert_eq!(lines, wanted);
+        expected_lines.sort_unstable();
+        assert_eq!(lines, expected_lines);
 
         let layers = host.config.data.join("layers");
-        let before: Vec<_> = std::fs::read_dir(&layers).unwrap().flatten().map(|e| e.file_name()).collect();
+        let layers_before: Vec<_> =
+            std::fs::read_dir(&layers).unwrap().flatten().map(|e| e.file_name()).collect();
         host.output("p2", |spec| spec.image = image, "true").await;
-        assert_eq!(std::fs::read_dir(&layers).unwrap().count(), before.len(), "unpacked once");
+        assert_eq!(std::fs::read_dir(&layers).unwrap().count(), layers_before.len(), "unpacked once");
     });
 }
 
@@ -290,14 +292,14 @@ fn an_image_of_127_layers_runs() {
 #[test]
 fn an_archive_written_by_skopeo_loads() {
     let dir = Dir::new("skopeo");
-    let ours = dir.0.join("ours.tar");
-    let theirs = dir.0.join("theirs.tar");
-    std::fs::write(&ours, small().tar()).unwrap();
+    let source = dir.0.join("ours.tar");
+    let copy = dir.0.join("theirs.tar");
+    std::fs::write(&source, small().tar()).unwrap();
 
     let mut skopeo = std::process::Command::new("skopeo");
     skopeo.args(["--insecure-policy", "copy", "--quiet"]);
-    skopeo.arg(format!("oci-archive:{}", ours.display()));
-    skopeo.arg(format!("oci-archive:{}:box:2", theirs.display()));
+    skopeo.arg(format!("oci-archive:{}", source.display()));
+    skopeo.arg(format!("oci-archive:{}:box:2", copy.display()));
 
     match skopeo.status() {
         Ok(status) => assert!(status.success()),
@@ -307,6 +309,6 @@ fn an_archive_written_by_skopeo_loads() {
         }
     }
 
-    let loaded = dir.open().load_archive(std::fs::read(&theirs).unwrap().as_slice(), None).unwrap();
+    let loaded = dir.open().load_archive(std::fs::read(&copy).unwrap().as_slice(), None).unwrap();
     assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:2"), small().manifest));
 }

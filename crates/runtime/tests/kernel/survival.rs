@@ -15,12 +15,12 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         let uid = host.pod("p1").await;
         let script = "echo begun; while ! test -e /tmp/v/go; do usleep 20000; done; echo ended; exit 9";
         let mut spec = host.shell("main", script);
-        let shared = host.dir.join("v");
-        std::fs::create_dir(&shared).unwrap();
+        let shared_directory = host.dir.join("v");
+        std::fs::create_dir(&shared_directory).unwrap();
 
         spec.mounts = vec![runtime::spec::Mount {
             source: runtime::spec::MountSource::HostPath {
-                path: shared.clone(),
+                path: shared_directory.clone(),
                 kind: runtime::spec::HostPathKind::Directory,
             },
             target: "/tmp/v".to_owned(),
@@ -30,8 +30,8 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         }];
 
         let started = host.runtime().start_container(&uid, spec.clone()).await.unwrap();
-        let refused = host.open().await;
-        assert!(matches!(refused, Err(OpenError::InUse { .. })), "one agent at a time");
+        let result = host.open().await;
+        assert!(matches!(result, Err(OpenError::InUse { .. })), "one agent at a time");
 
         host.kill_agent();
         host.open().await.unwrap();
@@ -39,7 +39,7 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         assert!(host.runtime().pod(&uid).await.unwrap().sandboxed);
 
         host.kill_agent();
-        std::fs::write(shared.join("go"), "").unwrap();
+        std::fs::write(shared_directory.join("go"), "").unwrap();
         until("it has ended while there was no agent", async || is_gone(started.pid).then_some(())).await;
         host.open().await.unwrap();
 
@@ -114,15 +114,15 @@ fn lost_shim_kills_its_pod_and_is_reported() {
             assert!(!host.runtime().pod(&uid).await.unwrap().sandboxed);
             assert!(matches!(host.status(&uid, &name).await, ContainerStatus::Exited(_)));
 
-            let refused = host.runtime().start_container(&uid, spec.clone()).await;
-            assert!(matches!(refused, Err(StartError::NoSandbox)));
+            let result = host.runtime().start_container(&uid, spec.clone()).await;
+            assert!(matches!(result, Err(StartError::NoSandbox)));
 
             // Another shim for the same pod; the network namespace is the old one.
             host.pod("p1").await;
 
-            let mut again = host.shell("main", "echo again");
-            again.attempt = 1;
-            assert_eq!(host.run(&uid, again).await.code, 0);
+            let mut next_attempt = host.shell("main", "echo again");
+            next_attempt.attempt = 1;
+            assert_eq!(host.run(&uid, next_attempt).await.code, 0);
             assert_eq!(host.log(&uid, "main").await, "again\n");
             assert!(matches!(host.event().await, Event::ContainerExited { attempt: 1, .. }));
 
@@ -152,13 +152,14 @@ fn reboot_keeps_volumes() {
         until("the volume holds it", is_written).await;
         host.kill_agent();
 
+        // Simulate a reboot: the shims die, and the run directory loses its mounts and files.
         let shims = shims(&host.dir);
         for pid in &shims {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid), nix::sys::signal::SIGKILL).unwrap();
         }
 
-        let dead = async || shims.iter().all(|pid| is_gone(*pid)).then_some(());
-        until("the shim is gone", dead).await;
+        let are_shims_gone = async || shims.iter().all(|pid| is_gone(*pid)).then_some(());
+        until("the shim is gone", are_shims_gone).await;
 
         for kind in ["net", "uts", "ipc"] {
             nix::mount::umount(&host.config.run.join(format!("{kind}ns/p1"))).unwrap();
@@ -226,8 +227,8 @@ fn runc_can_replace_the_built_in_runtime() {
 
         let mut missing = host.shell("missing", "");
         missing.command = Some(vec!["/no/such".to_owned()]);
-        let refused = host.runtime().start_container(&uid, missing).await;
-        assert!(matches!(&refused, Err(StartError::CannotRun(exit)) if exit.code == 127), "{refused:?}");
+        let result = host.runtime().start_container(&uid, missing).await;
+        assert!(matches!(&result, Err(StartError::CannotRun(exit)) if exit.code == 127), "{result:?}");
 
         host.runtime().remove_container(&uid, &container("main")).await.unwrap();
     });
@@ -237,16 +238,17 @@ fn runc_can_replace_the_built_in_runtime() {
 fn hanging_runtime_call_is_killed() {
     on_host(async |host| {
         host.kill_agent();
-        let hanging = host.dir.join("hanging");
-        std::fs::write(&hanging, "#!/bin/sh\nsleep 1000\n").unwrap();
-        std::fs::set_permissions(&hanging, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        host.config.oci_runtime = runtime::OciRuntime::Program(hanging);
+        let hanging_runtime = host.dir.join("hanging");
+        std::fs::write(&hanging_runtime, "#!/bin/sh\nsleep 1000\n").unwrap();
+        std::fs::set_permissions(&hanging_runtime, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .unwrap();
+        host.config.oci_runtime = runtime::OciRuntime::Program(hanging_runtime);
         host.config.operation_timeout = Duration::from_millis(200);
         host.open().await.unwrap();
 
         let uid = host.pod("p1").await;
-        let refused = host.runtime().start_container(&uid, host.shell("main", "true")).await;
-        let message = refused.unwrap_err().to_string();
+        let result = host.runtime().start_container(&uid, host.shell("main", "true")).await;
+        let message = result.unwrap_err().to_string();
         assert!(message.contains("create within 200 ms"), "{message}");
         assert!(host.runtime().pod(&uid).await.unwrap().containers.is_empty());
 
@@ -264,9 +266,9 @@ fn a_stopped_shim_cannot_hold_up_removal() {
         let shim = nix::unistd::Pid::from_raw(shims(&host.dir)[0]);
         nix::sys::signal::kill(shim, nix::sys::signal::SIGSTOP).unwrap();
 
-        let begun = runtime::clock::monotonic();
+        let start = runtime::clock::monotonic();
         host.runtime().remove_pod(&uid).await.unwrap();
-        assert!(begun.elapsed() < stretch(Duration::from_secs(10)));
+        assert!(start.elapsed() < stretch(Duration::from_secs(10)));
     });
 }
 
@@ -280,12 +282,13 @@ fn interrupted_release_keeps_logs_and_exits() {
         host.kill_agent();
 
         // Simulate an agent that was killed right after writing the release marker.
-        let record = std::fs::read_dir(host.dir.join("data/pods")).unwrap().next().unwrap().unwrap().path();
-        std::fs::write(record.join("released"), "").unwrap();
+        let pod_directory =
+            std::fs::read_dir(host.dir.join("data/pods")).unwrap().next().unwrap().unwrap().path();
+        std::fs::write(pod_directory.join("released"), "").unwrap();
         host.open().await.unwrap();
 
-        for again in [false, true] {
-            if again {
+        for repeats_release in [false, true] {
+            if repeats_release {
                 host.runtime().release_pod(&uid).await.unwrap();
             }
 
@@ -297,7 +300,7 @@ fn interrupted_release_keeps_logs_and_exits() {
         }
 
         host.runtime().remove_pod(&uid).await.unwrap();
-        assert!(!record.exists());
+        assert!(!pod_directory.exists());
     });
 }
 
@@ -316,6 +319,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
 
         host.open().await.unwrap();
         let (log, _) = host.output("p1", |_| {}, "grep CapBnd /proc/self/status").await;
+        // The default capabilities, a00425fb, without NET_RAW (0x2000).
         assert_eq!(log, "CapBnd:\t00000000a00405fb\n");
     });
 }

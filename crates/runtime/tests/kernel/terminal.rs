@@ -58,23 +58,23 @@ fn attach_serves_several_clients() {
         host.runtime().start_container(&uid, spec).await.unwrap();
 
         let name = container("main");
-        let mut watching = host.runtime().attach(&uid, &name, false).await.unwrap();
-        assert!(watching.stdin.is_none());
+        let mut viewer = host.runtime().attach(&uid, &name, false).await.unwrap();
+        assert!(viewer.stdin.is_none());
 
-        let mut talking = host.runtime().attach(&uid, &name, true).await.unwrap();
-        let mut stdin = talking.stdin.take().unwrap();
+        let mut writer = host.runtime().attach(&uid, &name, true).await.unwrap();
+        let mut stdin = writer.stdin.take().unwrap();
         stdin.pipe.write_all(b"one\n").await.unwrap();
 
-        for client in [&mut watching, &mut talking] {
+        for client in [&mut viewer, &mut writer] {
             assert_eq!(read_until(&mut client.stdout, "\n").await, "got one\n");
         }
 
-        drop(watching);
+        drop(viewer);
         drop(stdin);
 
         let mut rest = String::new();
-        talking.stdout.read_to_string(&mut rest).await.unwrap();
-        assert_eq!((rest.as_str(), talking.end.wait().await), ("over\n", Some(3)));
+        writer.stdout.read_to_string(&mut rest).await.unwrap();
+        assert_eq!((rest.as_str(), writer.end.wait().await), ("over\n", Some(3)));
     });
 }
 

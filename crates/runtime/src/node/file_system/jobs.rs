@@ -154,11 +154,11 @@ impl Job for CopyFiles {
             FileOperation::Extract { keeps_owners, allows_tmpfs } => {
                 let owner = (!keeps_owners).then_some(self.user);
                 let archive = BufReader::with_capacity(BUFFER_BYTES, Stream);
-                let changed = files.extract(&path, archive, owner, allows_tmpfs)?;
+                let unsynced_files = files.extract(&path, archive, owner, allows_tmpfs)?;
 
                 // An archive may lack its end marker, so only the client knows whether it has sent everything.
                 io::copy(&mut Stream, &mut io::sink())?;
-                child::with_long_timeout(|| changed.sync())
+                child::with_long_timeout(|| unsynced_files.sync())
             }
         }
     }
@@ -214,7 +214,7 @@ impl Files {
     fn metadata(&self, path: &str) -> io::Result<Option<FileMetadata>> {
         let (stat, target) = match self.stat(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            found => found?,
+            result => result?,
         };
 
         Ok(Some(FileMetadata {
@@ -227,20 +227,25 @@ impl Files {
 
     /// A relative path starts at the working directory, unless its first component exists only in the root.
     fn absolute(&self, path: &str) -> PathBuf {
-        let has_first = |directory: &Path| {
-            let first = Path::new(path).iter().next().unwrap_or_default();
-            open_in_root(&self.root, &directory.join(first), OFlag::O_PATH | OFlag::O_NOFOLLOW).is_ok()
+        let has_first_component = |directory: &Path| {
+            let first_component = Path::new(path).iter().next().unwrap_or_default();
+            open_in_root(&self.root, &directory.join(first_component), OFlag::O_PATH | OFlag::O_NOFOLLOW)
+                .is_ok()
         };
         let root = Path::new("/");
-        let base = if !has_first(&self.working_dir) && has_first(root) { root } else { &self.working_dir };
+        let base = if !has_first_component(&self.working_dir) && has_first_component(root) {
+            root
+        } else {
+            &self.working_dir
+        };
         base.join(path)
     }
 
     /// A symlink at the end of the path is followed only before `/` or `/.`, which require a directory.
     fn open(&self, path: &str) -> io::Result<OwnedFd> {
-        let last =
+        let last_component_flag =
             if path.ends_with('/') || path.ends_with("/.") { OFlag::O_DIRECTORY } else { OFlag::O_NOFOLLOW };
-        open_in_root(&self.root, &self.absolute(path), OFlag::O_PATH | last)
+        open_in_root(&self.root, &self.absolute(path), OFlag::O_PATH | last_component_flag)
     }
 
     /// A file's metadata and, for a symlink, its final target, which need not exist.
@@ -278,9 +283,9 @@ impl Files {
         let directory = &self.absolute(directory);
         open_in_root(root, directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
 
-        let extracted =
+        let result =
             images::extract(archive, &Confinement::Container { root, directory, allows_tmpfs }, owner);
-        extracted.map_err(|error| match error.kind() {
+        result.map_err(|error| match error.kind() {
             ErrorKind::ReadOnlyFilesystem => io::Error::new(
                 error.kind(),
                 format!("{error}: the container's root or this mount is read-only"),

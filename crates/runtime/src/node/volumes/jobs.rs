@@ -88,13 +88,13 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), &'static str
         // The agent's umask must not decide what a container may read.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
 
-        let created = match kind {
+        let result = match kind {
             Kind::DirectoryOrCreate | Kind::Any => durable::create_directory(path, 0o755),
             Kind::FileOrCreate => File::create_new(path).and_then(|_| durable::sync_parent(path)),
             _ => return Err("it does not exist on this node"),
         };
 
-        return created.map_err(|_| "it cannot be created on this node");
+        return result.map_err(|_| "it cannot be created on this node");
     };
 
     match kind {
@@ -120,11 +120,11 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
     }
 
     let volume = mounts::open_path(volume)?;
-    let opened = match open_in_root(&volume, sub_path, OFlag::O_PATH) {
+    let sub_path_fd = match open_in_root(&volume, sub_path, OFlag::O_PATH) {
         Err(error) if error.kind() == ErrorKind::NotFound => create_sub_path(&volume, sub_path)?,
-        opened => opened?,
+        sub_path_fd => sub_path_fd?,
     };
-    let is_directory = fs::metadata(path_of(&opened))?.is_dir();
+    let is_directory = fs::metadata(path_of(&sub_path_fd))?.is_dir();
 
     // A file copy resolves an attempt's mounts again, so the pin may already be mounted.
     mounts::unmount(pin)?;
@@ -134,34 +134,38 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
         files::create_private_dir(pin.parent().unwrap_or(pin))?;
         File::create(pin)?;
     }
-    mounts::bind(&opened, pin)
+    mounts::bind(&sub_path_fd, pin)
 }
 
 /// Creates a directory with the volume's group and mode.
 fn create_sub_path(volume: &OwnedFd, sub_path: &Path) -> io::Result<OwnedFd> {
-    let root = fs::metadata(path_of(volume))?;
+    let volume_metadata = fs::metadata(path_of(volume))?;
 
     // The mode is set at once, because a later attempt leaves an existing directory alone.
     let previous_mask = umask(Mode::empty());
     let parent = make_dirs_in_root(volume, sub_path.parent().unwrap_or(Path::new("")))?;
-    match mkdirat(&parent, sub_path.file_name().unwrap_or_default(), Mode::from_bits_truncate(root.mode())) {
+    match mkdirat(
+        &parent,
+        sub_path.file_name().unwrap_or_default(),
+        Mode::from_bits_truncate(volume_metadata.mode()),
+    ) {
         Ok(()) | Err(Errno::EEXIST) => {}
         Err(error) => return Err(error.into()),
     }
     umask(previous_mask);
 
-    let created = open_in_root(volume, sub_path, OFlag::O_DIRECTORY)?;
-    match chown(path_of(&created), None, Some(root.gid())) {
+    let new_directory = open_in_root(volume, sub_path, OFlag::O_DIRECTORY)?;
+    match chown(path_of(&new_directory), None, Some(volume_metadata.gid())) {
         // An NFS server may map root to another user.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-        changed => changed?,
+        result => result?,
     }
-    fs::set_permissions(path_of(&created), root.permissions())?;
+    fs::set_permissions(path_of(&new_directory), volume_metadata.permissions())?;
 
     for directory in sub_path.ancestors() {
         durable::sync(&path_of(&open_in_root(volume, directory, OFlag::O_DIRECTORY)?))?;
     }
-    Ok(created)
+    Ok(new_directory)
 }
 
 fn path_of(file: &OwnedFd) -> PathBuf {
@@ -233,17 +237,18 @@ pub(super) fn disk_usage(root: &Path) -> u64 {
     let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return 0 };
     let mut bytes = 0;
     let mut directories = vec![root.to_owned()];
-    let mut linked = BTreeSet::new();
+    let mut seen_inodes = BTreeSet::new();
 
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let Some(file) = entry.metadata().ok().filter(|file| file.dev() == device) else { continue };
             if file.is_dir() {
                 directories.push(entry.path());
-            } else if file.nlink() > 1 && !linked.insert(file.ino()) {
+            } else if file.nlink() > 1 && !seen_inodes.insert(file.ino()) {
                 continue;
             }
 
+            // `st_blocks` is in units of 512 bytes, whatever the file system's block size.
             bytes += file.blocks() * 512;
         }
     }
